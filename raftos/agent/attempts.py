@@ -159,9 +159,7 @@ class Attempts:
         return tuple(each.attempt for each in held), tuple(starts), tuple(ends)
 
     def _request_starts(self) -> None:
-        """Mark the waiting attempts that fit, in assignment order, so that a heartbeat requests their
-        start.
-        """
+        """Mark the waiting attempts that fit, in assignment order, so that their start is requested."""
         free = dict(self._capacity)
         for each in self._held.values():
             if each.state in {"running", "dropped"} or each.wanted or each.granted:
@@ -183,9 +181,7 @@ class Attempts:
                 later.append(each.taken.needs)
 
     def _ports_for(self, assigned: Assigned) -> dict[str, int]:
-        """Pick ports that no other attempt has reserved; a starting attempt may not have bound its ports
-        yet.
-        """
+        """Pick ports that no other attempt has reserved, even if it has not bound them yet."""
         names = assigned.spec.ports
         if not names:
             return {}

@@ -21,10 +21,10 @@ from pathlib import Path
 from raftos.agent.output import Piece, Reader, free_bytes, tail
 from raftos.errors import NotFound
 
-MOST_BYTES = 10 * 1024**3
-LEAST_BYTES = 64 * 1024**2
+MAX_BYTES = 10 * 1024**3
+MIN_BYTES = 64 * 1024**2
 REMEMBERED_S = 24 * 3600
-MOST_KEPT = 50_000
+MAX_RUNS = 50_000
 MAX_READERS = 32
 
 
@@ -108,11 +108,11 @@ class OutputStore:
 
     def _evict(self) -> None:
         spare = self._spare_bytes(self._folder)
-        while self._kept and self._total > LEAST_BYTES and (self._total > MOST_BYTES or spare < 0):
+        while self._kept and self._total > MIN_BYTES and (self._total > MAX_BYTES or spare < 0):
             run, size = self._evict_oldest()
             self._evicted[run] = None
             spare += size
-        while len(self._kept) + len(self._evicted) > MOST_KEPT:
+        while len(self._kept) + len(self._evicted) > MAX_RUNS:
             run = self._evicted.popitem(last=False)[0] if self._evicted else self._evict_oldest()[0]
             with suppress(OSError):
                 (self._folder / run).rmdir()

@@ -43,9 +43,7 @@ class PortReservations:
             self._marks.pop(port).close()
 
     def _mark(self, port: int) -> bool:
-        """Reserve a port; False if it is already reserved. If no socket can be opened, it is used
-        unreserved.
-        """
+        """Reserve a port; False if it is taken. If no socket can be opened, it is used unreserved."""
         if len(self._marks) >= MAX_RESERVED:
             self._marks.pop(next(iter(self._marks))).close()
         with ExitStack() as on_failure:

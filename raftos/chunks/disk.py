@@ -63,8 +63,7 @@ class Disk:
         self._replaced([name])
 
     def keep_small(self, chunks: Sequence[tuple[bytes, Content]]) -> Future[None]:
-        """Store small chunks atomically, batched with other writes. The future completes once they are
-        durable.
+        """Store small chunks atomically, in a shared batch. The future completes once they are durable.
 
         Raises the errors of `keep`, either immediately or through the future.
         """

@@ -128,9 +128,7 @@ class Fsck:
     async def _inspect_member(
         self, member: members.Member, who: Identity, deadline: float
     ) -> verbs.Inspected:
-        """Have a live member inspect its disk. Raises Unavailable, so that a timeout is not taken for
-        loss.
-        """
+        """Have a live member inspect its disk. Raises Unavailable: a timeout is not a loss."""
         try:
             if member.id == self._peers.own_id:
                 return await self._inspect(verbs.Inspect(), who, deadline)

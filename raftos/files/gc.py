@@ -68,9 +68,7 @@ def spared_until(file: Path, cluster_id: str, member_id: str, *, is_empty: bool)
 
 
 class GarbageCollector:
-    """Deletes unneeded chunks from this disk; before Unix time `spared_until_s`, only purged
-    ones.
-    """
+    """Deletes this disk's unneeded chunks; before Unix time `spared_until_s`, only purged ones."""
 
     def __init__(self, store: Store, groups: Groups, peers: Peers, spared_until_s: float) -> None:
         self._store = store
@@ -119,9 +117,7 @@ class GarbageCollector:
         self._change.set()
 
     def purge(self, names: Iterable[bytes]) -> None:
-        """Queue chunks that an operator purged. They are deleted even during the grace period after a
-        restore.
-        """
+        """Queue chunks that an operator purged, for deletion even in the grace period after a restore."""
         self._purged.update(names)
         self._change.set()
 
@@ -183,9 +179,7 @@ class GarbageCollector:
             return deletable
 
     async def _held_by_others(self, needed: Mapping[bytes, int]) -> set[bytes]:
-        """The chunks in groups that this member does not hold, and that every current holder confirms it
-        has.
-        """
+        """The chunks of groups held only by other members, if every holder confirms that it has them."""
         by_group: defaultdict[int, set[bytes]] = defaultdict(set)
         for name, group in needed.items():
             by_group[group].add(name)

@@ -38,9 +38,7 @@ Listener = Callable[[dict[str, Any]], None]
 
 
 class Groups:
-    """Caches placement groups. `on_event` gets each file event; `on_events_missed` follows a snapshot
-    install.
-    """
+    """Caches placement groups. Calls `on_event` per file event, `on_events_missed` after a snapshot."""
 
     def __init__(self, member: Member) -> None:
         self._member = member

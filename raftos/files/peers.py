@@ -58,9 +58,7 @@ class Peers:
         return set((await self._ask(member, verbs.HAS, verbs.AskStore(list(names)), patience_s)).hashes)
 
     async def on_disk(self, member: str, names: Collection[bytes]) -> set[bytes]:
-        """The chunks on a member's disk. Unlike `has`, includes those that garbage collection is
-        examining.
-        """
+        """The subset of these chunks on a member's disk, even if garbage collection is examining them."""
         if member == self.own_id:
             return await self._store.on_disk(names)
         request = verbs.AskStore(list(names), with_leaving=True)

@@ -66,9 +66,7 @@ class QuorumWriter:
         return {name for name in names if have[name] < quorum}
 
     async def is_new(self, group: int, name: bytes) -> bool:
-        """Whether this member holds the group but lacks the chunk, which is then probably new to the
-        cluster.
-        """
+        """Whether this member holds the group but lacks the chunk, which is then probably new."""
         holders = (await self._groups.of(group)).holders
         with suppress(RaftosError):  # If the local disk fails, the caller checks with the other holders.
             return self._peers.own_id in holders and not await self._peers.has(self._peers.own_id, [name])

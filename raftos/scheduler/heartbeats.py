@@ -346,9 +346,7 @@ class HeartbeatTracker:
     # Failure detection
 
     def tick(self, now_s: float) -> list[Command]:
-        """Return the commands that mark nodes down or alive, and declare the attempts of silent nodes
-        lost.
-        """
+        """Return the commands that mark nodes down or alive, and declare silent nodes' attempts lost."""
         commands: list[Command] = []
         self._given_up = {key for key in self._given_up if self._is_open(key)}
         listened_s = self._listen(now_s)
@@ -397,9 +395,7 @@ class HeartbeatTracker:
                 self._given_up.add(Key(task, place.attempt))
 
     def _lose_commands(self) -> list[Command]:
-        """Build `tasks.Lose` commands for the attempts declared lost; repeated each tick until they
-        commit.
-        """
+        """Build `tasks.Lose` for the attempts declared lost; repeated each tick until it commits."""
         lost: defaultdict[str, list[Key]] = defaultdict(list)
         for key in sorted(self._given_up):
             lost[self.cache.places[key.task].node].append(key)

@@ -30,7 +30,7 @@ from itertools import chain, groupby, islice
 from raftos.scheduler.cache import LineKey, Node, Queue, Ranked, SchedulerCache
 from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand, amount_of
 
-MOST_PLACED = 1_000
+MAX_PLACED = 1_000
 """Maximum tasks placed per round; more would delay the other commands in the same log entry."""
 AGEING_MS = 60_000
 RESERVE_AFTER_MS = 5_000
@@ -50,7 +50,7 @@ MOST_NAMED = 5
 
 
 def plan(
-    cache: SchedulerCache, now_ms: int, most: int = MOST_PLACED, under_way: Iterable[Assignment] = ()
+    cache: SchedulerCache, now_ms: int, most: int = MAX_PLACED, under_way: Iterable[Assignment] = ()
 ) -> list[Assignment]:
     """Return up to `limit` assignments, without modifying the cache.
 
@@ -124,7 +124,7 @@ class _Round:
         self._heads: list[tuple[int, int]] = []
         takers = sum(node.alive and not node.draining for node in cache.nodes.values()) or 1
         numbers = chain.from_iterable(demand_queue.members for demand_queue in cache.lines.values())
-        waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MOST_PLACED))
+        waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MAX_PLACED))
         self._even_share = (waiting + len(cache.places)) // takers
         """The number of tasks per node if all were spread evenly."""
         self._in_flight: defaultdict[int, set[int]] = defaultdict(set)

@@ -1,15 +1,15 @@
 """`python -m tests.simulation`: search for consensus bugs by seed.
 
-python -m tests.simulation --seeds 200                 exit 1 and the seed on a violation
-python -m tests.simulation --seeds 60 --fresh          seeds that nobody has run yet; printed first
-python -m tests.simulation --seeds 9000 --seconds 600  as many of them as ten minutes have time for
-python -m tests.simulation --seeds 60 --members 5      as many members, whatever the seed says
-python -m tests.simulation --seed 17 --trace           one seed, every event
-python -m tests.simulation --seeds 60 --without trim_held   show what a repair, or a care, is good for
-python -m tests.simulation --seeds 60 --without 10     the same, by the number of a finding about PySyncObj
-python -m tests.simulation --without list              all findings, repairs and cares, and what shows each
-python -m tests.simulation --schedule bridge           a directed schedule, whole or with something left out
-python -m tests.simulation --schedules                 all of them, each whole and without what it is about
+python -m tests.simulation --seeds 200                 on a violation, print the seed and exit 1
+python -m tests.simulation --seeds 60 --fresh          random seeds, which are printed first
+python -m tests.simulation --seeds 9000 --seconds 600  as many seeds as fit in ten minutes
+python -m tests.simulation --seeds 60 --members 5      override the seeds' cluster size
+python -m tests.simulation --seed 17 --trace           one seed, printing every event
+python -m tests.simulation --seeds 60 --without trim_held   disable a safeguard, to see what it prevents
+python -m tests.simulation --seeds 60 --without 10     disable the fix for PySyncObj finding 10
+python -m tests.simulation --without list              all findings and safeguards, with their tests
+python -m tests.simulation --schedule bridge           one directed schedule; accepts --without
+python -m tests.simulation --schedules                 every schedule, with and without its safeguard
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def main() -> int:
         print(*listing(), sep="\n")
         return 0
     if arguments.schedules:
-        return _follow_all()
+        return _run_all_schedules()
     if (name := arguments.without) is not None:
         if (repair := numbered(name)) is not None:
             if repair.name is None:
@@ -51,27 +51,29 @@ def main() -> int:
             return 1
     rules, care = left_out(name) if name else (Rules(), Care())
     if arguments.schedule is not None:
-        return _follow(arguments.schedule, rules, care)
+        return _run_schedule(arguments.schedule, rules, care)
     settings = Settings(rules, care, arguments.members, arguments.trace)
     return _search(_seeds(arguments), settings, arguments, name)
 
 
-def _follow(schedule: str, rules: Rules, care: Care) -> int:
-    """One directed schedule; prints its violation and returns 1, or 0 if there is none."""
+def _run_schedule(schedule: str, rules: Rules, care: Care) -> int:
+    """Run one directed schedule and print the result; return 1 on a violation, else 0."""
     violation = SCHEDULES[schedule].finding(rules, care)
     print(f"{schedule}: {violation or 'no violation'}")
     return 1 if violation else 0
 
 
-def _follow_all() -> int:
-    """Every directed schedule, with all rules and care and without its own; returns 1 if one is wrong."""
+def _run_all_schedules() -> int:
+    """Run every directed schedule with and without its safeguard; return 1 on an unexpected result."""
     status = 0
     for title, schedule in SCHEDULES.items():
-        whole = schedule.finding(Rules(), Care())
-        careless = schedule.finding(*left_out(schedule.about))
-        is_right = whole is None and careless is not None and re.search(schedule.said, careless) is not None
-        print(f"{'right' if is_right else 'WRONG'}  {title}: {whole or 'no violation'}")
-        print(f"       without {schedule.about}: {careless or 'no violation'}", flush=True)
+        guarded = schedule.finding(Rules(), Care())
+        unguarded = schedule.finding(*left_out(schedule.about))
+        is_right = (
+            guarded is None and unguarded is not None and re.search(schedule.said, unguarded) is not None
+        )
+        print(f"{'right' if is_right else 'WRONG'}  {title}: {guarded or 'no violation'}")
+        print(f"       without {schedule.about}: {unguarded or 'no violation'}", flush=True)
         status = status if is_right else 1
     return status
 
@@ -103,7 +105,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _fix_hash_seed() -> None:
-    """Sets of nodes iterate in string-hash order (finding 28), so one seed needs one hash seed."""
+    """Re-exec with a fixed hash seed, because the order of node sets depends on it (PySyncObj finding 28)."""
     if os.environ.get("PYTHONHASHSEED") != "0":
         environment = os.environ | {"PYTHONHASHSEED": "0"}
         os.execve(sys.executable, [sys.executable, "-m", "tests.simulation", *sys.argv[1:]], environment)  # noqa: S606
@@ -121,8 +123,8 @@ def _search(seeds: list[int], settings: Settings, arguments: argparse.Namespace,
             summary.add(outcome)
         if time.monotonic() - began > arguments.seconds:
             break
-    for sentence in summary.sentences():
-        print(sentence)
+    for line in summary.sentences():
+        print(line)
     print(
         f"{summary.seeds} seeds in {time.monotonic() - began:.0f} s: "
         f"{'a violation' if wrong else 'no violation'}"

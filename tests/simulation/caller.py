@@ -1,4 +1,4 @@
-"""How users ask: one request to any member, and the same request again elsewhere while there is no answer."""
+"""The base class of simulated clients, which send a request to any member and retry it at others."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ PATIENCE_S = 6.0
 
 
 class Caller:
-    """One user: calls one after another, at a pace of its own, until it is stopped."""
+    """A simulated client that makes one call after another, at its own pace, until it is stopped."""
 
     def __init__(self, world: World, name: str, *, pace_s: float, hasty: bool = False) -> None:
-        """A hasty user often waits for a moment only, and may take a first no for an answer."""
+        """A `hasty` client often uses short timeouts, and may give up after a NoQuorum error."""
         self.world = world
         self.name = name
         self.pace_s = pace_s
@@ -26,19 +26,19 @@ class Caller:
         self.stopped = False
 
     def go(self) -> None:
-        """Do the next thing."""
+        """Start the client's next operation."""
         raise NotImplementedError
 
     def _next(self) -> None:
         self.world.after(self.world.random.expovariate(1 / self.pace_s), self.go)
 
     def command(self, command: Command, then: Callable[[Asked], None]) -> None:
-        """Ask for a command; `then` is told when it was answered, or given up (`result` is None)."""
+        """Submit a command, and call `then` when it has a result or is given up (`result` is None)."""
         asked = Asked(id=self.request_id(), command=command, began=self.world.now)
         self.ask(asked, lambda: then(asked))
 
     def ask(self, asked: Asked, then: Callable[[], None], first: str | None = None) -> None:
-        """Ask a member, the `first` or any; again with the same id until it is answered or given up."""
+        """Send a request to `first` or any member, and retry with the same id until it ends or times out."""
         self.world.history.began(asked)
         self._attempt(asked, first or self.world.random.choice(self.world.names), then)
 
@@ -50,7 +50,7 @@ class Caller:
         return created.to_bytes(6, "big") + bytes(tail)
 
     def _time_ms(self) -> int:
-        """Cluster time, as those members tell it that know; before the first stamp their wall clocks do."""
+        """Cluster time according to the members that know it; before the first entry, their wall clocks."""
         now, offset_ms = self.world.now, self.world.history.clock_offset_ms
         replicas = [node.replica for node in self.world.nodes.values() if node.up]
         times = [each.cluster_time_ms(now) for each in replicas if offset_ms is None or each._knows_time()]
@@ -107,7 +107,7 @@ class Caller:
 
 
 def confirm(world: World, member: str, answered: Callable[[object], None]) -> None:
-    """Ask a member for a read barrier: its index, an error, or nothing if it is lost on the way."""
+    """Request a read barrier. `answered` gets its index or an error, unless the request is lost."""
     node = world.nodes[member]
     call(
         world,
@@ -120,7 +120,7 @@ def confirm(world: World, member: str, answered: Callable[[object], None]) -> No
 def call(
     world: World, member: str, request: Callable[[object], None], answered: Callable[[object], None]
 ) -> None:
-    """Hand a request to a member a moment from now, if it is still in the same life."""
+    """Deliver a request to a member after a short delay, unless the member restarts first."""
     node, token = world.nodes[member], object()
     world.turns.calls[token] = answered
 

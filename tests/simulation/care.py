@@ -1,47 +1,47 @@
-"""What a cluster takes care of besides consensus; leave one thing out, and a check has to notice.
+"""Safeguards that a run can disable, to prove that the simulation's checks notice their absence.
 
-Consensus has its `Rules` in the shipped code. Here the missing care is put in from outside: a watcher,
-a stream or a user of the simulation behaves carelessly, a domain's apply function is replaced, or nobody
-listens to a replica that asks for a step.
+Consensus has its own switches, `Rules`, in the production code. The safeguards in `Care` are disabled from
+outside: a simulated watcher, stream or client misbehaves, a function is replaced, or a replica's request for
+a step is ignored. Numbers refer to PySyncObj findings (`repairs.py`).
 
-| without             | what goes wrong                                                                   |
-|---------------------|-----------------------------------------------------------------------------------|
-| `whole_revisions`   | a watcher resumes after half a revision as if it had all of it                    |
-| `one_step_handover` | a stream goes live a moment after its last page                                   |
-| `notices_dropped`   | a stream does not look whether what it is asked for is still kept                 |
-| `checks_position`   | a member that is behind its watcher tells it again what it knows                  |
-| `confirms_first`    | a member does not confirm that it is up to date before it serves a watcher        |
-| `bookmarks_last`    | a bookmark overtakes the events before it                                         |
-| `agreed_first`      | a member tells what it has in its log before that is agreed on                    |
-| `tells_alike`       | the events of a command depend on the member                                      |
-| `proposes_due`      | no leader proposes what is due: nothing expires, no room is trimmed               |
-| `same_request_id`   | a user who did not hear an answer asks again under a new request id               |
-| `expects_absence`   | a lock is taken without looking whether somebody holds it                         |
-| `fences_writes`     | a holder writes without naming its token                                          |
-| `expires_late`      | a time-to-live ends before its time                                               |
-| `numbers_densely`   | a room skips a number                                                             |
-| `numbers_in_order`  | a post takes the number of an earlier one, which gets the later number            |
-| `keeps_the_newest`  | retention takes one message too many                                              |
-| `tables_alike`      | what a domain keeps depends on the member                                         |
-| `syncs_ask`         | a sync in place never asks for a step                                             |
-| `answers_ask`       | an acknowledgement never asks for a step                                          |
-| `checks_journal`    | a journal does not look at the checksums of what its records carry                |
-| `notices_failed_sync` | a member goes on after a sync that failed                                       |
-| `syncs_at_start`    | a member takes what it reads at its start for durable                             |
-| `keeps_time`        | a member that starts again believes its wall clock, not the last stamp            |
-| `lets_lead`         | members campaign although a leader lives                                          |
-| `whole_snapshots`   | a snapshot on its way counts as agreed on (15)                                    |
-| `keeps_tail`        | installing a snapshot throws away the entries after it (17)                       |
-| `trusts_journal`    | a start throws away what the journal has after the newest snapshot (16)           |
-| `loads_snapshots`   | a snapshot counts as installed although its state is not (10)                     |
-| `syncs_snapshots`   | the log is trimmed before the snapshot that has it is durable (25)                |
-| `derives_members`   | after a start the first members vote, whoever the log names (22)                  |
-| `snapshots_as_agreed` | a snapshot carries members that are not agreed on (23)                          |
-| `learners_apart`    | learners count in the majority (24)                                               |
-| `tells_synced`      | a lone voter tells its learners of what it has not synced (27)                    |
-| `lease`             | a machine that is cut off goes on with its tasks                                  |
-| `term`              | what an earlier leader planned for tasks is agreed on after the next one planned  |
-| `claim`             | a leader does not claim its term before it answers machines                       |
+| without               | the injected bug                                                                |
+|-----------------------|---------------------------------------------------------------------------------|
+| `whole_revisions`     | a watcher resumes after half a revision as if it had received all of it         |
+| `one_step_handover`   | a stream goes live only some time after its last page                           |
+| `notices_dropped`     | a stream does not check whether the requested events were compacted             |
+| `checks_position`     | a member that lags behind its watcher resends events                            |
+| `confirms_first`      | a member serves a watcher without a read barrier                                |
+| `bookmarks_last`      | a bookmark overtakes the events before it                                       |
+| `agreed_first`        | a member sends events of uncommitted entries                                    |
+| `tells_alike`         | the events of a command differ between members                                  |
+| `proposes_due`        | no leader proposes due commands: nothing expires, no room is trimmed            |
+| `same_request_id`     | a client retries under a new request id                                         |
+| `expects_absence`     | a lock is acquired without checking that it is free                             |
+| `fences_writes`       | a lock holder writes without its fencing token                                  |
+| `expires_late`        | a TTL expires early                                                             |
+| `numbers_densely`     | a room skips a sequence number                                                  |
+| `numbers_in_order`    | a post swaps sequence numbers with an earlier one                               |
+| `keeps_the_newest`    | retention deletes one message too many                                          |
+| `tables_alike`        | a domain's tables differ between members                                        |
+| `syncs_ask`           | an inline fsync never schedules a step                                          |
+| `answers_ask`         | an acknowledgement never schedules a step                                       |
+| `checks_journal`      | the journal does not verify the checksums of record bodies                      |
+| `notices_failed_sync` | a member continues after a failed fsync                                         |
+| `syncs_at_start`      | a member assumes that what it reads at startup is durable                       |
+| `keeps_time`          | a restarted member trusts its wall clock instead of the last timestamp          |
+| `lets_lead`           | members campaign against a healthy leader                                       |
+| `whole_snapshots`     | a snapshot in transit advances the commit index (15)                            |
+| `keeps_tail`          | installing a snapshot discards the entries after it (17)                        |
+| `trusts_journal`      | startup discards the journal's entries after the newest snapshot (16)           |
+| `loads_snapshots`     | a snapshot counts as installed although its state is not (10)                   |
+| `syncs_snapshots`     | the log is trimmed before its snapshot is durable (25)                          |
+| `derives_members`     | after a restart the initial members vote, whatever the log says (22)            |
+| `snapshots_as_agreed` | a snapshot carries an uncommitted configuration (23)                            |
+| `learners_apart`      | learners count towards the quorum (24)                                          |
+| `tells_synced`        | a sole voter reports entries as committed before its fsync (27)                 |
+| `lease`               | a partitioned node keeps running its tasks                                      |
+| `term`                | an earlier leader's task commands commit after those of the next                |
+| `claim`               | a leader responds to heartbeats without claiming its term                       |
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ EARLY_MS = 400
 
 @dataclass(frozen=True)
 class Care:
-    """All of it, except where a run shows that a check would notice."""
+    """One switch per safeguard. All are on, unless a run tests that a check notices one's absence."""
 
     whole_revisions: bool = True
     one_step_handover: bool = True
@@ -110,7 +110,7 @@ class Care:
 
 
 def foreseen(journal: Journal, machine: Machine) -> list[EventBatch]:
-    """What a careless member would tell of the next entry in its log."""
+    """The events that a faulty member would send for its next, uncommitted entry."""
     if journal.last_index <= machine.applied_index:
         return []
     revision = machine.revision + 1
@@ -119,8 +119,8 @@ def foreseen(journal: Journal, machine: Machine) -> list[EventBatch]:
 
 
 def domains_with(care: Care) -> tuple[Domain, ...]:
-    """The shipped domains, but for what is not taken care of."""
-    careless = {kind: apply for name, kind, apply in _CARELESS if not getattr(care, name)}
+    """The production domains, with a bug injected for each disabled safeguard."""
+    careless = {kind: apply for name, kind, apply in _FAULTY_APPLY if not getattr(care, name)}
     domains = [
         replace(domain, commands={kind: careless.get(kind, apply) for kind, apply in domain.commands.items()})
         for domain in DOMAINS
@@ -136,15 +136,15 @@ def domains_with(care: Care) -> tuple[Domain, ...]:
 
 
 def unchecked_body(head: Head, body: bytes) -> tuple[bytes, bytes] | None:
-    """In place of the journal's `split_body`: a record with an end is taken for what was written."""
+    """A replacement for the journal's `split_body` that accepts any terminated record without a checksum."""
     return (body[: head.length], END) if body.endswith(END) else split_body(head, body)
 
 
 _applied = itertools.count()
-"""Something that differs from member to member."""
+"""A counter whose values differ between members, to inject nondeterminism."""
 
 
-def _put_told_otherwise(db: sqlite3.Connection, command: kv.Put, context: Context) -> Result:
+def _put_with_divergent_event(db: sqlite3.Connection, command: kv.Put, context: Context) -> Result:
     result = kv_apply.apply_put(db, command, context)
     if isinstance(result, Ok):
         context.events[-1] = (context.revision, kv.KeyWritten(command.key, next(_applied)))
@@ -191,7 +191,7 @@ def _trim_one_more(db: sqlite3.Connection, command: chat.Trim, context: Context)
     return result
 
 
-def _post_shown_otherwise(db: sqlite3.Connection, command: chat.Post, context: Context) -> Result:
+def _post_with_divergent_row(db: sqlite3.Connection, command: chat.Post, context: Context) -> Result:
     result = chat_apply.apply_post(db, command, context)
     if isinstance(result, Ok):
         db.execute("UPDATE chat_rooms SET posted_ms = ? WHERE room = ?", (next(_applied), command.room))
@@ -199,7 +199,7 @@ def _post_shown_otherwise(db: sqlite3.Connection, command: chat.Post, context: C
 
 
 def _of_any_term(apply: Apply) -> Apply:
-    """The same function, for which the leader of any term may plan."""
+    """Wrap an apply function so that it accepts task commands from the leader of any term."""
 
     def applied(db: sqlite3.Connection, command: Command, context: Context) -> Result:
         if isinstance(command, tasks.Lose | tasks.Assign | tasks.Start):
@@ -209,11 +209,11 @@ def _of_any_term(apply: Apply) -> Apply:
     return applied
 
 
-_CARELESS: tuple[tuple[str, type[Command], Apply], ...] = (
-    ("tells_alike", kv.Put, _put_told_otherwise),
+_FAULTY_APPLY: tuple[tuple[str, type[Command], Apply], ...] = (
+    ("tells_alike", kv.Put, _put_with_divergent_event),
     ("expires_late", kv.Expire, _expire_early),
     ("numbers_densely", chat.Post, _post_with_a_gap),
     ("numbers_in_order", chat.Post, _post_before_the_last),
     ("keeps_the_newest", chat.Trim, _trim_one_more),
-    ("tables_alike", chat.Post, _post_shown_otherwise),
+    ("tables_alike", chat.Post, _post_with_divergent_row),
 )

@@ -1,7 +1,6 @@
-"""Consensus without one of its repairs: what PySyncObj, or a careless design around it, would do instead.
+"""Reintroduces PySyncObj's bugs into consensus, one at a time.
 
-Each repair that is not a rule of the shipped guard is left out here from outside, by putting something in
-the place of the shipped function for one run. The numbers are those of the findings about PySyncObj.
+A fix that has no switch in `Rules` is disabled here, by replacing the production function for one run.
 """
 
 from __future__ import annotations
@@ -22,32 +21,32 @@ from raftos.consensus.raft.replication import Replication
 from tests.simulation.care import Care
 
 
-def _takes_an_offer_for_its_content(following: FollowerRole, peer: str, offer: SnapshotOffered) -> None:
-    """15: each piece of a snapshot that comes raises the commit index to the follower's own last entry."""
+def _commit_on_offer(following: FollowerRole, peer: str, offer: SnapshotOffered) -> None:
+    """PySyncObj finding 15: a snapshot offer raises the commit index to the follower's last entry."""
     core = following._core
     core.engine.installed(core.journal.last_index)
     _offered(following, peer, offer)
 
 
 def _install_over_everything(journal: Journal, index: int, term: int, mark: bytes | None) -> None:
-    """17: what the log has after a snapshot is thrown away, matching or not."""
+    """PySyncObj finding 17: the entries after a snapshot are discarded, even if they match."""
     if journal.last_index > index:
         journal.truncate_from(max(index, journal.first_index))
     _install(journal, index, term, mark)
 
 
-def _mark_of_now(journal: Journal, index: int) -> Mark | None:
-    """23: a snapshot carries the members that were appended, agreed on or not."""
+def _latest_mark(journal: Journal, index: int) -> Mark | None:
+    """PySyncObj finding 23: a snapshot carries the latest configuration, even if it is uncommitted."""
     return journal.mark
 
 
-def _everybody_counts(engine: Engine, now: float, voters: Iterable[str], learners: Iterable[str]) -> None:
-    """24: a learner counts in the majority."""
+def _count_learners(engine: Engine, now: float, voters: Iterable[str], learners: Iterable[str]) -> None:
+    """PySyncObj finding 24: learners count towards the quorum."""
     _configure(engine, now, [*voters, *learners], ())
 
 
 def _first_members_count(core: Core) -> None:
-    """22: after a start the members that the cluster began with count, until the log says otherwise anew."""
+    """PySyncObj finding 22: after a restart the initial members vote, until the log changes them again."""
     _take_configuration(core)
     if not hasattr(core, "engine"):
         journal, core.journal = core.journal, _Unmarked()  # type: ignore[assignment]
@@ -59,8 +58,8 @@ class _Unmarked:
     mark = None
 
 
-def _append_of_what_is_counted(replication: Replication, start: int) -> tuple[Append, int]:
-    """27: PySyncObj counts a lone voter before its sync; its followers are told so."""
+def _append_with_unsynced_commit(replication: Replication, start: int) -> tuple[Append, int]:
+    """PySyncObj finding 27: a sole voter sends a commit index that its own disk has not reached."""
     append, size_bytes = _append(replication, start)
     commit_index = replication._core.engine.commit_index
     return msgspec.structs.replace(append, commit_index=commit_index), size_bytes
@@ -71,32 +70,32 @@ _offered, _install, _configure = FollowerRole.offered, Journal.install, Engine.c
 _take_configuration = Core._configure
 
 _REPLACED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
-    "whole_snapshots": (FollowerRole, "offered", _takes_an_offer_for_its_content),
+    "whole_snapshots": (FollowerRole, "offered", _commit_on_offer),
     "keeps_tail": (Journal, "install", _install_over_everything),
     "trusts_journal": (startup, "_is_ahead", lambda _journal, _newest: True),
-    "snapshots_as_agreed": (Journal, "mark_at", _mark_of_now),
+    "snapshots_as_agreed": (Journal, "mark_at", _latest_mark),
     "derives_members": (Core, "_configure", _first_members_count),
-    "tells_synced": (Replication, "_append", _append_of_what_is_counted),
-    "learners_apart": (Engine, "configure", _everybody_counts),
+    "tells_synced": (Replication, "_append", _append_with_unsynced_commit),
+    "learners_apart": (Engine, "configure", _count_learners),
 }
 
 
 @contextmanager
 def careless_consensus(care: Care) -> Iterator[None]:
-    """For a while everything works as shipped, but for the repairs that are left out."""
+    """Patch consensus during the block with the bugs of the disabled safeguards."""
     with ExitStack() as stack:
-        for name, (owner, attribute, instead) in _REPLACED.items():
+        for name, (owner, attribute, replacement) in _REPLACED.items():
             if not getattr(care, name):
-                stack.enter_context(_replaced(owner, attribute, instead))
+                stack.enter_context(_replaced(owner, attribute, replacement))
         if not care.trusts_journal:
             stack.enter_context(_replaced(Journal, "install", _install_over_everything))
         yield
 
 
 @contextmanager
-def _replaced(owner: Any, attribute: str, instead: Callable[..., Any]) -> Iterator[None]:
+def _replaced(owner: Any, attribute: str, replacement: Callable[..., Any]) -> Iterator[None]:
     before = getattr(owner, attribute)
-    setattr(owner, attribute, instead)
+    setattr(owner, attribute, replacement)
     try:
         yield
     finally:

@@ -1,8 +1,7 @@
-"""Users who chat: they post, answer, edit, redact, mark, open and archive rooms, and read the history.
+"""Simulated chat clients: they post, reply, edit, redact, mark, create and archive rooms, and read history.
 
-No text is posted twice, so that in the end every message can be traced to who asked for it. The rules of
-the rooms are told once more here, in plain dictionaries and lists (`Rooms`): each command of the agreed
-log has to end as they say, and each member to hold the messages that they leave.
+Every text is unique, so each message can be traced to its request. `rooms.py` has the reference model against
+which the results are checked.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ from tests.simulation.history import Asked, Violation
 from tests.simulation.world import World
 
 OPENED = (Create("hall"), Create("lounge", keep_messages=12), Create("attic", keep_ms=1_500))
-"""The rooms that everybody knows: all is kept, the last few, the youngest."""
+"""The initial rooms: one without retention, one limited by count, and one by age."""
 
 
 class Chatter(Caller):
-    """One user of all rooms; `rooms` is shared by all of them, and grows."""
+    """A chat client. `rooms` is a list shared by all clients, to which they add their new rooms."""
 
     def __init__(self, world: World, name: str, rooms: list[str], *, pace_s: float = 0.1) -> None:
         super().__init__(world, name, pace_s=pace_s)
         self._rooms = rooms
-        self._said: list[tuple[str, int]] = []
+        self._own_messages: list[tuple[str, int]] = []
         self._numbers = itertools.count(1)
-        self._acts: tuple[tuple[int, Callable[[], None]], ...] = (
+        self._actions: tuple[tuple[int, Callable[[], None]], ...] = (
             (60, self._post),
             (10, self._edit),
             (6, self._redact),
@@ -41,11 +40,11 @@ class Chatter(Caller):
 
     def go(self) -> None:
         if not self.stopped:
-            ((_, act),) = self.world.random.choices(self._acts, [weight for weight, _ in self._acts])
+            ((_, act),) = self.world.random.choices(self._actions, [weight for weight, _ in self._actions])
             act()
 
     def open_first(self, create: Create) -> None:
-        """One of the rooms that everybody knows, under the care of this user."""
+        """Create one of the initial rooms."""
         self.command(create, lambda _: None)
 
     def _ask(self, command: Command) -> None:
@@ -54,10 +53,10 @@ class Chatter(Caller):
     def _new_text(self) -> str:
         return f"{self.name}x{next(self._numbers)} {self.world.random.choice(('yes', 'no', 'perhaps'))}"
 
-    def _any(self) -> tuple[str, int]:
-        """A message: mostly one's own; else one that may be somebody else's, or not be there."""
-        if self._said and self.world.random.random() < 0.8:
-            return self.world.random.choice(self._said[-20:])
+    def _pick_message(self) -> tuple[str, int]:
+        """Pick a message: usually the client's own, else a random one that may not exist."""
+        if self._own_messages and self.world.random.random() < 0.8:
+            return self.world.random.choice(self._own_messages[-20:])
         return self.world.random.choice(self._rooms), self.world.random.randint(1, 40)
 
     def _post(self) -> None:
@@ -67,18 +66,18 @@ class Chatter(Caller):
 
     def _posted(self, asked: Asked) -> None:
         if isinstance(asked.result, Ok):
-            self._said.append((asked.result.value["room"], asked.result.value["sequence"]))
+            self._own_messages.append((asked.result.value["room"], asked.result.value["sequence"]))
         self._next()
 
     def _edit(self) -> None:
-        room, sequence = self._any()
+        room, sequence = self._pick_message()
         self._ask(Edit(room, sequence, self._new_text(), self.name))
 
     def _redact(self) -> None:
-        self._ask(Redact(*self._any(), self.name))
+        self._ask(Redact(*self._pick_message(), self.name))
 
     def _mark(self) -> None:
-        room, sequence = self._any()
+        room, sequence = self._pick_message()
         self._ask(Mark(room, self.name, sequence))
 
     def _open(self) -> None:
@@ -91,7 +90,7 @@ class Chatter(Caller):
         self._ask(Archive(room if room.startswith(self.name) else f"no-{room}"))
 
     def _read(self) -> None:
-        """The newest messages of a room, behind a barrier: all that were acknowledged before."""
+        """Read a room's newest messages linearizably, and check that they include all acknowledged ones."""
         world, room, began = self.world, self.world.random.choice(self._rooms), self.world.now
         member = world.random.choice(world.names)
 

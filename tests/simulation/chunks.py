@@ -1,20 +1,19 @@
 """`python -m tests.simulation.chunks`: a random search for lost chunks, with crashes between any two steps.
 
-The agreed state is the shipped domain `files`. All else interleaves at random, step by step: uploads that
-share contents, members that delete, members that fetch what they are to hold, groups that get other holders,
-members that stop and forget what was in their memory and what was not synced, members that leave once nobody
-lacks anything. No disk fails for good here, so each chunk of a committed file has to be on two members at all
-times.
+The replicated state is the real `files` domain. Everything else is a model whose steps interleave at random:
+uploads that share chunks, garbage collection, repair, changes of holders, crashes that lose memory and
+unsynced writes, and members that leave once no replica is missing. No disk fails permanently, so each chunk
+of a committed file must be on two members at all times.
 
-| without    | the rule that is left out                                                        |
-|------------|----------------------------------------------------------------------------------|
-| `claim`    | an upload takes its references before it sends, not with the commit              |
-| `note`     | uploads of a chunk wait while a member deletes it                                |
-| `no`       | who is about to delete a chunk says that it does not have it                     |
-| `linear`   | a member asks the cluster, not its own state, before it deletes                  |
-| `confirm`  | who is no holder any more deletes only what every holder says it has             |
-| `sync`     | a member says that it has a chunk only once that is synced                       |
-| `again`    | if holders have changed since, an upload looks at them again before its commit   |
+| without    | the rule that is disabled                                                         |
+|------------|-----------------------------------------------------------------------------------|
+| `claim`    | an upload claims its chunks before sending them, not at the commit                |
+| `note`     | writes of a chunk wait while it is marked as leaving                              |
+| `no`       | a member reports a chunk that is marked as leaving as absent                      |
+| `linear`   | garbage collection reads the state linearizably before it deletes                 |
+| `confirm`  | a former holder deletes only chunks that every current holder confirms            |
+| `sync`     | a member reports a chunk only once it is synced                                   |
+| `again`    | an upload checks its replicas again before the commit if the holders have changed |
 
     python -m tests.simulation.chunks --seeds 200
     python -m tests.simulation.chunks --seeds 200 --without claim
@@ -44,41 +43,41 @@ from tests.unit.enabling import enabled
 RULES = ("claim", "note", "no", "linear", "confirm", "sync", "again")
 MEMBERS = 5
 STEPS = 600
-MOST_JOBS = 8
+MAX_JOBS = 8
 CRASHES = 0.01
-OFTEN = {
+WEIGHTS = {
     "upload": 3, "remove": 2, "expire": 2, "replace": 1, "leave": 3,
     "look": 4, "sweep": 4, "fetch": 2, "sync": 1,
 }  # fmt: skip
-"""What is begun, and how often."""
+"""The relative frequency of each kind of operation."""
 GROUPS = (2, 6)
-"""One of three copies, one of four."""
+"""Two placement groups, with replication factors 3 and 4."""
 START_MS = 1_700_000_000_000
 HOUR_MS = 3_600_000
-FEWEST = 2
-"""A majority of three copies."""
+MIN_REPLICAS = 2
+"""The minimum number of replicas of a committed chunk: a majority of three."""
 
 Job = Generator[None, None, None]
 
 
 class View(msgspec.Struct):
-    """The agreed state as a member knows it, perhaps a while ago."""
+    """The replicated state as one member sees it, possibly stale."""
 
     needed: dict[bytes, tuple[int, bool]] = {}
-    """By hash: the group, and whether the chunk is stored."""
+    """For each needed chunk's hash: its group, and whether it counts as stored."""
     holders: dict[int, tuple[str, ...]] = {}
     committed: set[bytes] = set()
-    """The chunks of files that are there."""
+    """The chunks of the existing files."""
 
 
 class Member:
-    """One disk, and a memory that a crash empties."""
+    """A model of a member: its disk, and the in-memory state that a crash clears."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.synced: set[bytes] = set()
         self.written: set[bytes] = set()
-        """Not synced yet."""
+        """Chunks written but not yet synced."""
         self.leaving: set[bytes] = set()
         self.view = View()
         self.jobs: list[Job] = []
@@ -105,16 +104,16 @@ class World:
         self.uploads: list[Job] = []
         self.paths = 0
         self.hashes = [sha256(bytes([letter])).digest() for letter in b"abc"]
-        # Each seed has a mood of its own: many uploads, or many changes of holders.
-        self.often = {kind: weight * self.random.choice([0.4, 1, 2.5]) for kind, weight in OFTEN.items()}
+        # Each seed varies the weights, so that some favour uploads and others changes of holders.
+        self.often = {kind: weight * self.random.choice([0.4, 1, 2.5]) for kind, weight in WEIGHTS.items()}
         self.do(files.Set("/", keep_ms=0))
         for group in GROUPS:
             self.place(group, [member.name for member in self.members[: files.copies_of(group)]])
 
-    # The agreed state: one command after the other
+    # The replicated state
 
     def do(self, command: Command) -> dict[str, Any] | None:
-        """Apply a command; its answer, or None if it is refused."""
+        """Apply a command; return its result, or None if it is rejected."""
         self.requests += 1
         self.known = None
         request_id = self.now_ms.to_bytes(6, "big") + b"\x70\x00\x80\x00" + self.requests.to_bytes(6, "big")
@@ -133,7 +132,7 @@ class World:
         )
 
     def now(self) -> View:
-        """The agreed state as it is, which is what a linearizable question answers."""
+        """The current replicated state, as a linearizable read returns it."""
         if self.known is None:
             self.known = self.read()
         return self.known
@@ -155,30 +154,30 @@ class World:
     def member(self, name: str) -> Member:
         return next(each for each in self.members if each.name == name)
 
-    # What happens, each at its own pace
+    # Concurrent operations; each `yield` lets others run
 
     def upload(self) -> Job:
-        """Claim, have a majority store what it lacks, commit; sometimes be cut off."""
+        """Claim a chunk, store it on a majority and commit; sometimes abort before the commit."""
         upload = self.random.randbytes(16)
         name, group = self.random.choice(self.hashes), self.random.choice(GROUPS)
         claim: Command = files.Claim(upload, 0, group, (name,), files.CHUNK_BYTES)
         in_bundle = upload[0] % 2 == 1
-        if in_bundle:  # With another chunk, of which no file is made.
+        if in_bundle:  # Also claim a second chunk, which no file will use.
             both = (name, self.hashes[upload[1] % len(self.hashes)])
             claim = files.ClaimMany(upload, group, both, (files.CHUNK_BYTES,) * 2)
         if self.without == "claim":
             known = self.now().needed.get(name)
             group = known[0] if known else group
         else:
-            answer = self.do(claim)
-            group = answer["groups"][0] if answer else group
+            result = self.do(claim)
+            group = result["groups"][0] if result else group
         yield
         holders: tuple[str, ...] = ()
         while holders != self.now().holders[group]:
             holders = self.now().holders[group]
             yield from self.store_on_majority(name, group)
             for _ in range(self.random.choice([0, 0, 100])):
-                yield  # More of the file comes.
+                yield  # The rest of the file is being uploaded.
             if self.without == "again":
                 break
         if self.random.random() < 0.2:
@@ -194,7 +193,7 @@ class World:
 
     def store_on_majority(self, name: bytes, group: int) -> Job:
         holders = self.now().holders[group]
-        wanted = len(holders) // 2 + 1
+        quorum = len(holders) // 2 + 1
         while True:
             having = 0
             for holder in self.random.sample(holders, len(holders)):
@@ -206,7 +205,7 @@ class World:
                     starts = member.starts
                     yield from self.keep(member, name)
                     having += member.starts == starts
-                if having >= wanted:
+                if having >= quorum:
                     return
 
     def says_has(self, member: Member, name: bytes) -> bool:
@@ -214,7 +213,7 @@ class World:
         return has and (name not in member.leaving or self.without == "no")
 
     def keep(self, member: Member, name: bytes) -> Job:
-        """Write a chunk and sync it; a crash in between loses it, and whoever waits hears nothing."""
+        """Write a chunk and sync it. A crash in between loses it."""
         starts = member.starts
         while name in member.leaving and self.without != "note":
             yield
@@ -228,18 +227,18 @@ class World:
             yield
 
     def sync(self, member: Member) -> Job:
-        """Let written chunks come to the disk by themselves, as happens sooner or later."""
+        """Flush a member's unsynced writes, as the kernel eventually does."""
         yield
         member.synced |= member.written
         member.written.clear()
 
     def look(self, member: Member) -> Job:
-        """A member's own state catches up."""
+        """Bring a member's local state up to date."""
         member.view = self.now()
         yield
 
     def fetch(self, member: Member) -> Job:
-        """A holder gets what it lacks from whoever has it."""
+        """Repair one replica that a holder is missing, from any member that has it."""
         for name, (group, stored) in sorted(member.view.needed.items()):
             if stored and member.name in member.view.holders.get(group, ()) and name not in member.synced:
                 yield
@@ -249,20 +248,20 @@ class World:
         yield
 
     def sweep(self, member: Member) -> Job:
-        """Delete what nobody needs, and of groups it does not hold what every holder has."""
+        """Collect garbage: delete unneeded chunks, and moved chunks that every current holder has."""
         view = member.view
-        suspects = {
+        candidates = {
             name
             for name in member.synced - member.leaving
             if name not in view.needed or member.name not in view.holders.get(view.needed[name][0], ())
         }
-        if not suspects:
+        if not candidates:
             return
-        member.leaving |= suspects
+        member.leaving |= candidates
         yield
         if self.without != "linear":
             view = self.now()
-        for name in sorted(suspects):
+        for name in sorted(candidates):
             yield
             gone = name not in view.needed
             if not gone and member.name not in (holders := view.holders[view.needed[name][0]]):
@@ -271,23 +270,23 @@ class World:
                     yield
                     gone = gone and self.says_has(self.member(holder), name)
             for _ in range(self.random.randrange(15)):
-                yield  # A disk takes its time.
+                yield  # Disk latency.
             if gone:
                 member.synced.discard(name)
-        member.leaving -= suspects
+        member.leaving -= candidates
 
     def remove(self) -> None:
         self.do(files.Remove(f"/{self.random.randrange(4)}"))
 
     def expire(self) -> None:
-        """Time passes, and the leader proposes what is due."""
+        """Advance time, and apply the expiry commands that are due."""
         self.now_ms += self.random.choice([1, HOUR_MS])
         for _ in range(3):
             for command in self.reader.due(self.now_ms)[:1]:
                 self.do(command)
 
     def replace(self) -> None:
-        """One holder of a group makes way for another member."""
+        """Replace one holder of a group with another member."""
         group = self.random.choice(GROUPS)
         holders = list(self.now().holders[group])
         others = [member.name for member in self.members if member.name not in holders]
@@ -295,7 +294,7 @@ class World:
         self.place(group, holders)
 
     def leave(self) -> None:
-        """A member without a group goes for good if no holder lacks anything; one with a new disk comes."""
+        """If no replica is missing, replace each member that holds no group with an empty one."""
         view = self.now()
         holding = {name for holders in view.holders.values() for name in holders}
         if all(
@@ -309,16 +308,16 @@ class World:
                     member.crash()
                     member.synced.clear()
 
-    # One step after the other
+    # The scheduler of the simulation
 
     def step(self) -> None:
-        """Begin something, and go on with something that is under way."""
+        """Maybe crash a member and start an operation, then advance one operation by a step."""
         if self.random.random() < CRASHES:
             member = self.random.choice(self.members)
             self.say(f"{member.name} crashes")
             member.crash()
         jobs = [self.uploads, *(each.jobs for each in self.members)]
-        if sum(map(len, jobs)) < MOST_JOBS:
+        if sum(map(len, jobs)) < MAX_JOBS:
             self.begin()
         busy = [each for each in jobs if each]
         if busy:
@@ -339,15 +338,15 @@ class World:
                 getattr(self, kind)()
 
     def lost(self) -> str | None:
-        """The first chunk of a file that has too few copies, as a sentence."""
+        """A violation message if a committed chunk has too few replicas; otherwise None."""
         for name in sorted(self.now().committed):
             copies = [member.name for member in self.members if name in member.synced | member.written]
-            if len(copies) < FEWEST:
+            if len(copies) < MIN_REPLICAS:
                 return f"a chunk of a committed file is on {copies or 'no member'}"
         return None
 
     def run(self) -> str | None:
-        """A violation, or None."""
+        """Run the simulation, and return the first violation or None."""
         for number in range(STEPS):
             self.step()
             if wrong := self.lost():
@@ -355,7 +354,7 @@ class World:
         return self.settle()
 
     def settle(self) -> str | None:
-        """Once faults have ended, holders have exactly what is needed, and nobody has anything else."""
+        """Stop the faults, and check that each member converges to exactly the chunks it should hold."""
         self.uploads.clear()
         self.now_ms += 2 * files.UPLOAD_MS
         for _ in range(20):
@@ -377,9 +376,9 @@ class World:
                 )
         return None
 
-    def say(self, sentence: str) -> None:
+    def say(self, line: str) -> None:
         if self.trace:
-            print(sentence)
+            print(line)
 
     def close(self) -> None:
         self.machine.check()
@@ -388,7 +387,7 @@ class World:
 
 
 def run(seed: int, without: str | None = None, *, trace: bool = False) -> str | None:
-    """One seed; its violation, or None."""
+    """Run one seed, and return its violation or None."""
     with tempfile.TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as folder:  # noqa: S108
         world = World(seed, Path(folder) / "state", without, trace=trace)
         try:

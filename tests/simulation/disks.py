@@ -1,8 +1,8 @@
-"""The members' disks: how long a write takes, when there is no room for it, what a power cut leaves.
+"""Simulated disks: write latency, full disks and power failures.
 
-Two things are written: the journal, on the simulated disk of `storage.py`, and the machine's state, a real
-SQLite file. Of the journal a power cut leaves what was synced and a piece of what was not; of the state
-the present, an earlier one, or nothing.
+A member writes its journal to the simulated disk of `storage.py`, and its state to a real SQLite file. After
+a power failure, the journal has what was synced and a prefix of the rest. The state is current, older or
+lost.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from tests.simulation.node import Node
 from tests.simulation.timeline import Timeline
 
 RETRY_S = 0.25
-"""How often a disk that was full is tried again, as in the driver."""
+"""The retry interval after a write to a full disk, as in the driver."""
 
 
 class Disks:
-    """What the disks of one run are like at the moment, by the names of their members."""
+    """The current condition of each member's disk, by member name."""
 
     def __init__(self, time: Timeline, care: Care) -> None:
         self.slow: dict[str, float] = {}
-        """How long a sync takes, in seconds."""
+        """The fsync latency of each slow disk, in seconds."""
         self.full_journal: set[str] = set()
         self.full_state: set[str] = set()
         self.synced_in_place = time.random.choice((0.0, 0.5, 0.8, 1.0))
-        """The share of the writes that the event loop does itself while the disk is quick."""
+        """The fraction of writes to a fast disk that are synced inline, on the event loop."""
         self._time = time
         self._care = care
 
@@ -42,7 +42,7 @@ class Disks:
     # Writing.
 
     def write(self, node: Node) -> None:
-        """Give the disk what the journal has buffered, unless it is at work."""
+        """Start writing the journal's buffered records, unless a write is in flight."""
         write = None if node.writing is not None else node.journal.take()
         if write is None:
             return
@@ -55,7 +55,7 @@ class Disks:
             node.later(delay_s, lambda: self._written(node, write))
 
     def _written(self, node: Node, write: Write) -> None:
-        """The disk is done: in a turn if it was in place, or between turns."""
+        """Complete a journal write: within the current turn if it was inline, else between turns."""
         full = node.name in self.full_journal
         if full:
             node.later(RETRY_S, lambda: self._written(node, write))
@@ -75,7 +75,7 @@ class Disks:
             node.kick()
 
     def trouble(self, node: Node, where: str, *, full: bool) -> None:
-        """Tell the replica, as the driver does, when a disk is found full, or no longer."""
+        """Notify the replica, as the driver does, when a disk becomes full or recovers."""
         before = bool(node.trouble)
         if full:
             node.trouble[where] = f"the disk of the {where} is full"
@@ -86,22 +86,22 @@ class Disks:
             node.replica.troubled(self._time.now, next(iter(node.trouble.values()), None))
             node.kick()
 
-    # Power cuts, and what only ends the process.
+    # Power failures and process kills.
 
     def lose_power(self, node: Node) -> None:
-        """The machine stops, maybe while the disk is writing: some bytes are down, none are synced."""
+        """Simulate a power failure, possibly during a write, which may then be partly on disk."""
         self.stop_process(node)
         node.storage.crash(self._time.random)
         node.shelf_disk.crash(self._time.random)
 
     def stop_process(self, node: Node) -> None:
-        """What was written stays written, synced or not; the system will write it down some time."""
+        """Simulate a process kill: a write in flight may reach the page cache, but is not synced."""
         if node.writing is not None and not node.failed and self._time.random.random() < 0.7:
             with node.storage.without_power():
                 node.journal.writer.write(node.writing)
 
     def forget_state(self, node: Node) -> None:
-        """SQLite may lose its last commits: none, some or all of them."""
+        """Roll the state back as a power failure may: not at all, to an earlier copy, or to nothing."""
         kept = self._time.random.choice(("all", "earlier", "none"))
         if kept != "all":
             shutil.rmtree(node.folder)
@@ -110,11 +110,11 @@ class Disks:
             shutil.copy(node.earlier, node.folder / FIRST_NAME)
 
     def forget_all(self, node: Node) -> None:
-        """The state is lost, but not the journal."""
+        """Delete the member's state, but not its journal."""
         shutil.rmtree(node.folder, ignore_errors=True)
 
     def flip_bit(self, node: Node) -> bool:
-        """A bit of the journal changes, if there is one. `node.intact` is the disk without that."""
+        """Flip a bit of the journal; False if it is empty. `node.intact` keeps the undamaged disk."""
         if node.storage.is_empty:
             return False
         node.intact = node.storage.copy()
@@ -123,7 +123,7 @@ class Disks:
         return True
 
     def remember_state(self, node: Node) -> None:
-        """A state that a power cut may bring back."""
+        """Save a copy of the state, to which a later power failure may roll back."""
         with closing(sqlite3.connect(current_file(node.folder))) as state:
             node.earlier.unlink(missing_ok=True)
             with closing(sqlite3.connect(node.earlier)) as earlier:

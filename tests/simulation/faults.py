@@ -1,8 +1,8 @@
-"""What is done to a cluster: to its wires, its members and its disks. Each fault ends by itself.
+"""The faults injected into links, members and disks. Each one heals automatically.
 
-A fault says whether it found anything to strike: a member that is up, a link, a leader to ask. Only those are
-counted. `nemesis.py` chooses among them. Transfers of leadership and doubled frames are no faults, but find
-some.
+A fault returns whether it had a target, such as a running member or a link; only those that did are counted.
+`nemesis.py` chooses among them. Leadership transfers and duplicated frames are included because they expose
+bugs too.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ WALLS_DIFFER_MS = 10 * 3_600_000
 
 
 class Faults:
-    """What all kinds of faults need."""
+    """Helpers shared by all kinds of faults."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -29,7 +29,7 @@ class Faults:
         self.world.after(self.random.random() * longest, event)
 
     def _member(self) -> str:
-        """Any member that is not gone for good; often the leader."""
+        """Pick a member that is not permanently gone, with a bias towards the leader."""
         leader = self.world.leader()
         return leader if leader and self.random.random() < 0.5 else self.random.choice(self.world.names)
 
@@ -41,7 +41,7 @@ class Faults:
 
 
 class WireFaults(Faults):
-    """Links that are cut, stall, bounce, or deliver twice. A cluster of one has none."""
+    """Links that are cut, stall, reconnect or deliver twice. A single-member cluster has none."""
 
     def all(self) -> dict[str, Fault]:
         return {
@@ -69,7 +69,7 @@ class WireFaults(Faults):
         return frozenset((a, b)) in self.world.wires.links
 
     def _cut_for(self, longest: float, a: str, b: str) -> bool:
-        """No link from now on; whether there was one."""
+        """Cut a pair's link for up to `longest` seconds; return whether it was connected."""
         linked = self._is_linked(a, b)
         self.world.wires.cut_pair(a, b)
         self._later(longest, lambda: self.world.wires.heal_pair(a, b))
@@ -85,11 +85,11 @@ class WireFaults(Faults):
         return any(linked)
 
     def _halves(self) -> bool:
-        """Two groups that do not see each other; at times neither is a majority of those who are up."""
+        """Partition the members into two groups, of which neither may have a quorum."""
         return self._split(seen_by_both=0)
 
     def _bridge(self) -> bool:
-        """The same, but one member sees everybody: both groups may have a majority with it."""
+        """Partition the members, except for one that reaches both groups and can give either a quorum."""
         return self._split(seen_by_both=1)
 
     def _split(self, *, seen_by_both: int) -> bool:
@@ -101,7 +101,7 @@ class WireFaults(Faults):
         return any(linked)
 
     def _flap(self) -> bool:
-        """One link is cut and heals, many times in a row."""
+        """Cut and heal one link many times in a row."""
         pair = self._pair()
         if pair is None:
             return False
@@ -114,7 +114,7 @@ class WireFaults(Faults):
         return linked
 
     def _stall_for(self, longest: float, sender: str, receiver: str) -> bool:
-        """Whether there is a link."""
+        """Stall one direction for up to `longest` seconds; return whether the pair was connected."""
         self.world.wires.stall(sender, receiver)
         self._later(longest, lambda: self.world.wires.unstall(sender, receiver))
         return self._is_linked(sender, receiver)
@@ -124,7 +124,7 @@ class WireFaults(Faults):
         return pair is not None and self._stall_for(longest, *pair)
 
     def _stall_member(self, *, receives: bool) -> bool:
-        """A member hears everybody and is heard by nobody, or the other way round."""
+        """Stall all frames from a member if it still `receives`, otherwise all frames to it."""
         name = self._member()
         ways = [(name, other) if receives else (other, name) for other in self._others(name)]
         linked = [self._stall_for(5.0, *way) for way in ways]
@@ -141,15 +141,15 @@ class WireFaults(Faults):
 
     def _duplicate(self) -> bool:
         self.world.wires.duplicating = True
-        self._later(2.0, self._duplicate_no_more)
+        self._later(2.0, self._stop_duplicating)
         return bool(self.world.wires.links)
 
-    def _duplicate_no_more(self) -> None:
+    def _stop_duplicating(self) -> None:
         self.world.wires.duplicating = False
 
 
 class MemberFaults(Faults):
-    """Members that lose their power or their process, stand still, hand over, or look at a wrong clock."""
+    """Power failures, process kills, pauses, leadership transfers and wall-clock jumps."""
 
     def all(self) -> dict[str, Fault]:
         return {
@@ -192,7 +192,7 @@ class MemberFaults(Faults):
         return node.up
 
     def _wall_clock(self) -> bool:
-        """It jumps by hours, forwards or backwards; and is looked at when the member starts again."""
+        """Move a member's wall clock by hours in either direction. The member reads it at its next start."""
         name = self._member()
         jump_ms = self.random.randint(-WALLS_DIFFER_MS, WALLS_DIFFER_MS)
         self.world.lives.walls_ms[name] = CLUSTER_EPOCH_MS + jump_ms
@@ -212,16 +212,16 @@ class MemberFaults(Faults):
 
 
 class MembershipFaults(Faults):
-    """Members that come, are promoted and go, while all the rest happens to them."""
+    """Members that are added, promoted and removed, concurrently with the other faults."""
 
     MOST = 7
-    """Machines in all, those that were removed among them."""
+    """Maximum nodes in a run, including removed ones."""
 
     def all(self) -> dict[str, Fault]:
         return {"add": self._add, "promote": self._promote, "remove": self._remove}
 
     def _add(self) -> bool:
-        """A new machine asks to be let in, until it is; a leader's change may fail with it."""
+        """Start a new node and retry adding it until that succeeds, even across leader changes."""
         world = self.world
         if len(world.nodes) >= self.MOST or world.leader() is None:
             return False
@@ -244,14 +244,14 @@ class MembershipFaults(Faults):
         return bool(learners) and self.world.change(Promote(self.random.choice(learners)))
 
     def _remove(self) -> bool:
-        """Anybody may go, but the leader; what that would break is refused."""
+        """Request the removal of any member but the leader, which rejects unsafe removals."""
         known, leader = self.world.configuration(), self.world.leader()
         others = [peer.id for peer in known.peers if peer.id != leader] if known else []
         return len(others) > 1 and self.world.change(Remove(self.random.choice(others)))
 
 
 class DiskFaults(Faults):
-    """Disks that are slow, hang, fill up, fail to sync, or forget a bit."""
+    """Disks that are slow, fill up, fail an fsync or corrupt a bit."""
 
     def all(self) -> dict[str, Fault]:
         return {
@@ -276,20 +276,20 @@ class DiskFaults(Faults):
         return self._is_up(name)
 
     def _failed_sync(self) -> bool:
-        """The next sync of a disk fails: its member has to stop, and starts again from what is durable."""
+        """Fail a member's next fsync. The member must stop, and restart from what is durable."""
         node = self.world.nodes[self._member()]
         if node.up:
             node.storage.fail_next_sync(self.random)
         return node.up
 
     def _spoil(self) -> bool:
-        """For a while every piece of a snapshot that travels is damaged; counted in the end, if one was."""
+        """Corrupt all snapshot pieces in transit for a while. Counted afterwards, if any were sent."""
         before = self._spoilt
         self.world.wires.spoiling = True
-        self._later(2.0, lambda: self._spoil_no_more(before))
+        self._later(2.0, lambda: self._stop_spoiling(before))
         return False
 
-    def _spoil_no_more(self, before: int) -> None:
+    def _stop_spoiling(self, before: int) -> None:
         self.world.wires.spoiling = False
         if self._spoilt > before:
             self.world.faults["spoilt snapshot"] += 1
@@ -299,7 +299,7 @@ class DiskFaults(Faults):
         return self.world.happened["pieces spoilt"]
 
     def _bit_flip(self) -> bool:
-        """One bit of a journal changes while its member is down; never of more than a minority."""
+        """Crash a member and flip a bit of its journal. At most a minority is ever damaged."""
         world, name = self.world, self._member()
         known = world.configuration()
         if known is None or len(known.voters) < 3:

@@ -1,9 +1,9 @@
-"""What the cluster promised, and the checks that hold it to that.
+"""The history of client operations, and the safety and linearizability checks on it.
 
-Every successful write has a revision, and revisions are the order in which the machine applied
-writes. So linearizability needs no search: if a write was acknowledged before another began, its
-revision is lower; a read returns a revision of its key at least as high as any that was
-acknowledged, or read, before it began, and never a value nobody had yet asked to write.
+Every successful write has a revision, and revisions are the apply order, so checking linearizability needs no
+search. A write that was acknowledged before another began must have a lower revision. A read must return a
+revision at least as high as any acknowledged or read for its key before it began, and only a value that some
+client wrote.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from raftos.state.domains.chat import Post
 from raftos.state.machine import Machine
 
 CLOCK_SLACK_MS = 200
-"""The first stamp is this much older, at most, when it is first seen applied."""
+"""The maximum age of the first entry's timestamp when it is first applied."""
 
 
 class Violation(Exception):
-    """The cluster broke a promise."""
+    """The cluster violated one of its guarantees."""
 
 
 @dataclass(kw_only=True)
 class Asked:
-    """One command that a user wants done, over all attempts."""
+    """A client's request, across all its attempts."""
 
     id: bytes
     command: Command
@@ -35,12 +35,12 @@ class Asked:
     result: Result | None = None
     attempts: int = 0
     refused: int = 0
-    """How many attempts ended with NoQuorum: certainly not applied."""
+    """The number of attempts that failed with NoQuorum, which guarantees that they were not applied."""
 
 
 @dataclass(kw_only=True)
 class Write(Asked):
-    """A put of a value that nobody else puts."""
+    """A put of a unique value."""
 
     key: str
     value: bytes
@@ -50,7 +50,7 @@ class Write(Asked):
 
 @dataclass
 class History:
-    """What clients saw and what members did, over all crashes of one run."""
+    """What clients observed and members did during one run, across crashes."""
 
     asked: list[Asked] = field(default_factory=list)
     writes: list[Write] = field(default_factory=list)
@@ -58,9 +58,9 @@ class History:
     committed: dict[int, bytes] = field(default_factory=dict)
     hashes: dict[int, bytes] = field(default_factory=dict)
     clock_offset_ms: float | None = None
-    """Cluster time less the world's, when the first stamp was applied."""
+    """Cluster time minus simulated time, when the first timestamp was applied."""
     floor: dict[str, int] = field(default_factory=dict)
-    """For each key the highest revision acknowledged to a writer or returned by a read."""
+    """For each key, the highest revision acknowledged to a writer or returned by a read."""
     values: dict[bytes, Write] = field(default_factory=dict)
     reads: int = 0
     acknowledged: int = 0
@@ -82,7 +82,7 @@ class History:
             raise Violation(f"{member} has another state at entry {machine.applied_index} than others")
 
     def _stamped(self, member: str, time_ms: int, now: float) -> None:
-        """Cluster time goes no faster than the world's: it never jumps to some member's wall clock."""
+        """Check that cluster time never runs ahead of simulated time, as by jumping to a wall clock."""
         if time_ms == 0:
             return
         offset_ms = time_ms - 1000 * now
@@ -100,7 +100,7 @@ class History:
             self.values[asked.value] = asked
 
     def answered(self, asked: Asked, now: float, result: Result) -> None:
-        """The first answer, or one more: whoever asks twice is answered the same."""
+        """Record a request's result, and check that every retry gets the same one."""
         if asked.result is None:
             asked.ended, asked.result = now, result
             self.acknowledged += 1
@@ -120,7 +120,7 @@ class History:
         self._seen(f"chat {post.room}", now, sequence)
 
     def posted_before(self, room: str, began: float) -> int:
-        """The highest sequence of a room that was acknowledged before this time."""
+        """The highest sequence number in a room that was acknowledged before `began`."""
         return self.floor_at_begin(f"chat {room}", began)
 
     def _write_ended(self, write: Write, now: float, version: int, revision: int) -> None:
@@ -143,7 +143,7 @@ class History:
         self.reads += 1
         self._seen(key, now, revision)
 
-    # The floor of a key rises over time; a call is judged by the floor when it began.
+    # A key's floor rises over time; an operation is checked against the floor when it began.
 
     _steps: dict[str, list[tuple[float, int]]] = field(default_factory=dict)
 
@@ -161,7 +161,7 @@ class History:
         return best
 
     def check_end(self, machine: Machine, rows: dict[str, tuple[bytes, int, int]]) -> None:
-        """After healing: every acknowledged write is in, exactly once."""
+        """Check, after healing, that every acknowledged write was applied exactly once."""
         acknowledged = [write for write in self.writes if write.revision is not None]
         revisions = [write.revision for write in acknowledged]
         if len(set(revisions)) != len(revisions):
@@ -182,10 +182,12 @@ class History:
             )
 
     def _check_refused(self) -> None:
-        """What was refused with NoQuorum every time it was sent is in no entry that was agreed on."""
-        agreed = {request_id for payload in self.committed.values() for request_id in _request_ids(payload)}
+        """Check that no request whose attempts all failed with NoQuorum was committed."""
+        committed_ids = {
+            request_id for payload in self.committed.values() for request_id in _request_ids(payload)
+        }
         for asked in self.asked:
-            if asked.attempts == asked.refused and asked.id in agreed:
+            if asked.attempts == asked.refused and asked.id in committed_ids:
                 raise Violation(f"{asked.command} was agreed on although its caller was told it was not")
 
 

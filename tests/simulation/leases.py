@@ -1,7 +1,7 @@
-"""Users of etcd's leases: begin one, bind keys to it, renew it, end it, or forget it.
+"""Simulated clients of etcd leases: they grant, attach keys, renew, and revoke or abandon them.
 
-Looked at in the end: no key goes while its lease has time left, and none stays behind. And whoever watches,
-on whichever member, is told every revision whole, once and in order.
+The final checks: no key is deleted while its lease has time left, and none outlives its lease. A watch on any
+member receives every revision once and in order.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ PAGE = 3
 
 
 class Leaser(Caller):
-    """One user of one lease after another."""
+    """A client that uses one lease after another."""
 
     def __init__(self, world: World, name: str, *, pace_s: float = 0.3) -> None:
         super().__init__(world, name, pace_s=pace_s)
@@ -43,7 +43,7 @@ class Leaser(Caller):
         else:
             if choice < 0.9:
                 self.command(Revoke(self._lease), lambda _: None)
-            self._lease = 0  # Otherwise forgotten: it will end.
+            self._lease = 0  # Unless it was revoked, the lease is left to expire.
             self._next()
 
     def _while_it_lasts(self, asked: Asked) -> None:
@@ -54,7 +54,7 @@ class Leaser(Caller):
 
 
 def check_leases(replay: Replay, readers: Iterable[Reader]) -> None:
-    """Raise a Violation where a key went too early or too late, or where a watch misses something."""
+    """Raise Violation if a key was deleted too early or too late, or a watch misses a revision."""
     ends: dict[int, int] = {}
     bound: dict[bytes, int] = {}
     revision = 1
@@ -90,9 +90,11 @@ def _check_member(reader: Reader, bound: dict[bytes, int]) -> None:
     present = {pair.key: pair.lease for pair in reader.query(etcd.Range(b"\0", b"\0")).pairs}
     if present != bound:
         raise Violation(f"the keys of leases are {present}, and should be {bound}")
-    since, told = 1, []
+    since, revisions = 1, []
     while (page := reader.query(etcd.Changes(since, PAGE))).changes:
-        told += [change.pair.mod for change in page.changes]
+        revisions += [change.pair.mod for change in page.changes]
         since = page.revision + 1
-    if sorted(set(told)) != list(range(2, page.revision + 1)) or told != sorted(told):
-        raise Violation(f"a watch is told the revisions {told}, and there are those up to {page.revision}")
+    if sorted(set(revisions)) != list(range(2, page.revision + 1)) or revisions != sorted(revisions):
+        raise Violation(
+            f"a watch is told the revisions {revisions}, and there are those up to {page.revision}"
+        )

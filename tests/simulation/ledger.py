@@ -1,8 +1,8 @@
-"""Every event of the history that won, in order: what each watcher is held against.
+"""The committed events in order: the reference against which watchers are checked.
 
-Members apply the same entries at different times, some of them again after a crash. Whoever is first at
-an entry writes its events into the ledger; everybody after that must tell the same. In the end the
-ledger is held against a machine that applies the agreed log anew (`replay.py`).
+Members apply the same entries at different times, and again after a crash. The first to apply an entry
+records its events, and all later ones must produce the same. At the end, the ledger is checked against a
+replay of the committed log (`replay.py`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
 class Wish(NamedTuple):
-    """What a watcher wants: as it asks a member for it, and once more in words of our own."""
+    """A watcher's filter: as sent to a member, and as an independent predicate for checking."""
 
     filter: sse.Filter
     wants: Callable[[Event], bool]
@@ -44,17 +44,17 @@ WISHES: tuple[Wish, ...] = (
 
 
 class Ledger:
-    """The events of all revisions, as they were first told."""
+    """The events of all revisions, as first produced by any member."""
 
     def __init__(self) -> None:
         self.entries: dict[int, EventBatch] = {}
-        """By their last revision."""
+        """The event batches, by last revision."""
         self.events: list[Event] = []
         self._revisions: list[int] = []
 
-    def told(self, member: str, told: Sequence[EventBatch]) -> None:
-        """A member tells the events of a turn that it has saved."""
-        for entry in told:
+    def told(self, member: str, batches: Sequence[EventBatch]) -> None:
+        """Record the events that a member has applied and saved, or check them against the earlier record."""
+        for entry in batches:
             first = self.entries.setdefault(entry.last_revision, entry)
             if first is entry:
                 self._add(member, entry)
@@ -69,7 +69,7 @@ class Ledger:
             self._revisions.append(revision)
 
     def place_after(self, revision: int) -> int:
-        """Where the events that follow a revision begin."""
+        """The index in `events` of the first event after a revision."""
         return bisect_right(self._revisions, revision)
 
     def of(self, revision: int) -> list[Event]:
@@ -77,22 +77,23 @@ class Ledger:
         return self.events[self.place_after(revision - 1) : self.place_after(revision)]
 
     def next_wanted(self, wish: Wish, place: int) -> int:
-        """The place of the first event that is wanted from here on; the end if there is none."""
+        """The index of the first matching event from `place` on; the length of `events` if there is none."""
         while place < len(self.events) and not wish.wants(self.events[place]):
             place += 1
         return place
 
     def check_rendering(self) -> None:
-        """For each wish the members say what it wants, no more, and an id with each revision's last event."""
-        told = list(self.entries.values())
+        """Check that each filter renders exactly its events, with an id on the last of each revision."""
+        batches = list(self.entries.values())
         for wish in WISHES:
-            wanted = [event for event in self.events if wish.wants(event)]
-            last = {event.revision: at for at, event in enumerate(wanted)}
+            matching = [event for event in self.events if wish.wants(event)]
+            last = {event.revision: at for at, event in enumerate(matching)}
             ids = [
-                str(event.revision) if last[event.revision] == at else None for at, event in enumerate(wanted)
+                str(event.revision) if last[event.revision] == at else None
+                for at, event in enumerate(matching)
             ]
-            rendered = MessageParser().feed(sse.render(told, wish.filter))
+            rendered = MessageParser().feed(sse.render(batches, wish.filter))
             if [(message.event, message.id) for message in rendered] != [
-                (event.type, mark) for event, mark in zip(wanted, ids, strict=True)
+                (event.type, mark) for event, mark in zip(matching, ids, strict=True)
             ]:
                 raise Violation(f"{wish.filter} is not rendered as what it wants")

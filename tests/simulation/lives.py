@@ -1,7 +1,7 @@
-"""The lives of a member: it starts from what its disk holds, may be paused, and dies without a word.
+"""The life cycle of simulated members: start from disk, pause, and crash.
 
-Each life is an incarnation: nothing that was planned in one happens in the next. A paused member misses
-nothing; all that happened to it meanwhile happens at once when it goes on.
+Each start is a new incarnation, and events scheduled in one never run in the next. Events of a paused member
+are queued, and all run when it resumes.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ from tests.simulation.turns import Turns
 from tests.simulation.wires import Wires
 
 TICK_S, CALM_TICK_S = 0.02, 0.05
-"""How often a member looks at the time: without a leader, and with one, as under the shipped driver."""
+"""The tick interval without a leader and with one, as in the production driver."""
 CLUSTER_EPOCH_MS = 1_700_000_000_000
 WALL_CLOCKS_DIFFER_MS = 30_000
 RESTART_S = 0.5
-"""Whose process ended is started again within this time."""
-CAMPAIGNS = 0.01
-"""So probably, with each tick, a careless member campaigns although all is well."""
+"""The longest delay before a member that stopped itself is restarted."""
+CAMPAIGN_PROBABILITY = 0.01
+"""The probability per tick that a member campaigns needlessly, if `lets_lead` is disabled."""
 
 
 class Lives:
-    """Starts and ends the members of one run."""
+    """Starts and stops the members of one run."""
 
     def __init__(
         self,
@@ -72,13 +72,13 @@ class Lives:
         self.walls_ms = defaultdict[str, int](
             lambda: CLUSTER_EPOCH_MS + time.random.randrange(WALL_CLOCKS_DIFFER_MS)
         )
-        """What the wall clock of each member would have shown at time 0."""
+        """Each member's wall clock at simulated time 0."""
         self._saves: dict[str, SaveSchedule] = {}
         self.refused = 0
-        """How many members refused a damaged journal."""
+        """The number of members that rejected a damaged journal."""
 
     def start(self, name: str) -> None:
-        """Begin a life, unless there is one. Raises Violation if the disk is not as it has to be."""
+        """Start a member unless it is running. Raises Violation if it mishandles its disk."""
         node = self._nodes[name]
         if node.up or node.lost or node.gone or not self._open_journal(node):
             return
@@ -105,14 +105,14 @@ class Lives:
         node.on(node.incarnation, lambda: self._tick(node))
 
     def _open_journal(self, node: Node) -> bool:
-        """Whether the journal opens. One that is damaged must not, or has to be as if it were not."""
+        """Open the journal, and return whether that worked. Damage must be rejected or have no effect."""
         node.storage.notices_failure = self._care.notices_failed_sync
         try:
             node.journal = self._journal(node.name, node.storage)
-        except CorruptJournal as refusal:
+        except CorruptJournal as error:
             if node.intact is None:
-                raise Violation(f"{node.name} refuses a journal that nobody damaged: {refusal}") from refusal
-            self._time.note("refuse", node.name, refusal.name, refusal.offset)
+                raise Violation(f"{node.name} refuses a journal that nobody damaged: {error}") from error
+            self._time.note("refuse", node.name, error.name, error.offset)
             node.lost = True
             self.refused += 1
             return False
@@ -120,7 +120,9 @@ class Lives:
             self._time.note("start", node.name, type(failure.__cause__).__name__)
             self._start_again(node)
             return False
-        if node.intact is not None and _holds(node.journal) != _holds(self._journal(node.name, node.intact)):
+        if node.intact is not None and _contents(node.journal) != _contents(
+            self._journal(node.name, node.intact)
+        ):
             raise Violation(f"{node.name} starts from a damaged journal as if nothing had happened")
         node.intact = None
         return True
@@ -137,11 +139,11 @@ class Lives:
         snapshots = SnapshotStore(node.shelf_disk, "simulated")
         try:
             opened = open_member(node.journal, snapshots, node.folder, self._open_machine)
-        except StartupError as refusal:
-            raise Violation(f"{node.name} cannot start: {refusal}") from refusal
+        except StartupError as error:
+            raise Violation(f"{node.name} cannot start: {error}") from error
         node.machine = opened.machine
-        node.machine.on_events(lambda told: self._turns.told(node, told))
-        node.machine.on_replaced(lambda: _send_away(node))
+        node.machine.on_events(lambda batches: self._turns.told(node, batches))
+        node.machine.on_replaced(lambda: _cut_streams(node))
         node.machine.write_behind = True
         self._saves[node.name] = SaveSchedule(node.machine)
         node.reader = node.machine.local_reader()
@@ -160,12 +162,12 @@ class Lives:
         if node.replica.core.expelled is not None:
             self.retire(node.name)
             return
-        if not self._care.lets_lead and self._time.random.random() < CAMPAIGNS:
+        if not self._care.lets_lead and self._time.random.random() < CAMPAIGN_PROBABILITY:
             node.replica.elections._ask(transfer=True)
         node.kick()
 
     def crash(self, name: str) -> None:
-        """The machine loses its power, and with it what was not synced."""
+        """Cut a member's power, losing what it has not synced."""
         node = self._nodes[name]
         if node.up:
             self._end(node, "crash")
@@ -173,21 +175,21 @@ class Lives:
             self._disks.forget_state(node)
 
     def kill(self, name: str) -> None:
-        """The process ends; what it wrote is still there."""
+        """Kill a member's process; its unsynced writes stay in the page cache."""
         node = self._nodes[name]
         if node.up:
             self._end(node, "kill")
             self._disks.stop_process(node)
 
     def retire(self, name: str) -> None:
-        """The member was removed, or never let in: it stops for good."""
+        """Stop permanently a member that was removed or never admitted."""
         node = self._nodes[name]
         if node.up:
             self._end(node, "retire")
         node.gone = True
 
     def stop(self, node: Node, reason: str) -> None:
-        """The member ends itself, because its disk fails, and is started again from what is durable."""
+        """Stop a member whose disk failed, and restart it from what is durable."""
         self._end(node, reason)
         self._start_again(node)
 
@@ -214,7 +216,7 @@ class Lives:
         self._nodes[name].resume()
 
     def heal(self) -> None:
-        """Everybody is up and awake."""
+        """Start or resume every member."""
         for name, node in self._nodes.items():
             node.storage.mend()
             if node.up and node.paused:
@@ -222,12 +224,12 @@ class Lives:
             self.start(name)
 
 
-def _send_away(node: Node) -> None:
-    """Whoever listens here was not told what a snapshot passes over, and resumes."""
+def _cut_streams(node: Node) -> None:
+    """Cut a member's streams after a snapshot install, so that watchers resume and miss no events."""
     for stream in list(node.streams):
         stream.cut()
 
 
-def _holds(journal: Journal) -> tuple[object, ...]:
-    """All that a journal says."""
+def _contents(journal: Journal) -> tuple[object, ...]:
+    """A journal's term, vote and entries, for comparison."""
     return journal.term, journal.vote, journal.entries(journal.first_index)

@@ -1,8 +1,8 @@
-"""Users of locks: take one, keep it alive, write under it with its token, release it or let it expire.
+"""Simulated lock clients: they acquire, renew, write with the fencing token, and release or abandon a lock.
 
-A lock is a key: taking it is a put that expects no key, its token the revision of that put. Looked at in
-the end, revision by revision: nobody takes a lock that is held, tokens grow, none expires before its time,
-and whoever wrote with a token held the lock at that revision.
+A lock is a key, acquired by a put that expects it to be absent. Its token is that put's revision. The final
+checks: no held lock is acquired, tokens increase, no lock expires early, and every fenced write was made by
+the lock's holder at that revision.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ TTL_MS = 700
 
 
 class Locker(Caller):
-    """One user of one lock after another."""
+    """A client that uses one lock after another."""
 
     def __init__(self, world: World, name: str, *, pace_s: float = 0.15) -> None:
         super().__init__(world, name, pace_s=pace_s)
@@ -42,7 +42,7 @@ class Locker(Caller):
             elif choice < 0.8:
                 self._release()
             else:
-                self._token = 0  # Forgotten: it will expire.
+                self._token = 0  # Abandon the lock, so that it expires.
                 self._next()
 
     def _acquire(self) -> None:
@@ -79,14 +79,14 @@ class Locker(Caller):
 
 
 class Held(NamedTuple):
-    """A lock that somebody holds."""
+    """The token and expiry time of a held lock."""
 
     token: int
     expires_ms: int
 
 
 def check_locks(replay: Replay, ledger: Ledger) -> None:
-    """Raise a Violation where a lock was no lock."""
+    """Raise Violation if the committed log breaks mutual exclusion, fencing or a lock's TTL."""
     held: dict[str, Held] = {}
     last = dict.fromkeys(LOCKS, 0)
     for done in replay.done.values():

@@ -1,17 +1,17 @@
-"""Machines that run tasks, and users who submit them; what has to be true at every moment, and in the end.
+"""Simulated nodes that run tasks, clients that submit them, and the invariants of tasks.
 
-At every moment no task has two live processes. A process lives until it ends, or is ended: by the agent when
-it is told to, and by the keeper when its lease is over, whatever becomes of the agent. In the end every task
-that was taken has ended, with the result of an attempt that did end like that.
+No task may ever have two live processes. A process runs until it exits, the agent is told to stop it, or the
+supervisor kills it at lease expiry, which does not depend on the agent. At the end, every accepted task must
+have ended, with a result that one of its attempts produced.
 
 | fault      | the agent                       | its processes                  |
 |------------|---------------------------------|--------------------------------|
-| `cut off`  | is heard by nobody              | go on, until the lease is over |
-| `killed`   | starts again, and finds them    | go on, until the lease is over |
-| `crashed`  | starts again, and reports them  | are dead                       |
-| `paused`   | does nothing                    | do nothing either              |
+| `cut off`  | cannot reach any member         | run until their leases expire  |
+| `killed`   | restarts, and adopts them       | run until their leases expire  |
+| `crashed`  | restarts, and reports them      | are dead                       |
+| `paused`   | is frozen                       | are frozen too                 |
 
-Its clock runs up to a tenth too slow or too fast.
+Each node's clock runs up to 10 % slow or fast.
 """
 
 from __future__ import annotations
@@ -41,38 +41,38 @@ SYNC_S = 0.2
 ANSWER_S = 0.6
 LONGEST_S = 4.0
 LAST_SUBMIT_S = 16.0
-"""From the beginning; later ones might not end in time."""
+"""Seconds into the run after which no task is submitted, because it might not end in time."""
 
 Key = tuple[str, int]
-"""A task and its attempt."""
+"""A task id and an attempt number."""
 
 
 class Process(msgspec.Struct):
-    """A command that an agent was told to run."""
+    """A simulated attempt on a node."""
 
     assigned: Assigned
     until_s: float
-    """When its lease ends, by the clock of its machine."""
+    """When the attempt's lease expires, by its node's clock."""
     was_started: bool = False
     is_live: bool = False
     ended: Ended | None = None
 
 
 class Machine:
-    """One machine with an agent and a keeper."""
+    """A simulated node, with a model of its agent and supervisor."""
 
-    def __init__(self, yard: Yard, name: str, random: Random) -> None:
+    def __init__(self, fleet: Yard, name: str, random: Random) -> None:
         self.name = name
-        self._yard = yard
-        self._world = yard.world
+        self._fleet = fleet
+        self._world = fleet.world
         self._random = random
         self._speed = random.uniform(0.9, 1.1)
         self._processes: dict[Key, Process] = {}
         self._introduce = True
-        self._sent = self._taken = 0
-        """Numbers of syncs: an answer counts unless a later one was taken, or the agent began anew."""
-        self._entrance = ""
-        """The member it speaks with, as long as that one answers."""
+        self._sent = self._applied = 0
+        """Heartbeat numbers. A response is ignored after a later one was applied, or the agent restarted."""
+        self._relay_member = ""
+        """The member that receives this agent's heartbeats, for as long as it responds."""
         self._answered_s = 0.0
         self.is_up = True
         self.is_cut = self.is_paused = False
@@ -80,17 +80,17 @@ class Machine:
     def clock_s(self) -> float:
         return self._world.now * self._speed
 
-    # Talking
+    # Heartbeats
 
     def go(self) -> None:
         self._world.after(SYNC_S * self._random.uniform(0.5, 1.5), self.go)
-        self._keep()
+        self._enforce_leases()
         if self.is_up and not self.is_paused:
-            self._speak()
+            self._send_heartbeat()
 
-    def _speak(self) -> None:
+    def _send_heartbeat(self) -> None:
         capacity = {"cpu": 4 * tasks.CORE}
-        level = LEVEL if self._yard.services else msgspec.UNSET
+        level = LEVEL if self._fleet.services else msgspec.UNSET
         serving = [
             each.assigned for each in self._processes.values() if each.is_live and each.assigned.service
         ]
@@ -109,33 +109,33 @@ class Machine:
         self._sent += 1
         sent_s, number = self.clock_s(), self._sent
 
-        def answered(told: Told) -> None:
+        def answered(response: Told) -> None:
             if self.is_paused:
-                self._world.after(0.1, lambda: answered(told))
-            elif self.is_up and number > self._taken and not self.is_cut:
-                self._taken = number
-                self._hear(sync, sent_s, told)
+                self._world.after(0.1, lambda: answered(response))
+            elif self.is_up and number > self._applied and not self.is_cut:
+                self._applied = number
+                self._apply_response(sync, sent_s, response)
 
         if self._world.now - self._answered_s > ANSWER_S:
-            others = [name for name in self._world.names if name != self._entrance]
-            self._entrance = self._random.choice(others or self._world.names)
+            others = [name for name in self._world.names if name != self._relay_member]
+            self._relay_member = self._random.choice(others or self._world.names)
             self._answered_s = self._world.now
         if not self.is_cut:
-            self._yard.send(self._entrance, sync, answered)
+            self._fleet.send(self._relay_member, sync, answered)
 
-    def _hear(self, sync: Sync, sent_s: float, told: Told) -> None:
-        self._keep()
+    def _apply_response(self, sync: Sync, sent_s: float, response: Told) -> None:
+        self._enforce_leases()
         self._answered_s = self._world.now
-        self._introduce = told.introduce
-        until_s = sent_s + told.lease_ms / 1000
-        for noted in told.noted:
+        self._introduce = response.introduce
+        until_s = sent_s + response.lease_ms / 1000
+        for noted in response.noted:
             self._processes.pop((noted.task, noted.attempt), None)
-        stopped = {(stop.task, stop.attempt) for stop in told.stop}
-        granted = {(each.task, each.attempt) for each in told.granted}
+        stopped = {(stop.task, stop.attempt) for stop in response.stop}
+        granted = {(each.task, each.attempt) for each in response.granted}
         for held in sync.held:
             key = held.task, held.attempt
             process = self._processes.get(key)
-            if process is not None and told.lease_ms and key not in stopped:
+            if process is not None and response.lease_ms and key not in stopped:
                 process.until_s = max(
                     process.until_s,
                     until_s,
@@ -143,7 +143,7 @@ class Machine:
                 )
                 if key in granted and not (process.was_started or process.ended):
                     self._start(process)
-        for stop in told.stop:
+        for stop in response.stop:
             key = stop.task, stop.attempt
             if stop.cancelled:
                 if (process := self._processes.get(key)) is None:
@@ -151,31 +151,31 @@ class Machine:
                 self._end(process, 143)
             elif (process := self._processes.pop(key, None)) is not None:
                 process.is_live = False
-        for assigned in told.assigned:
+        for assigned in response.assigned:
             if until_s > self.clock_s():
-                self._take_on(assigned, until_s)
+                self._accept(assigned, until_s)
 
-    def _take_on(self, assigned: Assigned, until_s: float) -> None:
+    def _accept(self, assigned: Assigned, until_s: float) -> None:
         key = assigned.task, assigned.attempt
         if key in self._processes:
             return
         self._processes[key] = process = Process(assigned, until_s)
         if assigned.granted and assigned.attempt == 1 and assigned.token % 8 == 0:
-            process.ended = Ended(*key, started=False)  # Something long was before it.
+            process.ended = Ended(*key, started=False)  # Returned, as if queued behind a long task.
         elif assigned.granted:
             self._start(process)
 
-    # Running
+    # Processes
 
     def _start(self, process: Process) -> None:
         process.is_live = process.was_started = True
         self._world.note("run", self.name, process.assigned.task, process.assigned.attempt)
-        self._yard.begins(self, process)
+        self._fleet.begins(self, process)
         if process.assigned.service:
             return
         code = 0 if self._world.healed_at or self._random.random() < 0.8 else 1
-        if self._yard.lasts_s is not None:
-            self._world.after(self._yard.lasts_s, lambda: self._ends(process, 0))
+        if self._fleet.lasts_s is not None:
+            self._world.after(self._fleet.lasts_s, lambda: self._ends(process, 0))
             return
         mean_s = 0.05 if self._world.healed_at else self._random.choice((0.05, 0.5, 4.0))
         self._world.after(
@@ -196,19 +196,19 @@ class Machine:
             result = f'"{self.name}/{attempt}"' if code == 0 else ""
             process.ended = Ended(task, attempt, code, result=result)
             if code == 0:
-                self._yard.succeeded.add((task, f"{self.name}/{attempt}"))
+                self._fleet.succeeded.add((task, f"{self.name}/{attempt}"))
 
-    def _keep(self) -> None:
-        """End what no lease covers; the keeper does so at the very moment."""
+    def _enforce_leases(self) -> None:
+        """Kill the processes whose leases have expired, as the supervisor does."""
         for process in self._processes.values():
             if process.is_live and self.clock_s() >= process.until_s and self._world.care.lease:
                 self._end(process, None)
 
     def runs(self, task: str) -> list[int]:
-        """The attempts of a task that live here now."""
+        """The attempt numbers of a task that are running on this node."""
         if self.is_paused:
             return []
-        self._keep()
+        self._enforce_leases()
         return [
             process.assigned.attempt
             for process in self._processes.values()
@@ -216,7 +216,7 @@ class Machine:
         ]
 
     def instances(self):
-        """The service of each instance that lives here now."""
+        """The service of each instance that is running on this node."""
         return [
             each.assigned.service
             for each in self._processes.values()
@@ -226,7 +226,7 @@ class Machine:
     # Faults
 
     def suffer(self) -> str:
-        """One fault; what it was."""
+        """Inject one random fault, schedule its recovery, and return its name."""
         fault = self._random.choice(("cut off", "cut off", "killed", "crashed", "paused"))
         after_s = self._random.choice((0.2, 1.0, 2.5, 4.0))
         if fault == "cut off":
@@ -235,7 +235,7 @@ class Machine:
             self.is_paused = True
         else:
             self.is_up = False
-            self._taken = self._sent
+            self._applied = self._sent
             for process in self._processes.values() if fault == "crashed" else ():
                 self._end(process, None)
         self._world.after(after_s, self.recover)
@@ -244,7 +244,7 @@ class Machine:
     def recover(self) -> None:
         if self.is_paused:
             self.is_paused = False
-            self._keep()
+            self._enforce_leases()
         self.is_cut, self.is_up = False, True
 
 
@@ -253,7 +253,7 @@ def _unknown(task: str, attempt: int) -> Assigned:
 
 
 class Yard(Caller):
-    """All machines, and what is true of them together."""
+    """All simulated task nodes, and the check that no task runs twice among them."""
 
     def __init__(self, world: World, count: int, *, services: bool = False) -> None:
         super().__init__(world, "yard", pace_s=1.2)
@@ -262,14 +262,14 @@ class Yard(Caller):
         self.planning = Planning(world)
         self.machines = [Machine(self, f"m{number}", self.random) for number in range(1, count + 1)]
         self.succeeded: set[tuple[str, str]] = set()
-        """Tasks, each with the result of an attempt that ended well."""
+        """The (task, result) pair of every successful attempt."""
         self.faults: Counter[str] = Counter()
         self.began = 0
         self.lasts_s: float | None = None
-        """How long every command runs; else they differ."""
+        """A fixed duration for every command; None for random durations."""
 
     def go(self) -> None:
-        """Let something happen to a machine, now and then."""
+        """Inject a fault into a random node, and schedule the next one."""
         if not self.stopped:
             self.faults[self.random.choice(self.machines).suffer()] += 1
             self.world.after(self.random.expovariate(1 / self.pace_s), self.go)
@@ -286,7 +286,7 @@ class Yard(Caller):
             machine.recover()
 
     def begins(self, machine: Machine, process: Process) -> None:
-        """Raises Violation if another attempt of the task lives anywhere."""
+        """Record an attempt's start. Raises Violation if the task or singleton already runs elsewhere."""
         self.began += 1
         task = process.assigned.task
         living = [(each.name, attempt) for each in self.machines for attempt in each.runs(task)]
@@ -296,26 +296,26 @@ class Yard(Caller):
             raise Violation(f"the singleton runs twice, the second time on {machine.name}")
 
     def send(self, member: str, sync: Sync, answered: Callable[[Told], None]) -> None:
-        """To a member, which passes it on to the leader it knows; the answer goes the same way."""
+        """Send a heartbeat through a member to the leader that it knows, and the response back."""
         world = self.world
-        entrance = world.nodes[member]
-        entrance.later(forward_s(world), lambda: self._pass_on(entrance, sync, answered))
+        relay = world.nodes[member]
+        relay.later(forward_s(world), lambda: self._pass_on(relay, sync, answered))
 
-    def _pass_on(self, entrance: Node, sync: Sync, answered: Callable[[Told], None]) -> None:
-        leader = entrance.replica.core.leader
+    def _pass_on(self, relay: Node, sync: Sync, answered: Callable[[Told], None]) -> None:
+        leader = relay.replica.core.leader
         if leader is None:
             return
         world = self.world
 
-        def back(told: list[Told]) -> None:
-            if leader == entrance.name or self._is_linked(leader, entrance.name):
-                entrance.later(
-                    forward_s(world), lambda: world.after(forward_s(world), partial(answered, told[0]))
+        def back(response: list[Told]) -> None:
+            if leader == relay.name or self._is_linked(leader, relay.name):
+                relay.later(
+                    forward_s(world), lambda: world.after(forward_s(world), partial(answered, response[0]))
                 )
 
-        if leader == entrance.name or self._is_linked(entrance.name, leader):
+        if leader == relay.name or self._is_linked(relay.name, leader):
             node = world.nodes[leader]
-            node.later(forward_s(world), lambda: self.planning.hear(leader, [sync], entrance.name, back))
+            node.later(forward_s(world), lambda: self.planning.hear(leader, [sync], relay.name, back))
 
     def _is_linked(self, sender: str, receiver: str) -> bool:
         link = self.world.wires.links.get(frozenset((sender, receiver)))
@@ -323,12 +323,12 @@ class Yard(Caller):
 
 
 class Submitter(Caller):
-    """A user of tasks."""
+    """A client that submits, cancels and retries tasks."""
 
     def __init__(self, world: World, name: str) -> None:
         super().__init__(world, name, pace_s=0.4)
         self.taken: list[str] = []
-        """The submissions that were acknowledged."""
+        """The ids of the acknowledged submissions."""
 
     def go(self) -> None:
         if self.stopped or self.world.now - self.world.began > LAST_SUBMIT_S:
@@ -350,20 +350,20 @@ class Submitter(Caller):
 
 
 def all_ended(node: Node) -> bool:
-    """Whether a member knows of no open task, other than instances of services."""
+    """Whether a member's state has no unfinished task, other than service instances."""
     opened = node.reader.at_once(open_tasks)[1]
     return all(node.reader.query(tasks.Show(tasks.name_of(each.id))).service for each in opened)
 
 
-def check_tasks(yard: Yard, submitters: list[Submitter], ledger: Ledger, node: Node) -> None:
-    """Raise a Violation if a task was lost, ended twice, or has a result that no attempt had."""
+def check_tasks(fleet: Yard, submitters: list[Submitter], ledger: Ledger, node: Node) -> None:
+    """Raise Violation if a task was lost, ended twice, or has a result that no attempt produced."""
     for submitter in submitters:
         for name in submitter.taken:
             states = node.reader.query(tasks.List(id=name, limit=1000)).items
             if not states:
                 raise Violation(f"submission {name} is lost")
             for task in states:
-                _check_result(yard, node, task)
+                _check_result(fleet, node, task)
     over: set[str] = set()
     for event in ledger.events:
         if event.type == "tasks.ended":
@@ -374,7 +374,7 @@ def check_tasks(yard: Yard, submitters: list[Submitter], ledger: Ledger, node: N
             over -= set(event.fields["tasks"])
 
 
-def _check_result(yard: Yard, node: Node, task: tasks.Task) -> None:
+def _check_result(fleet: Yard, node: Node, task: tasks.Task) -> None:
     detail = node.reader.query(tasks.Show(task.id))
-    if detail.state == "succeeded" and (task.id, detail.result) not in yard.succeeded:
+    if detail.state == "succeeded" and (task.id, detail.result) not in fleet.succeeded:
         raise Violation(f"task {task.id} succeeded with {detail.result}, which no attempt has said")

@@ -1,7 +1,7 @@
-"""Seeds that once found something: run by the unit tests for ever.
+"""Regression seeds: each once found a bug, and the unit tests always run them.
 
-A seed is a path through the code as it was; changes to the simulation lead it elsewhere. So what it found is
-written down as well, and where a directed schedule (`schedules.py`) can say the same, it says it better.
+A change to the code or the simulation can lead a seed down another path, so each also records what it found.
+A directed schedule (`schedules.py`) is the better regression test where one is possible.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 class NamedSeed(NamedTuple):
-    """A seed, and why it is kept."""
+    """A regression seed, and the bug that it found."""
 
     name: str
     seed: int

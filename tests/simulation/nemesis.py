@@ -1,4 +1,4 @@
-"""Who does the faults of `faults.py`, one after another: those of the plan, as often as it says."""
+"""Injects the faults of `faults.py`, with the weights and spacing of the run's plan."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.simulation.world import World
 
 
 class Nemesis:
-    """Does one fault of the plan after another, until it is stopped."""
+    """Injects one random fault after another, until it is stopped."""
 
     def __init__(self, world: World, plan: Plan) -> None:
         self.world = world

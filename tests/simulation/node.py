@@ -1,7 +1,7 @@
-"""One machine of the simulated cluster: its disk, its member's life, and whether that wakes up in time.
+"""One node of the simulated cluster: its disks, its current incarnation, and a check for missed wakeups.
 
-A step is taken only when somebody asks for it: that is what makes the shipped driver quick, and what
-it may get wrong. So where nobody asks, the simulation takes a step all the same, and it has to be in vain.
+A replica steps only when an input requests it. That makes the production driver fast, but a missing request
+would stall it. So when no step is scheduled, the simulation takes one anyway and checks that it does nothing.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from tests.simulation.storage import SimulatedStorage
 from tests.simulation.timeline import Timeline
 
 GATHER_S = 0.0005
-"""So long at most, an input waits for others of the same turn."""
+"""The longest time that an input waits to be batched with others into one turn."""
 
 
 class Listening(Protocol):
     """An open stream of events."""
 
-    def tell(self, told: Sequence[EventBatch]) -> None: ...
+    def tell(self, batches: Sequence[EventBatch]) -> None: ...
 
     def cut(self) -> None: ...
 
 
 class Shelving(Protocol):
-    """What a member's life has to do with snapshots."""
+    """The snapshot handling of one incarnation of a member."""
 
     keeper: SnapshotManager
 
@@ -50,30 +50,30 @@ class Shelving(Protocol):
 
 
 class Node:
-    """One machine: a disk that outlives crashes and, while it runs, a replica on it."""
+    """A simulated host: disks that survive crashes, and a replica while it is running."""
 
     stop: Callable[[str], None]
-    """Ends this life, for a reason."""
+    """Stops the current incarnation, given a reason."""
     turn: Callable[[], None]
-    """What is done when the inputs of a moment have gathered."""
+    """Runs one turn, which processes the batched inputs."""
 
     def __init__(self, name: str, folder: Path, time: Timeline, first: Configuration) -> None:
         self.name = name
         self.first = first
-        """What it knows of the members as long as its log tells nothing."""
+        """The initial configuration, used until the log contains one."""
         self._time = time
         self.folder = folder
         self.earlier = folder.with_name(f"{name}-earlier")
         self.storage = SimulatedStorage()
         self.shelf_disk = SimulatedStorage()
-        """Where its snapshots are."""
+        """The disk that holds the node's snapshots."""
         self.incarnation = 0
         self.intact: SimulatedStorage | None = None
-        """The disk as it was before a bit of it changed."""
+        """A copy of the journal's disk from before a bit was flipped."""
         self.lost = False
-        """It refused to start from a damaged disk, and stays down."""
+        """Whether the node rejected its damaged journal, and so stays down."""
         self.gone = False
-        """It was removed from the cluster, and has stopped."""
+        """Whether the node was removed from the cluster and has stopped."""
         self.up = False
         self.replica: Replica
         self.journal: Journal
@@ -83,21 +83,21 @@ class Node:
         self.begin_life()
 
     def begin_life(self) -> None:
-        """What a process knows when it starts."""
+        """Reset the in-memory state for a new incarnation."""
         self.paused = self.failed = False
         self.missed: list[Callable[[], None]] = []
         self.writing: Write | None = None
         self.stuck: list[tuple[int, bytes]] = []
-        """Entries handed over, but not applied yet."""
+        """Committed entries that are not applied yet."""
         self.trouble: dict[str, str] = {}
         self.streams: list[Listening] = []
-        """The open streams of this life."""
+        """The open event streams of this incarnation."""
         self.kicked = self.running = self.waking = False
-        """A turn is planned; is under way; and is planned for news that wait for company."""
+        """Whether a turn is scheduled, is running, and is scheduled for a delayed commit notice."""
         self.stepped_at = self._time.now
 
     def on(self, incarnation: int, event: Callable[[], None]) -> None:
-        """Run an event of one life: not after its crash, and later if the member is paused."""
+        """Run an event of an incarnation: dropped after its crash, and deferred while it is paused."""
         if self.up and self.incarnation == incarnation:
             if self.paused:
                 self.missed.append(lambda: self.on(incarnation, event))
@@ -108,40 +108,41 @@ class Node:
                 raise Violation(f"{self.name}: {violation}") from violation
 
     def later(self, delay: float, event: Callable[[], None]) -> None:
-        """Plan an event of this life."""
+        """Schedule an event for the current incarnation."""
         self._time.after(delay, partial(self.on, self.incarnation, event))
 
     def resume(self) -> None:
-        """What happened during a pause happens now."""
+        """End a pause, and run the events that were deferred during it."""
         missed, self.missed, self.paused = self.missed, [], False
         for event in missed:
             event()
 
     def kick(self) -> None:
-        """Plan a turn, in which a step concludes the inputs until then."""
+        """Schedule a turn to process the pending inputs, unless one is scheduled."""
         if not self.kicked:
             self.kicked = True
             self.later(GATHER_S * self._time.random.random(), self.turn)
 
     def fail(self, reason: str) -> None:
-        """Going on could lose data: nothing more is concluded, and the process ends in a moment."""
+        """Stop processing immediately, because continuing could lose data, and exit shortly after."""
         self.failed = True
         self.later(0.01 * self._time.random.random(), lambda: self.stop(reason))
 
     def close(self) -> None:
-        """Let go of the state; the disk keeps what it has."""
+        """Close the state machine and its reader, leaving the files in place."""
         self.reader.close()
         self.machine.close()
 
     def miss_no_step(self) -> None:
-        """A step that nobody asked for has nothing to do."""
+        """Raise Violation if the replica has work to do but no turn is scheduled."""
         if not self.kicked and not self.failed and (undone := self.left_undone()):
             raise Violation(f"{self.name} was not woken, but has left undone: {undone}")
 
     def left_undone(self) -> str:
-        """What a step would do now, though none is planned; empty if it would do nothing.
+        """Take an unscheduled step, and describe the work that it found; empty if there was none.
 
-        The step is taken as of the last one: what is due by the passing of time is for the next tick.
+        The step uses the time of the previous one, because work that falls due with time belongs to the next
+        tick.
         """
         replica, journal = self.replica, self.journal
         if replica._tick_needed or self._may_commit():
@@ -160,13 +161,13 @@ class Node:
         return ", ".join(what for what, is_left in undone.items() if is_left)
 
     def _may_commit(self) -> bool:
-        """Whether a majority has, as far as PySyncObj was told, what this leader has not committed."""
+        """Whether this leader has an uncommitted entry that PySyncObj knows a quorum to have."""
         core, log = self.replica.core, self.journal
         if not core.is_leader:
             return False
         engine = core.engine
         matched = [engine._SyncObj__raftMatchIndex[node] for node in engine._SyncObj__otherNodes]
         majority = (len(matched) + 1) // 2 + 1
-        most = sorted([*matched, log.synced_index])[-majority]
-        index = min(most, log.synced_index)
+        quorum_index = sorted([*matched, log.synced_index])[-majority]
+        index = min(quorum_index, log.synced_index)
         return bool(index > core.engine.commit_index and log.term_at(index) == core.term)

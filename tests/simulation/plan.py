@@ -1,8 +1,8 @@
-"""What kind of run a seed is: how many members and users, which faults, how often (swarm testing).
+"""The parameters of a run, drawn from its seed: members, clients, faults and sizes (swarm testing).
 
-A run with every fault at once finds little: a crash hides what a pause would have shown. So each seed draws
-the faults that it uses at all, from one to all of them, with weights of its own, rare or dense; and the sizes
-that decide where things are cut. All of it follows from the seed alone (and from `--members`, where given).
+A run with every fault finds little, because a crash hides what a pause would have shown. So each seed draws
+its own subset of faults, their weights and rate, and the sizes of appends, segments and snapshots. Only
+`--members` overrides the seed.
 """
 
 from __future__ import annotations
@@ -42,37 +42,37 @@ USUAL_WEIGHTS: Mapping[str, float] = {
     "promote": 3,
     "remove": 5,
 }
-"""Every fault by name, and how often it happens where all of them do."""
+"""The default relative frequency of each fault, by name."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """The circumstances of one run."""
+    """The parameters of one run."""
 
     members: int = 3
     append_bytes: int = 2_000
     segment_bytes: int = 40_000
     cache_bytes: int = 8_000
     snapshot_log_bytes: int = 10_000
-    """After so much log, members make a snapshot."""
+    """The log growth after which a member takes a snapshot."""
     spacing_s: float = 0.5
-    """Between two faults, on average."""
+    """The mean time between two faults."""
     weights: Mapping[str, float] = field(default_factory=lambda: dict(USUAL_WEIGHTS))
-    """The faults that happen, and how often in comparison."""
+    """The enabled faults, with their relative frequencies."""
     pace: float = 1.0
-    """How long users wait, compared with what is usual: longer with more members, to keep runs short."""
+    """A factor on the clients' pauses; larger with more members, to keep runs short."""
     clients: int = 4
     lockers: int = 2
     chatters: int = 3
     watchers: int = 5
     machines: int = 0
-    """Machines that run tasks."""
+    """The number of nodes that run tasks."""
     services: bool = False
-    """Whether they also run services."""
+    """Whether the task nodes also run services."""
     leasers: int = 0
-    """Users of etcd's leases."""
+    """The number of clients of etcd leases."""
     few_events_kept: bool = False
-    """So few that watchers who rest come too late."""
+    """Whether events are compacted so early that slow watchers miss some."""
 
     @property
     def timings(self) -> Timings:
@@ -84,7 +84,7 @@ class Plan:
 
     @property
     def batch_bytes(self) -> int:
-        """An entry has half the bytes of an append at most, as in the driver; its envelope needs some."""
+        """The payload limit of an entry: half an append, as in the driver, less its envelope."""
         return self.append_bytes // 2 - 200
 
     def __str__(self) -> str:
@@ -94,7 +94,7 @@ class Plan:
 
 
 def drawn(seed: int, members: int | None = None) -> Plan:
-    """The plan of a seed."""
+    """Draw the plan of a seed."""
     random = Random(f"plan {seed}")
     size = random.choices((3, 5, 1), (6, 3, 1))[0]
     return Plan(
@@ -111,7 +111,7 @@ def drawn(seed: int, members: int | None = None) -> Plan:
         chatters=random.randint(2, 4),
         watchers=random.randint(3, 6),
         few_events_kept=random.random() < 0.33,
-        # Drawn apart, so that a seed without machines is the same as before there were any.
+        # Separate generators, so that these choices do not shift the others of a seed.
         machines=Random(f"machines {seed}").choice((0, 2, 3)),
         services=Random(f"services {seed}").random() < 0.5,
         leasers=Random(f"leases {seed}").choice((0, 0, 0, 2)),

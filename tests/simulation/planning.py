@@ -1,8 +1,8 @@
-"""The planning of tasks on each member while it leads: what the shipped scheduler does, on virtual time.
+"""The task scheduler of each simulated leader, on virtual time.
 
-Board, placement and the leader's talk with agents are the shipped ones (`raftos/control`). Here is only their
-order (`raftos/scheduler/loop.py`): claim the term, build the board, then plan round after round; and for what
-agents say: note it, have it agreed on, confirm that this member still leads, answer.
+The cache, placement and heartbeat tracker are the production ones (`raftos/scheduler`). This module replaces
+only their loop (`raftos/scheduler/loop.py`): claim the term, load the cache, then plan in rounds. A heartbeat
+is recorded, its commands committed and leadership confirmed before the response.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.simulation.world import World
 LOOK_S = 0.02
 ROUND_S = 0.1
 PROPOSED_S = 6.0
-"""So long a proposal may be under way, and be handed from one leader to the next."""
+"""The timeout of a proposal, during which it may be forwarded from one leader to the next."""
 DOWN_AFTER_MS = 1_500
 
 Reply = Callable[[list[Told]], None]
@@ -45,10 +45,10 @@ class Planning(Caller):
 
     def go(self) -> None:
         for node in self.world.nodes.values():
-            node.on(node.incarnation, partial(self._look, node))
+            node.on(node.incarnation, partial(self._follow_role, node))
         self.world.after(LOOK_S, self.go)
 
-    def _look(self, node: Node) -> None:
+    def _follow_role(self, node: Node) -> None:
         core, known = node.replica.core, self._leading.get(node.name)
         if known is not None and not known.is_current():
             del self._leading[node.name]
@@ -57,13 +57,13 @@ class Planning(Caller):
             leading.begin()
 
     def hear(self, member: str, syncs: Sequence[Sync], via: str, reply: Reply) -> None:
-        """What agents say arrives at a member that may lead."""
+        """Deliver heartbeats to a member, which drops them unless it is a ready leader."""
         leading = self._leading.get(member)
         if leading is not None and leading.agents is not None and leading.is_current():
             leading.answer(leading.agents, syncs, via, reply)
 
     def propose(self, node: Node, commands: Sequence[Command], answered: Callable[[object], None]) -> None:
-        """Propose commands at a member; nothing is said if it loses its life."""
+        """Propose commands at a member. `answered` is not called if the member crashes."""
         requests = [encode_request(self.request_id(), command) for command in commands]
         for command in commands:
             self.world.note("plan", node.name, type(command).__name__)
@@ -77,21 +77,21 @@ class Planning(Caller):
 
 
 class Leading:
-    """One member in one term as the leader."""
+    """The scheduler of one member during one term as leader."""
 
     def __init__(self, planning: Planning, node: Node) -> None:
         self.agents: HeartbeatTracker | None = None
         self._planning = planning
         self._world = planning.world
         self._node = node
-        self._life = node.incarnation
+        self._incarnation = node.incarnation
         self._term = node.replica.core.term
         self._began_s = self._world.now
-        self._board = SchedulerCache()
+        self._cache = SchedulerCache()
 
     def is_current(self) -> bool:
         core = self._node.replica.core
-        return self._node.incarnation == self._life and core.is_leader and core.term == self._term
+        return self._node.incarnation == self._incarnation and core.is_leader and core.term == self._term
 
     def begin(self) -> None:
         name = self._node.name
@@ -105,12 +105,12 @@ class Leading:
             self._build()
 
     def _build(self) -> None:
-        node, board = self._node, self._board
+        node, cache = self._node, self._cache
         _, opened = node.reader.at_once(lambda db: (open_submissions(db), open_tasks(db), everyone(db)))
-        board.load(*opened, self._time_ms())
+        cache.load(*opened, self._time_ms())
         node.machine.on_events(self._follow)
         self.agents = HeartbeatTracker(
-            board,
+            cache,
             self._term,
             leading_s=self._began_s,
             down_after_ms=DOWN_AFTER_MS,
@@ -121,36 +121,36 @@ class Leading:
     def _time_ms(self) -> int:
         return self._node.replica.cluster_time_ms(self._world.now)
 
-    def _follow(self, told: Sequence[events.EventBatch]) -> None:
+    def _follow(self, batches: Sequence[events.EventBatch]) -> None:
         if not self.is_current():
-            return  # As the scheduler's: later the state may be replaced, and the board would miss events.
-        for each in told:
-            for name in self._board.follow(each):
+            return  # As in production: the state may be replaced later, so the cache would miss events.
+        for each in batches:
+            for name in self._cache.follow(each):
                 _, agent = self._node.reader.at_once(lambda db, name=name: found(db, name))  # type: ignore[misc]
-                self._board.forget(name) if agent is None else self._board.know(agent)
+                self._cache.forget(name) if agent is None else self._cache.know(agent)
 
-    def _round(self, known: HeartbeatTracker) -> None:
-        """Plan, and wait for the answer before the next round."""
+    def _round(self, tracker: HeartbeatTracker) -> None:
+        """Run a planning round, and schedule the next once its commands have a result."""
         if not self.is_current():
             return
-        self._board.release_due(self._time_ms())
-        commands = known.tick(self._world.now)
-        if assignments := placement.plan(self._board, self._time_ms()):
+        self._cache.release_due(self._time_ms())
+        commands = tracker.tick(self._world.now)
+        if assignments := placement.plan(self._cache, self._time_ms()):
             commands.append(tasks.Assign(self._term, tuple(assignments)))
-        elif stolen := stealing.plan(self._board, self._time_ms()):
+        elif stolen := stealing.plan(self._cache, self._time_ms()):
             commands.append(tasks.Recall(self._term, tuple(stolen)))
         if self._node.machine.tallies[SERVICES]:
             _, services = self._node.reader.at_once(read_services)
-            commands += ServicePlanner(known, self._term).plan(services, self._time_ms())
-        again = partial(self._node.later, ROUND_S, lambda: self._round(known))
+            commands += ServicePlanner(tracker, self._term).plan(services, self._time_ms())
+        again = partial(self._node.later, ROUND_S, lambda: self._round(tracker))
         if commands:
             self._planning.propose(self._node, commands, lambda _: again())
         else:
             again()
 
-    def answer(self, known: HeartbeatTracker, syncs: Sequence[Sync], via: str, reply: Reply) -> None:
-        """Note, agree, confirm, answer; an agent that is not answered asks again."""
-        commands = known.receive(syncs, via, self._world.now)
+    def answer(self, tracker: HeartbeatTracker, syncs: Sequence[Sync], via: str, reply: Reply) -> None:
+        """Record heartbeats, commit their commands, confirm leadership, and respond unless that fails."""
+        commands = tracker.receive(syncs, via, self._world.now)
         open_steps = 1 + bool(commands)
 
         def done(value: object) -> None:
@@ -159,7 +159,7 @@ class Leading:
                 return
             open_steps -= 1
             if not open_steps and self.is_current():
-                reply([known.answer(sync) for sync in syncs])
+                reply([tracker.answer(sync) for sync in syncs])
 
         confirm(self._world, self._node.name, done)
         if commands:
@@ -167,7 +167,7 @@ class Leading:
 
 
 def forward_s(world: World) -> float:
-    """How long a message between two members, or a member and an agent, is on its way."""
+    """A random one-way delay between two members, or between a member and an agent."""
     return world.random.choice((0.001, 0.001, 0.005, 0.05)) * (1 + world.random.random())
 
 

@@ -1,10 +1,10 @@
-"""What was found wrong in PySyncObj 0.3.17, finding by finding, and where it is shown to be repaired.
+"""The PySyncObj findings: bugs in version 0.3.17, each with the tests that show it is fixed here.
 
-A repair that the simulation can leave out has a name: that of a rule of the guard (`Rules`) or of a care
-(`Care`). Left out, a directed schedule or a few seeds have to notice. The others cannot be left out: the
-design has no place for the fault any more, and tests hold that.
+A fix that the simulation can disable is named after its switch in `Rules` or `Care`. With it disabled, a
+directed schedule or a few seeds must find a violation. The other bugs are impossible by design, and only
+tests cover them.
 
-`python -m tests.simulation --without list` prints the table, `--without NUMBER` leaves one repair out.
+`python -m tests.simulation --without list` prints the table, and `--without NUMBER` disables one fix.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from tests.simulation.schedules import SCHEDULES
 
 
 class Repair(NamedTuple):
-    """One finding: what the engine does by itself, and who holds that we do not."""
+    """One PySyncObj finding: the library's bug, and the tests of its fix."""
 
     number: int
     wrong: str
     name: str | None
-    """The rule or the care to leave out, or None: there is nothing to leave out."""
+    """The switch in `Rules` or `Care` that disables the fix; None if it cannot be disabled."""
     tests: tuple[str, ...]
-    """As `file::name`, the files below `tests/`."""
+    """Test ids as `file::name`, relative to `tests/`."""
 
 
 _UNIT = "unit/consensus/"
@@ -251,12 +251,12 @@ CARES = tuple(care.name for care in fields(Care))
 
 
 def numbered(text: str) -> Repair | None:
-    """The repair of the finding that `text` is the number of."""
+    """The finding whose number is `text`, if any."""
     return next((repair for repair in REPAIRS if text == str(repair.number)), None)
 
 
 def nothing_to_leave_out(repair: Repair) -> str:
-    """What `--without NUMBER` says where the fault cannot come back by leaving something out."""
+    """The output of `--without NUMBER` for a fix that cannot be disabled."""
     return "\n".join(
         (
             f"finding {repair.number}: {repair.wrong}",
@@ -267,7 +267,7 @@ def nothing_to_leave_out(repair: Repair) -> str:
 
 
 def listing() -> Iterator[str]:
-    """Every repair, and then the rules and cares that answer no finding, with what shows each."""
+    """Yield the lines of `--without list`: each finding, then the other safeguards, with their tests."""
     yield "The findings about PySyncObj, the rule or care that can be left out, and where it is shown:"
     yield ""
     for repair in REPAIRS:

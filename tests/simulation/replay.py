@@ -1,6 +1,6 @@
-"""The history that won, once more: a machine of its own applies the agreed log from the beginning.
+"""Replays the committed log on a fresh state machine.
 
-What users were told, what watchers were told and what members keep is held against it.
+The clients' results, the watchers' events and the members' tables are checked against the replay.
 """
 
 from __future__ import annotations
@@ -24,32 +24,32 @@ from raftos.state.machine import Machine
 from tests.simulation.history import History, Violation
 from tests.simulation.ledger import Ledger
 
-PIECE = 97
-"""So many entries are applied at once; members apply them in other pieces."""
+BATCH_ENTRIES = 97
+"""Entries per apply batch in the replay, which differs from the members' batching."""
 
 _NAMES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite_%'"
 _decode_entry = msgspec.msgpack.Decoder(tuple[int, int, int, list[tuple[bytes, msgspec.Raw]]]).decode
 
 
 class Done(NamedTuple):
-    """A command of the agreed log with its result, when it was applied for the first time."""
+    """A committed command, with the result of its first application."""
 
     command: Command
     result: Result
     revision: int
-    """The command's own, if it succeeded; else that of the one before."""
+    """The command's revision if it succeeded; otherwise the previous revision."""
     time_ms: int
     wall_ms: int
-    """The date that people are shown."""
+    """The wall-clock time shown to users for this command."""
 
     @property
     def value(self) -> dict[str, Any] | None:
-        """What it was answered, if it succeeded."""
+        """The command's return value; None if it was rejected."""
         return self.result.value if isinstance(self.result, Ok) else None
 
 
 class Replay:
-    """All commands in order, with their results and their events."""
+    """All committed commands in order, with their results and events."""
 
     def __init__(self, history: History, folder: Path, domains: Sequence[Domain]) -> None:
         self.done: dict[bytes, Done] = {}
@@ -59,8 +59,8 @@ class Replay:
         machine = Machine(folder, cluster_id="simulated", domains=domains)
         machine.on_events(self.told.extend)
         indexes = range(1, max(history.committed) + 1)
-        for start in range(0, len(indexes), PIECE):
-            entries = [(index, history.committed[index]) for index in indexes[start : start + PIECE]]
+        for start in range(0, len(indexes), BATCH_ENTRIES):
+            entries = [(index, history.committed[index]) for index in indexes[start : start + BATCH_ENTRIES]]
             for (_, payload), results in zip(entries, machine.apply(entries), strict=True):
                 self._note(payload, results)
         if machine.revision != self._revision:
@@ -84,18 +84,18 @@ class Replay:
                 )
 
     def check_answers(self, history: History) -> None:
-        """Users were answered what the agreed log says."""
+        """Check that every client received the result that the replay gives."""
         for asked in history.asked:
             if asked.result is not None and self.done[asked.id].result != asked.result:
                 raise Violation(f"{asked.command} was answered {asked.result}, but did {self.done[asked.id]}")
 
     def check_ledger(self, ledger: Ledger) -> None:
-        """Members told their watchers what the agreed log says, and all of it."""
+        """Check that the members produced exactly the events of the replay."""
         if self.told != list(ledger.entries.values()):
             raise Violation("what members told is not what the agreed log tells")
 
     def check_tables(self, folder: Path) -> None:
-        """A member keeps the same rows in every table, those of the search index among them."""
+        """Check that a member has the same rows as the replay in every table, including the search index."""
         ours, theirs = dict(_tables(self.folder)), dict(_tables(folder))
         differing = [name for name in ours | theirs if ours.get(name) != theirs.get(name)]
         if differing:
@@ -107,6 +107,7 @@ def _tables(folder: Path) -> Iterator[tuple[str, bytes]]:
     with closing(sqlite3.connect(current_file(folder))) as db:
         for (name,) in db.execute(_NAMES).fetchall():
             digest = blake2b(digest_size=16)
-            for row in db.execute(f'SELECT * FROM "{name}"'):  # noqa: S608 - SQLite names it so itself.
+            # The name comes from SQLite's schema
+            for row in db.execute(f'SELECT * FROM "{name}"'):  # noqa: S608
                 digest.update(repr(row).encode())
             yield name, digest.digest()

@@ -1,4 +1,4 @@
-"""The rules of chat rooms once more, in plain lists, and the agreed log and all members held against them."""
+"""A reference model of chat rooms, against which the committed log and every member are checked."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Said:
 
 @dataclass
 class Room:
-    """A room with all messages it ever had; those before `first` are forgotten."""
+    """A room with all messages it ever had; those before `first` are trimmed."""
 
     create: Create
     said: list[Said] = field(default_factory=list)
@@ -48,11 +48,11 @@ class Room:
 
 
 Outcome = dict[str, Any] | str
-"""What a command is answered, or the code of its refusal."""
+"""A command's return value, or the code of its rejection."""
 
 
 class Rooms:
-    """All rooms, and how each command ends in them."""
+    """The model of all rooms, which predicts the outcome of each command."""
 
     def __init__(self) -> None:
         self.rooms: dict[str, Room] = {}
@@ -67,12 +67,12 @@ class Rooms:
         }
 
     def check(self, done: Done) -> None:
-        """Apply a command; it has to have ended as it does here."""
+        """Apply a command to the model, and check that its real outcome matches."""
         rule = self._rules.get(type(done.command))
         if rule is None:
             return
-        is_there = isinstance(done.command, Create) or done.command.room in self.rooms  # type: ignore[attr-defined]
-        expected = rule(done.command, done) if is_there else "not_found"
+        exists = isinstance(done.command, Create) or done.command.room in self.rooms  # type: ignore[attr-defined]
+        expected = rule(done.command, done) if exists else "not_found"
         found = done.result.code if isinstance(done.result, Rejected) else done.value
         if found != expected:
             raise Violation(f"in a chat room {done} should have ended as {expected}")
@@ -139,7 +139,7 @@ class Rooms:
 
 
 def check_chat(replay: Replay, ledger: Ledger, readers: list[Reader]) -> None:
-    """Raise a Violation where the rooms are not what was promised."""
+    """Raise Violation if the chat's results, events, history or search differ from the model."""
     _check_once(replay)
     _check_posted(replay, ledger)
     rooms = Rooms()
@@ -152,7 +152,7 @@ def check_chat(replay: Replay, ledger: Ledger, readers: list[Reader]) -> None:
 
 
 def _check_once(replay: Replay) -> None:
-    """No text is asked for twice, so none may be there twice."""
+    """Check that no message was posted twice; every request has a unique text."""
     posted = [
         done.command.text for done in replay.done.values() if isinstance(done.command, Post) and done.value
     ]
@@ -161,7 +161,7 @@ def _check_once(replay: Replay) -> None:
 
 
 def _check_posted(replay: Replay, ledger: Ledger) -> None:
-    """The events of a room count its messages from 1, without a gap, each in the revision of its post."""
+    """Check that each room's events number its messages from 1 without gaps, one per successful post."""
     last: dict[str, int] = {}
     for event in ledger.events:
         if event.type == "chat.posted":
@@ -175,16 +175,16 @@ def _check_posted(replay: Replay, ledger: Ledger) -> None:
 
 
 def _check_history(reader: Reader, name: str, room: Room) -> None:
-    """A member holds exactly what the rules leave."""
+    """Check that a member's history of a room equals the model's."""
     found = reader.query(History(name, limit=1_000))
     expected = [
         chat.Message(
             sequence,
             said.post.sender,
             said.text,
-            _shown(said.sent_wall_ms),
+            _iso_time(said.sent_wall_ms),
             said.post.reply_to,
-            None if said.edited_wall_ms is None else _shown(said.edited_wall_ms),
+            None if said.edited_wall_ms is None else _iso_time(said.edited_wall_ms),
             not said.text,
         )
         for sequence, said in enumerate(room.said[room.first - 1 :], room.first)
@@ -195,16 +195,18 @@ def _check_history(reader: Reader, name: str, room: Room) -> None:
         )
 
 
-def _shown(wall_ms: int) -> str:
+def _iso_time(wall_ms: int) -> str:
     moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=wall_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _check_search(reader: Reader, rooms: Rooms) -> None:
-    """Searching finds a message by its present text, if it is kept, and by no other."""
+    """Check that a search for a message's original text finds it only if it is retained and unchanged."""
     for name, room in rooms.rooms.items():
         for sequence, said in list(enumerate(room.said, 1))[-20::4]:
-            there = [sequence] if room.message(sequence) is said and said.text == said.post.text else []
+            expected = [sequence] if room.message(sequence) is said and said.text == said.post.text else []
             found = reader.query(Search(said.post.text.split()[0], room=name))
-            if [message.sequence for message in found.items] != there:
-                raise Violation(f"searching {name} for {said.post.text!r} finds {found.items}, not {there}")
+            if [message.sequence for message in found.items] != expected:
+                raise Violation(
+                    f"searching {name} for {said.post.text!r} finds {found.items}, not {expected}"
+                )

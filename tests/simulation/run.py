@@ -1,4 +1,4 @@
-"""One seed: start, load, faults, healing, and the final reckoning."""
+"""Runs one seed: startup, load with faults, healing, and the final checks."""
 
 from __future__ import annotations
 
@@ -40,27 +40,27 @@ from tests.simulation.workload import Client
 from tests.simulation.world import World
 
 FAULTS_S = 22.0
-"""From the beginning: so long things go wrong."""
-WHOLE_S = 30.0
-"""So long a run takes, healing and reckoning included."""
+"""How long faults are injected, from the start of the run."""
+RUN_S = 30.0
+"""The length of a run, including healing and the final checks."""
 RECOVERY_S = 6.0
-"""So soon after the healing writes through every member succeed, and all that is due was done and told."""
+"""The time after healing by which every member must accept writes, and all due work and events be done."""
 TASKS_S = 30.0
-"""So long a task may take that has to be given up once more, and rests before it is tried again."""
+"""The time after healing by which every task must end; allows for one more loss and its backoff."""
 CALM_S = 1.0
-"""So long, at the end, one leader has to lead without a break."""
+"""How long leadership must be stable at the end of a run."""
 
 
 @dataclass(frozen=True)
 class Report:
-    """What one run did, and the fingerprint of its trace."""
+    """The statistics of one run, and the fingerprint of its trace."""
 
     fingerprint: str
     virtual_s: float
     faults: Counter[str]
-    """How many of each kind happened."""
+    """The number of injected faults, by kind."""
     counts: dict[str, int]
-    """What users asked, members did and watchers were told."""
+    """Counts of what clients, members and watchers did, by label."""
 
 
 def simulate(
@@ -74,7 +74,7 @@ def simulate(
 ) -> Report:
     """Run one seed. Raises Violation."""
     plan, care = plan or drawn(seed, members), care or Care()
-    folder = Path(tempfile.mkdtemp(prefix="raftos-sim-", dir=_quick_folder()))
+    folder = Path(tempfile.mkdtemp(prefix="raftos-sim-", dir=_ram_folder()))
     try:
         with circumstances(plan, care):
             return _run(World(seed, folder, plan=plan, rules=rules, care=care, trace=trace), plan, folder)
@@ -85,9 +85,9 @@ def simulate(
 def _run(world: World, plan: Plan, folder: Path) -> Report:
     try:
         users = Users(world, plan)
-        _faulty_time(world, users, plan)
-        _reckoning(world, users)
-        _look_back(world, folder / "replay")
+        _run_with_faults(world, users, plan)
+        _check_recovery(world, users)
+        _check_against_replay(world, folder / "replay")
         if users.yard is not None:
             check_tasks(users.yard, users.submitters, world.ledger, _members(world)[0])
     finally:
@@ -113,7 +113,7 @@ def _counts(world: World, users: Users) -> dict[str, int]:
 
 @contextmanager
 def circumstances(plan: Plan, care: Care) -> Iterator[None]:
-    """Have the limits of the plan, which are the same on all members, and what is not taken care of."""
+    """Patch in the plan's limits and the bugs of the disabled safeguards during the block."""
     kept = {"KEEP_REVISIONS": 40, "SWEEP_INDEXES": 16} if plan.few_events_kept else {}
     checks: dict[str, object] = {} if care.checks_journal else {"split_body": unchecked_body}
     with (
@@ -127,7 +127,7 @@ def circumstances(plan: Plan, care: Care) -> Iterator[None]:
 
 @contextmanager
 def _set(module: ModuleType, **limits: object) -> Iterator[None]:
-    """Have these in a module for a while."""
+    """Override a module's globals during the block."""
     before = {name: getattr(module, name) for name in limits}
     vars(module).update(limits)
     try:
@@ -136,13 +136,13 @@ def _set(module: ModuleType, **limits: object) -> Iterator[None]:
         vars(module).update(before)
 
 
-def _quick_folder() -> str | None:
-    """Memory where there is some: the runs lose nothing by it."""
-    return "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108 - a fresh folder inside
+def _ram_folder() -> str | None:
+    """A RAM-backed directory for the run's files, if the host has one."""
+    return "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108 - a new directory is created inside
 
 
 class Users:
-    """Who uses the cluster of one run."""
+    """The simulated clients, watchers and task nodes of one run."""
 
     def __init__(self, world: World, plan: Plan) -> None:
         pace_s = 0.06 * plan.pace
@@ -176,7 +176,7 @@ class Users:
         ]
 
 
-def _faulty_time(world: World, users: Users, plan: Plan) -> None:
+def _run_with_faults(world: World, users: Users, plan: Plan) -> None:
     nemesis = Nemesis(world, plan)
     for go in [user.go for user in (*users.callers, users.upkeep)] + [each.go for each in users.watchers]:
         world.after(0.3, go)
@@ -188,7 +188,7 @@ def _faulty_time(world: World, users: Users, plan: Plan) -> None:
     world.heal()
     if users.yard is not None:
         users.yard.heal()
-    _recovers(world, lambda: _is_settled(world), "all members being those of one configuration")
+    _await_recovery(world, lambda: _is_settled(world), "all members being those of one configuration")
     for watcher in users.watchers:
         watcher.calm_down()
     world.run(1.0)
@@ -197,7 +197,7 @@ def _faulty_time(world: World, users: Users, plan: Plan) -> None:
 
 
 def _is_settled(world: World) -> bool:
-    """Whether a leader is known by all of its configuration, and who belongs to none has stopped."""
+    """Whether every remaining node is in the leader's configuration. Retires nodes never admitted."""
     known = world.configuration()
     if known is None:
         return False
@@ -207,29 +207,33 @@ def _is_settled(world: World) -> bool:
     return all(known.peer(name) is not None for name in world.names)
 
 
-def _reckoning(world: World, users: Users) -> None:
-    """After healing everything is as it was promised, within one bound."""
+def _check_recovery(world: World, users: Users) -> None:
+    """Check that the healed cluster recovers and converges within the time limits."""
     _probe(world)
     if users.yard is not None:
-        world.run_until(lambda: _ends_all(world), TASKS_S, "the end of every task", since=world.healed_at)
+        world.run_until(
+            lambda: _all_tasks_ended(world), TASKS_S, "the end of every task", since=world.healed_at
+        )
         if users.yard.services:
             converged = partial(have_converged, users.yard)
             world.run_until(
                 converged, TASKS_S, "the desired instances of every service", since=world.healed_at
             )
         assert world.healed_at is not None
-        world.healed_at = max(world.healed_at, world.now - RECOVERY_S / 2)  # All else goes on from here.
-    _recovers(world, lambda: users.upkeep.is_done, "doing all that was due")
+        world.healed_at = max(world.healed_at, world.now - RECOVERY_S / 2)  # Allow time for the rest.
+    _await_recovery(world, lambda: users.upkeep.is_done, "doing all that was due")
     users.upkeep.stopped = True
     nodes = _members(world)
     last = max(node.machine.applied_index for node in nodes)
-    _recovers(world, lambda: all(n.machine.applied_index >= last for n in nodes), "catching up after healing")
-    _recovers(
+    _await_recovery(
+        world, lambda: all(n.machine.applied_index >= last for n in nodes), "catching up after healing"
+    )
+    _await_recovery(
         world,
         lambda: all(watcher.is_complete for watcher in users.watchers),
         "telling every watcher everything",
     )
-    _calm_down(world)
+    _check_stable_leader(world)
     _check_configurations(world)
     if len({(node.machine.applied_index, node.machine.state_hash) for node in nodes}) != 1:
         raise Violation(
@@ -237,32 +241,32 @@ def _reckoning(world: World, users: Users) -> None:
         )
 
 
-def _ends_all(world: World) -> bool:
-    """Whether the leader knows of no open task."""
+def _all_tasks_ended(world: World) -> bool:
+    """Whether the leader has no unfinished task."""
     leader = world.leader()
     return leader is not None and all_ended(world.nodes[leader])
 
 
-def _recovers(world: World, condition: Callable[[], bool], what: str) -> None:
-    """Raises Violation unless this comes in time after the healing, whatever else had to come before it."""
+def _await_recovery(world: World, condition: Callable[[], bool], what: str) -> None:
+    """Run until the condition holds. Raises Violation if that takes over `RECOVERY_S` since healing."""
     world.run_until(condition, RECOVERY_S, what, since=world.healed_at)
 
 
 def _members(world: World) -> list[Node]:
-    """All but those that are gone for good."""
+    """The nodes that are not permanently gone."""
     return [world.nodes[name] for name in world.names]
 
 
 def _check_configurations(world: World) -> None:
-    """Everybody knows the same members."""
+    """Check that all members have the same configuration."""
     known = {name: world.nodes[name].replica.core.configuration for name in world.names}
     if len(set(known.values())) > 1:
         raise Violation(f"members know different configurations: {known}")
 
 
-def _calm_down(world: World) -> None:
-    """One leader leads, and its term is everybody's, until the end."""
-    world.run(max(0.5, world.began + WHOLE_S - CALM_S - world.now))
+def _check_stable_leader(world: World) -> None:
+    """Check that all members keep the same leader and term until the end of the run."""
+    world.run(max(0.5, world.began + RUN_S - CALM_S - world.now))
     leader = world.leader()
     if leader is None:
         raise Violation("nobody leads at the end")
@@ -282,14 +286,16 @@ def _probe(world: World) -> None:
     done: list[str] = []
     for name in world.names:
         probes.write("probe", lambda name=name: done.append(name), first=name)  # type: ignore[misc]
-    _recovers(world, lambda: len(done) == len(world.names), "a write through every member after healing")
+    _await_recovery(
+        world, lambda: len(done) == len(world.names), "a write through every member after healing"
+    )
     probes_written = [write for write in world.history.writes if write.key == "probe"]
     if any(write.ended is None for write in probes_written):
         raise Violation("a write after healing was not acknowledged")
 
 
-def _look_back(world: World, folder: Path) -> None:
-    """Hold what was promised, told and kept against the agreed log, applied anew."""
+def _check_against_replay(world: World, folder: Path) -> None:
+    """Check the results, events and members' states against a replay of the committed log."""
     nodes = _members(world)
     replay = Replay(world.history, folder, world.domains)
     replay.check_answers(world.history)

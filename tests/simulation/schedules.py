@@ -1,7 +1,8 @@
-"""Directed schedules: for a repair that random seeds need long to miss, the shortest way to miss it.
+"""Directed schedules: short scripted scenarios for bugs that random seeds take long to find.
 
-With all rules and all care a schedule ends quietly; with the one left out that it is about, it raises
-the Violation which that prevents. Timing still comes from a seed, so a schedule tries a few.
+With all safeguards enabled a schedule passes; with its own disabled, it raises the Violation that the
+safeguard prevents. Timing still comes from a seed, so each schedule tries a few. A is the leader, and B and C
+are followers.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def _old_entries_again(world: World, client: Client, a: str, b: str, c: str) -> 
 
 
 def _late_acknowledgement(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """An acknowledgement that B gave in an earlier term turns up late, naming an index of this one."""
+    """An acknowledgement from B's earlier term arrives late, with an index of the current term."""
     term = world.nodes[a].replica.core.term
     world.wires.stall(a, b)
     world.wires.stall(a, c)
@@ -74,7 +75,7 @@ def _late_acknowledgement(world: World, client: Client, a: str, b: str, c: str) 
 
 
 def _forgotten_acknowledgement(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A and B have a write in memory when both lose their power; C never heard of it."""
+    """A and B lose power while a write is only in their memory; C never received it."""
     world.wires.cut_pair(a, c)
     world.disks.slow[a] = world.disks.slow[b] = 1.0
     written = client.write("key0", lambda: None, first=a)
@@ -87,7 +88,7 @@ def _forgotten_acknowledgement(world: World, client: Client, a: str, b: str, c: 
 
 
 def _deaf_member(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """C hears nobody for a while but is heard by all: the healthy leader stays."""
+    """C receives nothing for a while but can still send: the healthy leader must stay."""
     del client
     term = world.nodes[a].replica.core.term
     world.wires.stall(a, c)
@@ -102,7 +103,7 @@ def _deaf_member(world: World, client: Client, a: str, b: str, c: str) -> None:
 
 
 def _new_leader_reads_early(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """B takes over without knowing that the last write was committed, and is asked at once."""
+    """B becomes leader without knowing that the last write committed, and immediately gets a read."""
     world.wires.cut_pair(a, c)
     written = client.write("key0", lambda: None, first=a)
     length = world.nodes[b].journal.last_index + 1
@@ -117,7 +118,7 @@ def _new_leader_reads_early(world: World, client: Client, a: str, b: str, c: str
 
 
 def _joined_round(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A round of confirmations is under way when a write is acknowledged; C asks after that."""
+    """A write is acknowledged during a read barrier's round; a later read at C must not join that round."""
     world.disks.slow[c] = 0.5
     client.read(a, "key0", lambda: None)
     barriers = world.nodes[a].replica.barriers
@@ -136,7 +137,7 @@ def _joined_round(world: World, client: Client, a: str, b: str, c: str) -> None:
 
 
 def _deposed_leader_reads(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A is cut off, another leads and writes; A's link to one of them comes back, and A is asked."""
+    """A is partitioned while a new leader commits a write; then A regains one link and gets a read."""
     world.wires.cut_pair(a, b)
     world.wires.cut_pair(a, c)
     world.run_until(lambda: world.leader() in {b, c}, 3, "an election")
@@ -151,14 +152,14 @@ def _deposed_leader_reads(world: World, client: Client, a: str, b: str, c: str) 
 
 
 def _bridge(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """B sees A and C, who do not see each other: the healthy leader stays, and writes go on."""
+    """A and C reach only B: the healthy leader must stay, and writes must succeed."""
     world.wires.cut_pair(a, c)
     _keeps_leading(world, a)
     write(world, client, "key0", first=b)
 
 
 def _flapping_link(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """The link between A and C comes and goes all the time: the healthy leader stays, and writes go on."""
+    """The link between A and C flaps: the healthy leader must stay, and writes must succeed."""
     for _ in range(30):
         world.wires.cut_pair(a, c)
         world.run(0.06)
@@ -169,7 +170,7 @@ def _flapping_link(world: World, client: Client, a: str, b: str, c: str) -> None
 
 
 def _late_transfer(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """B is told to take over, but hears the answers of the others only after A has given up handing over."""
+    """B campaigns for a leadership transfer, but gets the responses only after A has abandoned it."""
     del client
     leader = world.nodes[a]
     leader.replica.transfer(world.now, object(), b, world.now + 2.0)
@@ -191,7 +192,7 @@ def _keeps_leading(world: World, a: str) -> None:
 
 
 def _killed_before_the_sync(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """B is killed between writing and syncing, starts again, and acknowledges; then its power fails."""
+    """B is killed between write and fsync, restarts and acknowledges the entry, and then loses power."""
     world.wires.cut_pair(a, c)
     world.disks.slow[b] = 5.0
     written = client.write("key0", lambda: None, first=a)
@@ -211,7 +212,7 @@ def _killed_before_the_sync(world: World, client: Client, a: str, b: str, c: str
 
 
 def _flipped_bit(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A bit of B's journal changes while B is down: B stays down, and the others go on."""
+    """A bit of B's journal flips while B is down: B must stay down, and the others continue."""
     del a, c
     world.lives.crash(b)
     world.disks.flip_bit(world.nodes[b])
@@ -220,7 +221,7 @@ def _flipped_bit(world: World, client: Client, a: str, b: str, c: str) -> None:
 
 
 def _failed_sync(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A and B have a write whose sync fails on B; then both lose their power, and A does not come back."""
+    """B's fsync of a write fails; then A and B lose power, and B restarts without A."""
     world.wires.cut_pair(a, c)
     world.nodes[b].storage.fail_next_sync(Random(1))
     written = client.write("key0", lambda: None, first=a)
@@ -259,7 +260,7 @@ SCHEDULES: dict[str, Schedule] = {
 
 
 def left_out(name: str) -> tuple[Rules, Care]:
-    """All rules and all care but one."""
+    """The rules and safeguards with the named one disabled."""
     rules, care = Rules(), Care()
     if name in {rule.name for rule in fields(Rules)}:
         return replace(rules, **{name: False}), care
@@ -267,7 +268,7 @@ def left_out(name: str) -> tuple[Rules, Care]:
 
 
 def found(about: str) -> str | None:
-    """What the directed schedules say when a rule or a care is left out; None if they find nothing."""
+    """The first violation that a directed schedule finds with this safeguard disabled, or None."""
     for name, schedule in SCHEDULES.items():
         if schedule.about == about and (finding := schedule.finding(*left_out(about))):
             return f"{name}: {finding}"

@@ -1,4 +1,4 @@
-"""Directed schedules about members that come and go, and about snapshots."""
+"""Directed schedules for membership changes and snapshots. A is the leader; B and C are followers."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tests.simulation.workload import Client
 from tests.simulation.world import World
 
 SMALL = Plan(segment_bytes=1_000, cache_bytes=1_000, snapshot_log_bytes=10**9)
-"""Logs are trimmed where a schedule says so, and have many segments for it."""
+"""A plan with small journal segments and no automatic snapshots, so that schedules control trimming."""
 
 
 def _two_changes_at_once(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A, cut off with two learners, makes voters of both: three of five, while B and C are two of three."""
+    """A, partitioned with two learners, promotes both: three of five, while B and C are two of three."""
     d, e = learner(world), learner(world)
     for other in (b, c):
         isolate(world, other, a, d, e)
@@ -31,8 +31,8 @@ def _two_changes_at_once(world: World, client: Client, a: str, b: str, c: str) -
     survives(world, client)
 
 
-def _learners_agree_alone(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A has two learners that acknowledge, while B and C hear nothing."""
+def _only_learners_acknowledge(world: World, client: Client, a: str, b: str, c: str) -> None:
+    """A's two learners acknowledge a write, while B and C receive nothing."""
     d, e = learner(world), learner(world)
     for other in (b, c):
         isolate(world, other, a, d, e)
@@ -44,7 +44,7 @@ def _learners_agree_alone(world: World, client: Client, a: str, b: str, c: str) 
 
 
 def _removed_and_still_answering(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """An acknowledgement of C is on its way while A removes C."""
+    """An acknowledgement from C is in flight while A removes C."""
     del client, b
     leader, link = world.nodes[a], world.wires.links[frozenset((a, c))]
     late = Acknowledged(leader.replica.core.term, leader.journal.last_index + 1, True, False)
@@ -59,7 +59,7 @@ def _removed_and_still_answering(world: World, client: Client, a: str, b: str, c
 
 
 def _restarted_after_growing(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """Of five voters three have a write; then all stop, and only the other two start again."""
+    """Three of five voters have a write; then all crash, and only the other two restart."""
     d, e = voter(world), voter(world)
     others = [b, c] if world.leader() == a else [a, b]
     kept = [name for name in (a, b, c, d, e) if name not in others]
@@ -77,7 +77,7 @@ def _restarted_after_growing(world: World, client: Client, a: str, b: str, c: st
 
 
 def _lone_voter_whose_sync_fails(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A is the only voter, and D learns from it; A's disk fails to sync what A has sent already."""
+    """A is the only voter and D a learner; A's fsync fails for entries that it has already sent."""
     d = learner(world)
     for other in (b, c):
         world.change(Remove(other))
@@ -94,7 +94,7 @@ def _lone_voter_whose_sync_fails(world: World, client: Client, a: str, b: str, c
 
 
 def _snapshot(world: World, name: str) -> Stored:
-    """A member makes a snapshot of what it has applied."""
+    """Have a member take a snapshot of its applied state, and return it."""
     made: list[Stored] = []
     node = world.nodes[name]
     node.shelf.keeper.want(node.machine.applied_index, made.append)  # type: ignore[arg-type]
@@ -103,7 +103,7 @@ def _snapshot(world: World, name: str) -> Stored:
 
 
 def _trim(world: World, name: str) -> None:
-    """A member's log forgets what its snapshot has."""
+    """Take a snapshot on a member, and trim its log up to that index."""
     node = world.nodes[name]
     stored = _snapshot(world, name)
     node.journal.trim(min(stored.header.index, node.journal.synced_index))
@@ -111,7 +111,7 @@ def _trim(world: World, name: str) -> None:
 
 
 def _snapshot_for_a_strayed_leader(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A led alone for a while, and what it appended then is replaced; what it lacks is trimmed elsewhere."""
+    """A appends entries while partitioned; the others overwrite and trim them, so A needs a snapshot."""
     for other in (b, c):
         world.wires.cut_pair(a, other)
     for _ in range(30):
@@ -124,8 +124,8 @@ def _snapshot_for_a_strayed_leader(world: World, client: Client, a: str, b: str,
     survives(world, client)
 
 
-def _snapshot_of_members_not_agreed_on(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A appends a change that only it has, and makes a snapshot, which C installs; then A is lost."""
+def _snapshot_of_uncommitted_configuration(world: World, client: Client, a: str, b: str, c: str) -> None:
+    """A takes a snapshot while a membership change is uncommitted; C installs it, and A crashes."""
     world.lives.crash(c)
     for _ in range(40):
         write(world, client, "key0", first=a)
@@ -140,18 +140,18 @@ def _snapshot_of_members_not_agreed_on(world: World, client: Client, a: str, b: 
     survives(world, client)
 
 
-def _carry(world: World, giver: str, taker: str, stored: Stored) -> None:
-    """A snapshot arrives, however it came."""
-    file = world.nodes[giver].shelf.keeper._snapshots.read(stored.name, 0, stored.size_bytes)
-    keeper = world.nodes[taker].shelf.keeper
-    incoming = keeper._snapshots.incoming(stored.name, len(file))
+def _copy_snapshot(world: World, sender: str, receiver: str, stored: Stored) -> None:
+    """Copy a snapshot from one member to another directly, bypassing the network."""
+    file = world.nodes[sender].shelf.keeper._snapshots.read(stored.name, 0, stored.size_bytes)
+    snapshot_manager = world.nodes[receiver].shelf.keeper
+    incoming = snapshot_manager._snapshots.incoming(stored.name, len(file))
     incoming.write(0, file)
-    keeper._arrived(incoming.complete())
+    snapshot_manager._arrived(incoming.complete())
     world.run(0.5)
 
 
-def _snapshot_of_what_is_there(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """B starts with all of the log and little of the state, hears nobody, and a snapshot arrives late."""
+def _snapshot_older_than_the_log(world: World, client: Client, a: str, b: str, c: str) -> None:
+    """B restarts, isolated, with its whole log but no state, and then receives an old snapshot."""
     world.lives.crash(c)
     stored = _snapshot(world, a)
     for _ in range(5):
@@ -163,7 +163,7 @@ def _snapshot_of_what_is_there(world: World, client: Client, a: str, b: str, c: 
     node.earlier.unlink(missing_ok=True)
     world.disks.forget_all(node)
     world.lives.start(b)
-    _carry(world, a, b, stored)
+    _copy_snapshot(world, a, b, stored)
     world.lives.crash(a)
     world.lives.start(c)
     world.wires.heal()
@@ -174,7 +174,7 @@ def _snapshot_of_what_is_there(world: World, client: Client, a: str, b: str, c: 
 
 
 def _restarted_beside_a_snapshot(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A and B have a snapshot and acknowledged writes after it, and lose their power."""
+    """A and B lose power with a snapshot and acknowledged writes after it."""
     world.lives.crash(c)
     for name in (a, b):
         _snapshot(world, name)
@@ -190,7 +190,7 @@ MEMBER_SCHEDULES: dict[str, Schedule] = {
     "learners agree alone": Schedule(
         "learners_apart",
         "was acknowledged that n. alone of all voters has",
-        _learners_agree_alone,
+        _only_learners_acknowledge,
         range(6),
         SMALL,
     ),
@@ -208,11 +208,13 @@ MEMBER_SCHEDULES: dict[str, Schedule] = {
     "snapshot of members not agreed on": Schedule(
         "snapshots_as_agreed",
         "members know different configurations",
-        _snapshot_of_members_not_agreed_on,
+        _snapshot_of_uncommitted_configuration,
         range(6),
         SMALL,
     ),
-    "snapshot of what is there": Schedule("keeps_tail", FORKED, _snapshot_of_what_is_there, range(6), SMALL),
+    "snapshot of what is there": Schedule(
+        "keeps_tail", FORKED, _snapshot_older_than_the_log, range(6), SMALL
+    ),
     "restarted beside a snapshot": Schedule(
         "trusts_journal", FORKED, _restarted_beside_a_snapshot, range(6), SMALL
     ),

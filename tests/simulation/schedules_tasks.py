@@ -1,4 +1,4 @@
-"""Directed schedules about tasks: why a machine needs a lease, and a leader its term."""
+"""Directed schedules for tasks, which show why nodes need leases and task commands need a term."""
 
 from __future__ import annotations
 
@@ -12,37 +12,37 @@ from tests.simulation.world import World
 TWICE = r"task .* has 2 live attempts"
 
 
-def _yard(world: World) -> Yard:
-    """One machine that is known to the leader, and one that is not yet."""
-    yard = Yard(world, 2)
-    yard.lasts_s = 60.0
-    yard.planning.go()
-    for machine in yard.machines:
+def _start_fleet(world: World) -> Yard:
+    """Start two task nodes, of which the second is still partitioned and so not registered."""
+    fleet = Yard(world, 2)
+    fleet.lasts_s = 60.0
+    fleet.planning.go()
+    for machine in fleet.machines:
         machine.go()
-    yard.machines[1].is_cut = True
+    fleet.machines[1].is_cut = True
     world.run(1.0)
-    return yard
+    return fleet
 
 
 def _cut_off_machine(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """Nobody hears the machine any more, so its task begins on the other one."""
+    """A node is partitioned, so its task is started on the other node."""
     del client, a, b, c
-    yard = _yard(world)
+    fleet = _start_fleet(world)
     Submitter(world, "submitter").command(Submit(Spec(("work",))), lambda _: None)
-    world.run_until(lambda: yard.began == 1, 5, "the start of a task")
-    first, second = yard.machines
+    world.run_until(lambda: fleet.began == 1, 5, "the start of a task")
+    first, second = fleet.machines
     first.is_cut, second.is_cut = True, False
-    world.run_until(lambda: yard.began == 2, 5, "the start on another machine")
+    world.run_until(lambda: fleet.began == 2, 5, "the start on another machine")
 
 
 def _late_verdict(world: World, client: Client, a: str, b: str, c: str) -> None:
-    """A leader gives up a task that has not started, but is alone by then; the next one has it started.
+    """A partitioned leader declares an unstarted attempt lost, while the next leader lets it start.
 
-    The first one hands its verdict over as soon as it finds the others again.
+    The old leader's `tasks.Lose` is forwarded to the new one when the partition heals.
     """
     del client
-    yard = _yard(world)
-    first, second = yard.machines
+    fleet = _start_fleet(world)
+    first, second = fleet.machines
     first.is_cut = True
     world.run(0.3)
     Submitter(world, "submitter").command(Submit(Spec(("work",), ports=("web",))), lambda _: None)
@@ -50,10 +50,10 @@ def _late_verdict(world: World, client: Client, a: str, b: str, c: str) -> None:
     isolate(world, a, b, c)
     world.run(0.5)
     first.is_cut = False
-    world.run_until(lambda: yard.began == 1, 5, "the start under the next leader")
+    world.run_until(lambda: fleet.began == 1, 5, "the start under the next leader")
     second.is_cut = False
     world.run(0.7)
-    # For a moment, which its lease covers, it does not hear that it is to stop.
+    # Partition the node briefly, within its lease, so that it misses the stop order.
     first.is_cut = True
     for other in (b, c):
         world.wires.unstall(a, other)

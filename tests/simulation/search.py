@@ -1,7 +1,7 @@
-"""Many seeds over many processes, in order: what came of each does not depend on who ran it.
+"""Runs many seeds on a process pool. Outcomes come in seed order, and do not depend on the worker.
 
-A seed needs a process to itself while it runs (PySyncObj's clock and some limits are a module's), and nothing
-of it stays behind for the next.
+A worker runs one seed at a time, because PySyncObj's clock and some limits are module globals. No state
+carries over to the next seed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.simulation.run import Report, simulate
 
 @dataclass(frozen=True)
 class Settings:
-    """What all seeds of one search share."""
+    """The settings shared by all seeds of one search."""
 
     rules: Rules = field(default_factory=Rules)
     care: Care = field(default_factory=Care)
@@ -39,7 +39,7 @@ class Settings:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of one seed: a report, or what went wrong."""
+    """The result of one seed: a report, or an error message in `wrong`."""
 
     seed: int
     report: Report | None
@@ -48,13 +48,13 @@ class Outcome:
 
 
 def silence() -> None:
-    """Members say much in a run, and nobody reads it."""
+    """Disable the members' logging."""
     logging.disable(logging.CRITICAL)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
 
 
 def run(settings: Settings, seed: int) -> Outcome:
-    """One seed, here. An exception that is no Violation is no less a finding."""
+    """Run one seed in this process. Any exception counts as a failure, not only Violation."""
     began = time.process_time()
     report, wrong = None, ""
     try:
@@ -67,13 +67,13 @@ def run(settings: Settings, seed: int) -> Outcome:
         )
     except Violation as violation:
         wrong = str(violation)
-    except Exception:  # noqa: BLE001 - whatever the shipped code raises, the seed has to be named
+    except Exception:  # noqa: BLE001 - report the seed whatever the code under test raises
         wrong = traceback.format_exc()
     return Outcome(seed, report, wrong, time.process_time() - began)
 
 
-def _begin(parent: int) -> None:
-    """A process of the pool stays quiet, and does not outlive who started it, however that ended."""
+def _init_worker(parent: int) -> None:
+    """Initialize a pool worker: disable logging, and exit when the parent process dies."""
 
     def watch() -> None:
         while os.getppid() == parent:
@@ -85,14 +85,14 @@ def _begin(parent: int) -> None:
 
 
 def search(seeds: Iterable[int], settings: Settings, jobs: int) -> Iterator[Outcome]:
-    """The outcomes in the order of the seeds, up to the first that went wrong."""
+    """Yield the outcomes in seed order, stopping after the first failure."""
     if jobs == 1:
         for seed in seeds:
             yield (outcome := run(settings, seed))
             if outcome.wrong:
                 return
         return
-    with ProcessPoolExecutor(jobs, initializer=_begin, initargs=(os.getpid(),)) as pool:
+    with ProcessPoolExecutor(jobs, initializer=_init_worker, initargs=(os.getpid(),)) as pool:
         try:
             for outcome in pool.map(partial(run, settings), seeds):
                 yield outcome
@@ -103,7 +103,7 @@ def search(seeds: Iterable[int], settings: Settings, jobs: int) -> Iterator[Outc
 
 
 class Summary:
-    """All seeds that went well, added up."""
+    """The totals of all seeds that passed."""
 
     def __init__(self) -> None:
         self.seeds = 0
@@ -123,7 +123,7 @@ class Summary:
         self._digest.update(report.fingerprint.encode())
 
     def sentences(self) -> Iterator[str]:
-        """The faults as a table, and what was done and seen in spite of them."""
+        """Yield the summary's lines: fault counts, operation counts, speed and the trace hash."""
         for name, count in self._faults.most_common():
             yield f"{count:8} {name}"
         yield ", ".join(f"{count} {what}" for what, count in self._counts.items())
@@ -136,7 +136,7 @@ class Summary:
 
 
 def command(outcome: Outcome, settings: Settings, without: str | None) -> str:
-    """What to type to see the same again."""
+    """The command line that reproduces an outcome."""
     members = f" --members {settings.members}" if settings.members else ""
     left_out = f" --without {without}" if without else ""
     return f"{sys.executable} -m tests.simulation --seed {outcome.seed}{members}{left_out} --trace"

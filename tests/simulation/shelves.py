@@ -1,8 +1,8 @@
-"""The snapshots of simulated members: the shipped keeper and courier, with jobs that take virtual time.
+"""Snapshots of simulated members: the production `SnapshotManager` and transfer, on virtual time.
 
-A job of the snapshot thread runs a while after it was asked for, and what it gave comes back a while later
-still; whatever happens between the two, a crash among it, happens as on a real machine. Snapshot files are
-on a simulated disk of their own (`storage.py`), the copies they are made of are real SQLite files.
+A job of the snapshot thread runs after a random delay, and its result arrives after another, so a crash can
+fall between the two. Snapshot files are on their own simulated disk (`storage.py`); the state copies that
+they are made from are real SQLite files.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from tests.simulation.timeline import Timeline
 from tests.simulation.wires import Wires
 
 JOB_S = 0.02
-"""How long a job of the snapshot thread takes, on average."""
+"""The mean duration of a job on the snapshot thread."""
 PIECE_BYTES = 8_000
 
 
 class Shelf:
-    """What the keeper of one member's life needs done; its thread and its disk."""
+    """The simulated thread, disk and network of one incarnation's `SnapshotManager`."""
 
     keeper: SnapshotManager
 
@@ -46,7 +46,7 @@ class Shelf:
         self._busy = False
 
     def open(self, opened: Opened, policy: Policy) -> None:
-        """Begin to keep the snapshots of a member that has just started."""
+        """Create the snapshot manager of a member that has just started."""
         node = self._node
         self.keeper = SnapshotManager(
             self,
@@ -68,7 +68,7 @@ class Shelf:
     def received(self, peer: str, generation: int, message: SnapshotWanted | SnapshotPiece) -> None:
         self.keeper.received(peer, generation, message)
 
-    # What the keeper needs done.
+    # Called by the snapshot manager.
 
     def now(self) -> float:
         return self._time.now
@@ -91,10 +91,10 @@ class Shelf:
         except (CannotApply, OSError) as error:
             value = NotReady(str(error))
         self._node.later(
-            0.1 * self._time.random.expovariate(1 / JOB_S), lambda: self._bring_back(done, value)
+            0.1 * self._time.random.expovariate(1 / JOB_S), lambda: self._deliver_result(done, value)
         )
 
-    def _bring_back(self, done: Callable[[Any], None], value: Any) -> None:
+    def _deliver_result(self, done: Callable[[Any], None], value: Any) -> None:
         self._busy = False
         done(value)
         self._node.kick()

@@ -1,4 +1,4 @@
-"""What directed schedules are made of: a settled cluster, a user, and a few steps that all of them take."""
+"""The building blocks of directed schedules: a stable cluster, a client, and common steps."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ from tests.simulation.world import World
 Steps = Callable[[World, Client, str, str, str], None]
 
 FORKED = r"committed another entry \d+ than was committed before"
-"""What was agreed on is lost: something else was agreed on in its place."""
+"""Matches the violation in which a committed entry is replaced by another."""
 STALE = r"a read of .* returned revision \d+, older than \d+ seen before it began"
 DEPOSED = r"the healthy leader n\d of term \d+ was deposed"
 
 
 @dataclass(frozen=True)
 class Schedule:
-    """Steps with a settled cluster (leader A, followers B and C), on a few seeds."""
+    """A scripted scenario, run on a few seeds from a stable cluster with leader A and followers B and C."""
 
     about: str
-    """The rule or the care without which this goes wrong."""
+    """The safeguard, in `Rules` or `Care`, without which the schedule fails."""
     said: str
-    """What the Violation says then, as a regular expression: it names what the rule or care prevents."""
+    """A regular expression for the violation expected when the safeguard is disabled."""
     steps: Steps
     seeds: range = range(12)
     plan: Plan = field(default_factory=Plan)
 
     def run(self, rules: Rules, care: Care) -> None:
-        """Raises Violation."""
+        """Run the schedule on each of its seeds. Raises Violation."""
         for seed in self.seeds:
             folder = Path(tempfile.mkdtemp(prefix="raftos-sim-"))
             try:
@@ -48,7 +48,7 @@ class Schedule:
                 shutil.rmtree(folder)
 
     def finding(self, rules: Rules, care: Care) -> str | None:
-        """The Violation in its words; None if there is none."""
+        """Run the schedule, and return the violation's message or None."""
         try:
             self.run(rules, care)
         except Violation as violation:
@@ -74,21 +74,21 @@ def elect(world: World) -> None:
 
 
 def write(world: World, client: Client, key: str, first: str | None = None) -> Write:
-    """A write that has been acknowledged when this returns."""
+    """Write a key, and wait for the acknowledgement."""
     written = client.write(key, lambda: None, first=first or world.leader())
     world.run_until(lambda: written.ended is not None, 5, "an acknowledgement")
     return written
 
 
 def read(world: World, client: Client, member: str, key: str) -> None:
-    """A read; stale answers raise in the history. Unanswered reads are no violation."""
+    """Read a key at a member. A stale result raises Violation; a timeout does not."""
     done: list[bool] = []
     client.read(member, key, lambda: done.append(True))
     world.run_until(lambda: bool(done), 5, "the end of a read")
 
 
 def survives(world: World, client: Client) -> None:
-    """Heal, write through every member, and see that all that was acknowledged is still there."""
+    """Heal the cluster, write through every member, and check that all members converge."""
     world.heal()
     world.run(2.0)
     for name in world.names:
@@ -101,14 +101,14 @@ def survives(world: World, client: Client) -> None:
 
 
 def isolate(world: World, name: str, *others: str) -> None:
-    """No frame passes between a member and others, nor between their links to come."""
+    """Stall all frames between a member and the others, including those of future links."""
     for other in others:
         world.wires.stall(name, other)
         world.wires.stall(other, name)
 
 
 def learner(world: World) -> str:
-    """One more member that is sent the log, and has caught up."""
+    """Add a learner, wait until it has the current configuration, and return its name."""
     name = world.new_machine()
     world.change(Add(name, "", Standing.LEARNER))
     world.run_until(lambda: _is_up_to_date(world, name), 5, "catching up")
@@ -116,7 +116,7 @@ def learner(world: World) -> str:
 
 
 def voter(world: World) -> str:
-    """One more member that votes."""
+    """Add a voter, and return its name."""
     name = learner(world)
     world.change(Promote(name))
     world.run(0.5)

@@ -1,12 +1,11 @@
-"""A disk that forgets: after a crash only what was synced is there, and a piece of what was not.
+"""A simulated disk on which a crash loses unsynced writes.
 
-Writes reach the platter in order, so what survives of the unsynced ones is a prefix, cut at any byte; that is
-what an append-only file on an ordered journalling file system keeps. Names that come, change and go do so in
-order too: of those that the folder was not synced after, some prefix survives. A new file has its name once
-it is synced itself.
+Writes become durable in order, so a crash keeps a prefix of the unsynced ones, cut at any byte, as for an
+append-only file on an ordered journalling file system. Likewise it keeps a prefix of the creations, renames
+and deletions since the last directory sync. Syncing a new file also makes its name durable.
 
-A sync may fail. Then the system forgets, as Linux does, that there was something to be written: the pages
-read as they were written for as long as the machine runs, and no later sync brings them to the platter.
+An fsync may fail. As on Linux, the dirty pages are then marked clean: they read back correctly until a crash,
+but no later fsync makes them durable.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from random import Random
 
 @dataclass(eq=False)
 class _File:
-    """One file, whatever its names: as it reads, and as it is on the platter."""
+    """One file: `data` is what reads return, and `durable` what survives a crash."""
 
     data: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
@@ -39,15 +38,15 @@ class SimulatedStorage:
         self._durable: Folder = {}
         self._unsynced: list[tuple[_File, int, bytes]] = []
         self._changes: list[Change] = []
-        """What happened to names since the folder was synced, in order."""
+        """The directory operations since the last directory sync, in order."""
         self._powered = True
         self._failing: Random | None = None
         self.notices_failure = True
-        """Whether who syncs is told that it failed."""
+        """Whether a failed fsync raises an error."""
         self.is_synced = True
-        """Whether anybody syncs at all."""
+        """Whether syncs have any effect."""
 
-    # What happens to a disk.
+    # Fault injection.
 
     @property
     def is_empty(self) -> bool:
@@ -57,10 +56,10 @@ class SimulatedStorage:
         return copy.deepcopy(self)
 
     def crash(self, random: Random) -> None:
-        """Lose what was not synced, but for a random prefix of it."""
+        """Lose the unsynced writes and directory operations, except for a random prefix."""
         self.mend()
         unsynced, self._unsynced = self._unsynced, []
-        _write_down(unsynced, random.randrange(_size(unsynced) + 1))
+        _persist(unsynced, random.randrange(_size(unsynced) + 1))
         changes, self._changes = self._changes, []
         survived = random.randrange(len(changes) + 1) if changes else 0
         for change in changes[:survived]:
@@ -71,7 +70,7 @@ class SimulatedStorage:
 
     @contextmanager
     def without_power(self) -> Iterator[None]:
-        """What is written here reaches no platter: the machine stops before the sync ends."""
+        """Ignore syncs during the block, as if the host stopped before they completed."""
         self._powered = False
         yield
         self._powered = True
@@ -83,7 +82,7 @@ class SimulatedStorage:
         self._failing = None
 
     def flip_bit(self, random: Random) -> tuple[str, int]:
-        """Change one bit of what is durable; say where. Only while nobody runs on this disk."""
+        """Flip one durable bit, and return its file and offset. The disk must not be in use."""
         names = sorted(self._durable)
         (name,) = random.choices(names, [len(self._durable[name].durable) for name in names])
         file = self._durable[name]
@@ -93,7 +92,7 @@ class SimulatedStorage:
         file.data = bytearray(file.durable)
         return name, offset
 
-    # The port.
+    # The `Storage` protocol.
 
     def names(self) -> list[str]:
         return sorted(self._files)
@@ -122,16 +121,16 @@ class SimulatedStorage:
         self._sync(name)
 
     def _sync(self, name: str) -> bool:
-        """Whether the file is on the platter now."""
+        """Sync a file; return False if syncs are being ignored. Raises OSError for an injected failure."""
         if not (self._powered and self.is_synced):
             return False
         file = self._files[name]
         if file not in self._durable.values():
-            self._settle()
+            self._persist_names()
         own = [write for write in self._unsynced if write[0] is file]
         self._unsynced = [write for write in self._unsynced if write[0] is not file]
         failing, self._failing = self._failing, None
-        _write_down(own, failing.randrange(_size(own) + 1) if failing else _size(own))
+        _persist(own, failing.randrange(_size(own) + 1) if failing else _size(own))
         if failing and self.notices_failure:
             raise OSError(errno.EIO, "Input/output error")
         return True
@@ -151,19 +150,19 @@ class SimulatedStorage:
 
     def sync_directory(self) -> None:
         if self._powered and self.is_synced:
-            self._settle()
+            self._persist_names()
 
     def close(self) -> None:
         pass
 
-    def _settle(self) -> None:
-        """All names are on the platter as they are."""
+    def _persist_names(self) -> None:
+        """Make all directory operations durable."""
         self._changes.clear()
         self._durable = dict(self._files)
 
 
-def _write_down(writes: list[tuple[_File, int, bytes]], keep: int) -> None:
-    """So many bytes of the writes reach the platter."""
+def _persist(writes: list[tuple[_File, int, bytes]], keep: int) -> None:
+    """Make the first `keep` bytes of these writes durable."""
     for file, offset, data in writes:
         _put(file.durable, offset, data[:keep])
         keep -= len(data[:keep])
@@ -174,7 +173,7 @@ def _size(writes: list[tuple[_File, int, bytes]]) -> int:
 
 
 def _resize(file: bytearray, size: int) -> None:
-    """Cut a file, or grow it with zeros."""
+    """Truncate a file, or extend it with zeros."""
     del file[size:]
     file.extend(bytes(size - len(file)))
 

@@ -1,8 +1,8 @@
-"""A member's side of a stream of events: the steps of `raftos/api/routes/watch.py` on virtual time.
+"""A member's side of an event stream: `raftos/api/routes/watch.py` on virtual time.
 
-The steps that decide what a watcher is told are the shipped ones: where to begin (`start_of`), the pages
-of kept events, what the machine tells of each turn, and its rendering. Left out are the groups, which
-only spare work. What is sent arrives late, in order, cut anywhere; a break loses what is on its way.
+The parts that determine a watcher's events are the production ones: `start_of`, paging through retained
+events, the state machine's event batches, and rendering. Stream groups, an optimization, are omitted. Data
+arrives delayed, in order and split anywhere; a disconnect loses what is in flight.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ TICK_S = 0.25
 LOST_S = 2.0
 PAGES_BYTES = (1, 300, 3_000)
 ARRIVAL_S = (0.002, 0.002, 0.002, 0.1)
-"""How long a piece travels: mostly, and where packets are lost."""
+"""The mean network delays to choose from; the long one models packet loss."""
 
 
 class Listener(Protocol):
-    """Who reads a stream."""
+    """The receiver of a stream."""
 
     def hear(self, stream: Stream, piece: bytes) -> None: ...
 
     def broken(self, stream: Stream, error: RaftosError | None) -> None:
-        """The stream ended without a word, or never began: then `error` says why."""
+        """Handle a disconnect, or with `error`, the rejection of the request."""
 
 
 class Stream:
-    """One request for events at one member, until one of both ends it."""
+    """One watch request at one member, until either side closes it."""
 
-    def __init__(self, world: World, member: str, wish: WatchOptions, listener: Listener) -> None:
+    def __init__(self, world: World, member: str, options: WatchOptions, listener: Listener) -> None:
         self.member = member
-        self.wish = wish
+        self.wish = options
         self.began = False
-        """Whether it was answered at all."""
+        """Whether the member has accepted the request."""
         self._world = world
         self._node = world.nodes[member]
         self._listener = listener
@@ -52,36 +52,36 @@ class Stream:
         self._pending: list[EventBatch] = []
         self._arrival = world.now
         self._lost_at: float | None = None
-        if wish.stale or not world.care.confirms_first:
+        if options.stale or not world.care.confirms_first:
             self._later(world.random.expovariate(1 / 0.001), self._start)
         else:
             confirm(world, member, self._confirmed)
 
     def close(self) -> None:
-        """Nothing is sent from now on."""
+        """Stop sending on this stream."""
         if self in self._siblings:
             self._siblings.remove(self)
 
     def cut(self) -> None:
-        """The member died; the watcher notices a little later."""
+        """Drop the connection, as when the member dies; the watcher notices a little later."""
         self.close()
         self._world.after(0.005 * self._world.random.random(), lambda: self._listener.broken(self, None))
 
-    def tell(self, told: Sequence[EventBatch]) -> None:
-        """The machine has saved a turn with these events."""
+    def tell(self, batches: Sequence[EventBatch]) -> None:
+        """Queue the events of an apply batch that the state machine has saved."""
         if self._live:
             if not self._pending:
-                self._later(self._world.random.expovariate(1 / 0.01), self._hand_out)
-            self._pending += told
+                self._later(self._world.random.expovariate(1 / 0.01), self._flush)
+            self._pending += batches
 
-    # The steps.
+    # The steps of the request handler.
 
     def _later(self, delay: float, step: Callable[[], None]) -> None:
         self._node.later(delay, lambda: step() if self in self._siblings else None)
 
-    def _confirmed(self, answer: object) -> None:
-        if isinstance(answer, RaftosError):
-            self._refuse(answer)
+    def _confirmed(self, result: object) -> None:
+        if isinstance(result, RaftosError):
+            self._reject(result)
         elif self in self._siblings:
             self._start()
 
@@ -89,7 +89,7 @@ class Stream:
         try:
             self._position = self._start_of()
         except RaftosError as error:
-            self._refuse(error)
+            self._reject(error)
             return
         self.began = True
         self._page()
@@ -123,9 +123,9 @@ class Stream:
         self._live = True
         self._send_bookmark()
 
-    def _hand_out(self) -> None:
-        told, self._pending = self._pending, []
-        self._send(sse.render(told, self.wish.wanted))
+    def _flush(self) -> None:
+        batches, self._pending = self._pending, []
+        self._send(sse.render(batches, self.wish.wanted))
 
     def _tick(self) -> None:
         self._later(TICK_S, self._tick)
@@ -135,23 +135,23 @@ class Stream:
             if not self._world.care.agreed_first:
                 self._pending += foreseen(self._node.journal, self._node.machine)
             if self._world.care.bookmarks_last:
-                self._hand_out()
+                self._flush()
             self._send_bookmark()
 
     def _is_lost(self) -> bool:
-        """Whether the member has been without a leader for long."""
+        """Whether the member has had no quorum for `LOST_S`."""
         if self._node.replica.status().has_quorum:
             self._lost_at = None
             return False
         self._lost_at = self._lost_at or self._world.now
         return self._world.now >= self._lost_at + LOST_S
 
-    # What is sent.
+    # Sending.
 
     def _send_bookmark(self) -> None:
         self._send(sse.bookmark(self._node.machine.revision, self.member, 0))
 
-    def _refuse(self, error: RaftosError) -> None:
+    def _reject(self, error: RaftosError) -> None:
         self.close()
         self._arrive(lambda: self._listener.broken(self, error))
 
@@ -160,7 +160,7 @@ class Stream:
         self.close()
 
     def _send(self, data: bytes) -> None:
-        """In one piece or in two; and now and then the second one never arrives."""
+        """Send data whole or in two parts. Occasionally the connection breaks after the first part."""
         random = self._world.random
         if not data:
             return

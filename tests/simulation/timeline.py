@@ -1,7 +1,7 @@
-"""Virtual time: one queue of events, one generator that makes every choice, one trace.
+"""Virtual time: one event queue, one random generator for every choice, and one trace.
 
-Events are ordered by time and then by when they were planned, so that one seed is one run. The trace has
-a line for whatever happens; the digest of all its lines is the run's fingerprint.
+Events are ordered by time and then by insertion, so a seed determines the whole run. The hash of all trace
+lines is the run's fingerprint.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.simulation.history import Violation
 
 
 class Timeline:
-    """What time it is, and what happens next."""
+    """The simulation's clock and event queue."""
 
     def __init__(self, seed: int, *, trace: bool = False) -> None:
         self.random = Random(seed)
@@ -27,7 +27,7 @@ class Timeline:
         self._digest = hashlib.blake2b(digest_size=16)
         self._trace = trace
         self.happened: Counter[str] = Counter()
-        """What members did besides, how often."""
+        """Counts of notable occurrences, such as snapshot installs, by label."""
 
     def after(self, delay: float, event: Callable[[], object]) -> None:
         heapq.heappush(self._queue, (self.now + delay, next(self._order), event))
@@ -41,7 +41,7 @@ class Timeline:
     def run_until(
         self, condition: Callable[[], bool], limit: float, what: str, *, since: float | None = None
     ) -> None:
-        """Raises Violation if the condition does not hold within the limit, in seconds of now or `since`."""
+        """Run until the condition holds. Raises Violation `limit` seconds after `since`, by default now."""
         end = (self.now if since is None else since) + limit
         while not condition():
             if not self._queue or self._queue[0][0] > end:
@@ -54,7 +54,7 @@ class Timeline:
         event()
 
     def note(self, *facts: object) -> None:
-        """One line of the trace."""
+        """Append a line to the trace."""
         line = f"{self.now:.6f} " + " ".join(map(str, facts))
         self._digest.update(line.encode())
         if self._trace:

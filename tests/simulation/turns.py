@@ -1,8 +1,8 @@
-"""The turns of a member: what the shipped driver does between the replica and the world.
+"""The turns (event loop iterations) of a simulated member, which mirror the production driver.
 
-Inputs gather into a turn, which steps; then frames are sent, the disk gets its next write, what is
-committed is applied, and calls end, always in this order. Some writes are synced in place, and what they
-promise is sent at once. Who answers that no step is needed gets none.
+A turn steps the replica on its batched inputs, then sends frames, starts the next disk write, completes calls
+and applies committed entries. Some writes are synced inline, and their acknowledgements are sent immediately.
+An input that requests no step gets none.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from tests.simulation.timeline import Timeline
 from tests.simulation.wires import Wires
 
 LONG_TURN = 0.05
-"""So probably, each time something is applied, the turn has taken so long that others have theirs first."""
+"""The probability, after each apply, that the turn ends early and lets other events run."""
 REMEMBERED = 0.02
-"""So probably, each time something is applied, a power cut may bring back this state."""
+"""The probability, after each apply, of saving the state as a rollback point for a power failure."""
 
 
 class Turns:
-    """Takes the turns of all members, and notes what comes of them."""
+    """Runs the turns of all members, and records their effects in the history and ledger."""
 
     def __init__(self, time: Timeline, wires: Wires, disks: Disks, history: History, ledger: Ledger) -> None:
         self.calls: dict[object, Callable[[object], None]] = {}
-        """Whom to tell how a call ended, by its token."""
+        """The completion callback of each call in flight, by token."""
         self._time = time
         self._wires = wires
         self._disks = disks
@@ -44,11 +44,11 @@ class Turns:
         node.running = True
         self._step(node)
         while output := node.replica.take():
-            self._conclude(node, output)
+            self._handle_output(node, output)
             if output.committed and self._time.random.random() < LONG_TURN:
                 node.kick()
                 break
-        self._write_and_promise(node)
+        self._write_and_send(node)
         node.running = False
         if node.replica.core.is_leader:
             self._history.leads(node.name, node.replica.core.term)
@@ -65,9 +65,9 @@ class Turns:
         node.waking = False
         node.kick()
 
-    def _conclude(self, node: Node, output: Output) -> None:
+    def _handle_output(self, node: Node, output: Output) -> None:
         self._wires.send(node.name, output.frames)
-        self._write_and_promise(node)
+        self._write_and_send(node)
         for token, value in output.done:
             ended = self.calls.pop(token, None)
             if ended is not None:
@@ -77,8 +77,8 @@ class Turns:
         if output.committed:
             self._apply(node, output.committed)
 
-    def _write_and_promise(self, node: Node) -> None:
-        """Before anything is applied: peers wait for what became durable in place."""
+    def _write_and_send(self, node: Node) -> None:
+        """Write the journal and send the resulting frames before applying, since peers are waiting."""
         self._disks.write(node)
         self._wires.send(node.name, node.replica.take_frames())
 
@@ -90,7 +90,7 @@ class Turns:
 
     def _apply_stuck(self, node: Node) -> None:
         if not node.stuck:
-            return  # A snapshot was installed, which has it.
+            return  # An installed snapshot already covers the entries.
         full = node.name in self._disks.full_state
         self._disks.trouble(node, "state", full=full)
         if full:
@@ -111,8 +111,8 @@ class Turns:
         self._apply_stuck(node)
         node.kick()
 
-    def told(self, node: Node, told: Sequence[EventBatch]) -> None:
-        """The machine of a member tells of what it has applied."""
-        self._ledger.told(node.name, told)
+    def told(self, node: Node, batches: Sequence[EventBatch]) -> None:
+        """Pass a member's applied events to the ledger and to its open streams."""
+        self._ledger.told(node.name, batches)
         for stream in node.streams:
-            stream.tell(told)
+            stream.tell(batches)

@@ -1,4 +1,4 @@
-"""What the leader's control loop does here: propose what the domains say is due, twice a second."""
+"""The simulated control loop: twice a second, the leader proposes the commands that are due."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ LONG_AFTER_MS = CLUSTER_EPOCH_MS + 24 * 3_600_000
 
 
 class Upkeep(Caller):
-    """The control loops of all members: each acts while its member leads."""
+    """The control loops of all members; each acts only while its member is the leader."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world, "upkeep", pace_s=INTERVAL_S)
         self.is_done = False
-        """Whether nothing is due on any member, nor will be while nobody asks for anything."""
+        """Whether no member has anything due, now or later, unless clients make new requests."""
 
     def go(self) -> None:
         if self.stopped or not self.world.care.proposes_due:
@@ -27,7 +27,7 @@ class Upkeep(Caller):
         for node in self.world.nodes.values():
             node.on(node.incarnation, lambda node=node: self._round(node))  # type: ignore[misc]
         up = [node for node in self.world.nodes.values() if node.up]
-        # Instances of services never end, so they are metered again and again.
+        # Service instances never end, so their metering is always due.
         self.is_done = all(
             isinstance(each, MeterTasks) for node in up for each in node.reader.due(LONG_AFTER_MS)
         )

@@ -1,9 +1,9 @@
-"""Users who follow events, and leave and resume all the time: held against the ledger, event by event.
+"""Simulated watchers that keep disconnecting and resuming, checked event by event against the ledger.
 
-A watcher reads with the shipped client's `EventDecoder`, and resumes on another member after its last
-complete revision. Whatever it is handed must be the next event that it wants in the ledger; a bookmark
-may not pass over one. So it is told everything, once and in order, or that it came too late: then it goes
-on where the kept events begin.
+A watcher decodes with the production client's `EventDecoder`, and resumes on a random member after its last
+complete revision. Each event must be the next matching one in the ledger, and no bookmark may skip one. So a
+watcher receives every event once and in order, unless it gets `Compacted` and continues from the oldest
+retained revision.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from tests.simulation.streams import Stream
 from tests.simulation.world import World
 
 VISIT_S = 1.5
-"""How long a watcher stays with a member, on average."""
+"""The mean time that a watcher stays connected to one member."""
 
 
 class Watcher:
-    """One user. A sleepy one rests for long between two members, and may come too late."""
+    """A watching client. With a long `rest_s` between connections, it may fall behind compaction."""
 
     def __init__(
         self,
@@ -47,36 +47,36 @@ class Watcher:
         self._since = since
         self._position: int | None = None
         self._place: int | None = None
-        """What comes next in the ledger, once it is known where to begin."""
+        """The ledger index of the next expected event; None until the starting point is known."""
         self._stream: Stream | None = None
-        self._telling: EventDecoder
+        self._decoder: EventDecoder
 
     @property
     def is_complete(self) -> bool:
-        """Whether it was told everything that it wants and that happened."""
+        """Whether the watcher has received every matching event so far."""
         ledger = self.world.ledger
         return self._place is not None and ledger.next_wanted(self.wish, self._place) == len(ledger.events)
 
     @property
     def _known(self) -> int | None:
-        """The revision up to which it knows all, or wants nothing; None if only a member can say."""
+        """The revision after which the watcher expects events; None if the member chooses the start."""
         if self._position is not None or self._since is None or self._since < 0:
             return self._position
         return self._since
 
     def calm_down(self) -> None:
-        """From now on it stays where it is, until the member ends the stream; if it rests, it wakes up."""
+        """Stop disconnecting voluntarily, and connect now if disconnected."""
         self.calm = True
         self.go()
 
     def go(self) -> None:
-        """Visit some member, if it does not already."""
+        """Open a stream at a random member, unless one is open."""
         if self._stream is not None:
             return
         world = self.world
         member = world.random.choice(world.names)
         since = self._since if self._position is None else self._position
-        self._telling = EventDecoder(member)
+        self._decoder = EventDecoder(member)
         self._stream = stream = Stream(
             world, member, watch.WatchOptions(self.wish.filter, since, self.stale), self
         )
@@ -91,21 +91,21 @@ class Watcher:
         stream.close()
         self._stream = None
         if not self.world.care.whole_revisions:
-            self._accept(self._telling._unfinished)
+            self._accept(self._decoder._unfinished)
         rest_s = 0.05 if self.calm else self.rest_s
         self.world.after(self.world.random.expovariate(1 / rest_s), self.go)
 
-    # What a stream says.
+    # Stream callbacks.
 
     def hear(self, stream: Stream, piece: bytes) -> None:
         if stream is not self._stream:
             return
-        told = self._telling.feed(piece)
-        self._check_stream(stream, told)
-        self._accept(told)
+        items = self._decoder.feed(piece)
+        self._check_stream(stream, items)
+        self._accept(items)
         self.world.note("hear", self.name, len(piece), self._position)
-        if self._telling.end is not None:
-            self._ended(stream, self._telling.end)
+        if self._decoder.end is not None:
+            self._ended(stream, self._decoder.end)
 
     def broken(self, stream: Stream, error: RaftosError | None) -> None:
         if stream is self._stream:
@@ -114,15 +114,15 @@ class Watcher:
     def _ended(self, stream: Stream, error: RaftosError | None) -> None:
         self.world.note("ended", self.name, stream.member, type(error).__name__)
         if isinstance(error, Compacted):
-            self._come_late(error.oldest_revision)
+            self._on_compacted(error.oldest_revision)
         elif isinstance(error, InvalidInput) and not self.stale:
             raise Violation(
                 f"{stream.member} confirmed that it is up to date, but is behind {self.name}: {error}"
             )
         self._leave(stream)
 
-    def _come_late(self, oldest: int) -> None:
-        """Some of what was asked for is kept no more: go on with what is."""
+    def _on_compacted(self, oldest: int) -> None:
+        """Handle `Compacted`: check that it is justified, and continue from the oldest retained revision."""
         if (known := self._known) is not None and oldest <= known:
             raise Violation(
                 f"{self.name}, who knows all to {known}, is told that it comes too late for {oldest}"
@@ -131,30 +131,30 @@ class Watcher:
         self._position = oldest
         self._place = self.world.ledger.place_after(oldest)
 
-    def _accept(self, told: Sequence[Event | Bookmark]) -> None:
-        """As the client does: a position that moves over whole revisions, and nothing twice."""
+    def _accept(self, items: Sequence[Event | Bookmark]) -> None:
+        """Advance the position by whole revisions and skip duplicates, as the real client does."""
         before = position = -1 if self._position is None else self._position
-        for item in told:
+        for item in items:
             if isinstance(item, Bookmark):
                 position = max(position, item.position)
-                self._bookmarked(item.position)
+                self._check_bookmark(item.position)
             elif item.revision > before:
                 position = item.revision
-                self._handed(item)
-        if told:
+                self._check_event(item)
+        if items:
             self._position = position
 
-    # What it has to say.
+    # Checks.
 
-    def _check_stream(self, stream: Stream, told: Sequence[Event | Bookmark]) -> None:
-        """A member tells only what follows the revision that it was asked for."""
+    def _check_stream(self, stream: Stream, items: Sequence[Event | Bookmark]) -> None:
+        """Check that a member sends only events after the requested revision."""
         since = stream.wish.since
-        for item in told:
+        for item in items:
             if isinstance(item, Event) and since is not None and item.revision <= since:
                 raise Violation(f"{stream.member} tells {self.name}, who knows all to {since}, of {item}")
 
     def _next(self, revision: int) -> int:
-        """The place in the ledger of what comes next; one who joins now begins at this revision."""
+        """The ledger index of the next expected event. A watcher without a position starts at `revision`."""
         ledger = self.world.ledger
         if self._place is None:
             known = self._known
@@ -162,7 +162,7 @@ class Watcher:
         self._place = ledger.next_wanted(self.wish, self._place)
         return self._place
 
-    def _handed(self, event: Event) -> None:
+    def _check_event(self, event: Event) -> None:
         self.told += 1
         place, events = self._next(event.revision), self.world.ledger.events
         if place < len(events) and events[place] == event:
@@ -174,7 +174,7 @@ class Watcher:
         else:
             raise Violation(f"{self.name} is told twice or in another order: {event}")
 
-    def _bookmarked(self, revision: int) -> None:
+    def _check_bookmark(self, revision: int) -> None:
         place, events = self._next(revision + 1), self.world.ledger.events
         if place < len(events) and events[place].revision <= revision:
             raise Violation(f"{self.name} has missed {events[place]}: a bookmark says {revision}")

@@ -1,8 +1,8 @@
-"""The wires between members: links that come, close and stall, and the frames on them.
+"""The simulated network: links between members that connect, stall and close, and their frames.
 
-A link keeps the order of its frames, as TCP does, but may stall in one direction or close. Each end notices
-the closing a little later, and frames of a closed link may still turn up, late, under the old generation.
-While `duplicating`, frames arrive twice.
+A link delivers frames in order, like TCP, but may stall in one direction or close. Each end notices a close a
+little later, and frames of a closed link may still arrive under its old generation. While `duplicating`, some
+frames arrive twice.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ class Wires:
         self.links: dict[frozenset[str], Link] = {}
         self.cut: set[frozenset[str]] = set()
         self.stalling: set[tuple[str, str]] = set()
-        """From whom to whom no frames get through, though links may come up."""
+        """The (sender, receiver) pairs whose frames are held back, even on new links."""
         self.duplicating = self.spoiling = False
         self.sent_twice = 0
-        """How many entries travelled twice over one link."""
+        """The number of entries that were sent twice over the same link."""
         self._time = time
         self._nodes = nodes
         self._care = care
@@ -48,7 +48,7 @@ class Wires:
     # Links.
 
     def keep_connecting(self) -> None:
-        """Members look for each other all the time."""
+        """Connect all reachable pairs of members, and repeat that periodically."""
         self._time.after(RECONNECT_S, self.keep_connecting)
         for a, b in itertools.combinations(list(self._nodes), 2):
             self.connect(a, b)
@@ -70,7 +70,7 @@ class Wires:
         return self._nodes[name].up and not self._nodes[name].paused
 
     def close_link(self, a: str, b: str) -> None:
-        """The link closes; each end notices a little later, and its frames may still arrive."""
+        """Close a link. Each end notices a little later, and frames in flight may still arrive."""
         link = self.links.pop(frozenset((a, b)), None)
         if link is None:
             return
@@ -79,7 +79,7 @@ class Wires:
         self._notice_closed(b, a, link.generation)
 
     def close_links(self, name: str) -> None:
-        """All links of a member close."""
+        """Close all links of a member."""
         for other in self._nodes:
             if other != name:
                 self.close_link(name, other)
@@ -104,7 +104,7 @@ class Wires:
         self.connect(a, b)
 
     def stall(self, sender: str, receiver: str) -> None:
-        """One direction stops, of links to come as well; the frames wait, and a silent link is closed."""
+        """Hold back frames in one direction, also on future links. A link that stays stalled is closed."""
         self.stalling.add((sender, receiver))
         link = self.links.get(frozenset((sender, receiver)))
         if link is not None and receiver not in link.stalled:
@@ -130,7 +130,7 @@ class Wires:
                 self._travel(link, source, receiver, message)
 
     def heal(self) -> None:
-        """Nothing is cut, stalled or doubled from now on."""
+        """End all partitions, stalls, duplication and corruption."""
         self.cut.clear()
         self.stalling.clear()
         self.duplicating = self.spoiling = False
@@ -169,7 +169,7 @@ class Wires:
             time.note("frame", sender, receiver, type(message).__name__)
             if isinstance(message, SnapshotWanted | SnapshotPiece):
                 node.shelf.received(sender, generation, self._maybe_spoilt(message))
-            elif node.replica.received(time.now, sender, generation, message) and self._is_heard(message):
+            elif node.replica.received(time.now, sender, generation, message) and self._may_wake(message):
                 node.kick()
             else:
                 node.miss_no_step()
@@ -179,7 +179,7 @@ class Wires:
             node.later(arrival - time.now + time.random.expovariate(1 / 0.05), arrive)
 
     def _maybe_spoilt(self, message: SnapshotWanted | SnapshotPiece) -> SnapshotWanted | SnapshotPiece:
-        """While `spoiling`, a bit of each piece of a snapshot flips, as by a bad disk or memory."""
+        """While `spoiling`, flip a bit in each snapshot piece, as bad memory or a bad disk would."""
         if not self.spoiling or isinstance(message, SnapshotWanted) or not message.data:
             return message
         data = bytearray(message.data)
@@ -187,5 +187,5 @@ class Wires:
         self._time.happened["pieces spoilt"] += 1
         return SnapshotPiece(message.index, message.index_term, message.offset, bytes(data))
 
-    def _is_heard(self, message: Message) -> bool:
+    def _may_wake(self, message: Message) -> bool:
         return self._care.answers_ask or not isinstance(message, Acknowledged)

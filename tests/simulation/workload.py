@@ -1,4 +1,4 @@
-"""Clients: what is asked of the cluster, over and over."""
+"""The key-value workload of the simulation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.simulation.world import World
 
 
 class Client(Caller):
-    """A user of keys: reads them, and puts values nobody else puts."""
+    """A client that reads keys and writes unique values to them."""
 
     def __init__(
         self,

@@ -1,16 +1,15 @@
-"""A cluster on virtual time: the shipped replicas, journals and machines; simulated wires and disks.
+"""A cluster on virtual time: real replicas, journals and state machines, with a simulated network and disks.
 
-One seed is one run. A world is its timeline (`timeline.py`) and the parts that happen on it:
+A seed determines the whole run. A world is a timeline (`timeline.py`) with these parts:
 
-    nodes   the machines, each with its disk and, while it runs, its replica     node.py
+    nodes   the hosts, each with its disks and, while it runs, its replica       node.py
     wires   links between members, and the frames on them                        wires.py
-    disks   how writes go, and what a power cut leaves                           disks.py
-    turns   what the shipped driver does between a replica and the rest          turns.py
-    lives   starts, pauses, crashes                                              lives.py
+    disks   write latency, full disks and power failures                         disks.py
+    turns   the driver's work between a replica and its surroundings             turns.py
+    lives   starts, pauses and crashes                                           lives.py
 
-The nemesis (`nemesis.py`) does the faults (`faults.py`) of the seed's plan (`plan.py`).
-
-What the cluster promised is kept in its `history`, what it told watchers in its `ledger`.
+The nemesis (`nemesis.py`) injects the faults (`faults.py`) of the seed's plan (`plan.py`). `history` records
+the clients' operations, and `ledger` the events for watchers.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from tests.simulation.wires import Wires
 
 
 class World(Timeline):
-    """All members, the wires between them, and time."""
+    """All simulated members, their network and disks, and the clock."""
 
     def __init__(
         self,
@@ -73,7 +72,7 @@ class World(Timeline):
             plan,
         )
         self.faults: Counter[str] = Counter()
-        """How many of each kind happened."""
+        """The number of injected faults, by kind."""
         for node in self.nodes.values():
             self._begin(node)
         self.after(0.0, self.wires.keep_connecting)
@@ -84,7 +83,7 @@ class World(Timeline):
         self.lives.start(node.name)
 
     def new_machine(self) -> str:
-        """One more machine, which belongs to nobody yet, is there from now on; its name."""
+        """Start a new node that is not in the cluster yet, and return its name."""
         name = f"n{len(self.nodes) + 1}"
         self.nodes[name] = node = Node(name, self._folder / name, self, Configuration(()))
         self._begin(node)
@@ -92,11 +91,11 @@ class World(Timeline):
 
     @property
     def names(self) -> list[str]:
-        """All machines at this moment, but those that are gone for good."""
+        """The names of all nodes that are not permanently gone."""
         return [node.name for node in self.nodes.values() if not (node.lost or node.gone)]
 
     def change(self, change: Change) -> bool:
-        """Ask the leader for a change of the members; False if nobody leads."""
+        """Request a membership change from the leader; False if there is none or it is paused."""
         leader = self.leader()
         if leader is None or self.nodes[leader].paused:
             return False
@@ -107,17 +106,17 @@ class World(Timeline):
         return True
 
     def configuration(self) -> Configuration | None:
-        """The members, as the present leader knows them."""
+        """The current leader's configuration; None if there is no leader."""
         leader = self.leader()
         return None if leader is None else self.nodes[leader].replica.core.configuration
 
     def leader(self) -> str | None:
-        """The leader of the highest term that is up, if any."""
+        """The running leader with the highest term, if any."""
         leading = [node for node in self.nodes.values() if node.up and node.replica.core.is_leader]
         return max(leading, key=lambda node: node.replica.core.term).name if leading else None
 
     def heal(self) -> None:
-        """Every wire, every member, every disk as it should be."""
+        """End all faults of links, members and disks."""
         self.note("heal")
         self.healed_at = self.now
         self.disks.heal()

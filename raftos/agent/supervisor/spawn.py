@@ -195,9 +195,7 @@ def _first_in_path(command: str, search_path: str) -> str | None:
 
 
 def _oom_score() -> int:
-    """A command's `oom_score_adj`. The supervisor inherits the daemon's, which the kubelet may set to
-    1000.
-    """
+    """A command's `oom_score_adj`: above the daemon's if possible; the kubelet may set that to 1000."""
     own = int(read("/proc/self/oom_score_adj") or 0)
     return min(max(own, 0) + OOM_MARGIN, MAX_OOM_SCORE)
 

@@ -134,9 +134,7 @@ async def _bootstrap(
 
 
 async def _check_secret(start: Start, access: Target, config: Config) -> None:
-    """Raise StartupError if the seeds reject this member's secret; it would otherwise be silently
-    isolated.
-    """
+    """Raise StartupError if the seeds reject this member's secret, rather than run in isolation."""
     seeds = SeedClient(start, access)
     began_s = time.monotonic()
     try:

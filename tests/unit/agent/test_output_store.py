@@ -20,8 +20,8 @@ def printed(folder: Path, run: str, length: int) -> None:
 
 def test_oldest_output_is_evicted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Eviction happens above the size limit and on a nearly full disk, but spares the newest output."""
-    monkeypatch.setattr(output_store, "MOST_BYTES", 2_500)
-    monkeypatch.setattr(output_store, "LEAST_BYTES", 1_500)
+    monkeypatch.setattr(output_store, "MAX_BYTES", 2_500)
+    monkeypatch.setattr(output_store, "MIN_BYTES", 1_500)
     spare = 10**9
     store = OutputStore(tmp_path, spare_bytes=lambda _: spare)
     for run in ("1-1", "2-1", "3-1"):
@@ -42,7 +42,7 @@ def test_startup_scan_does_not_evict_output_of_running_commands(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Even on a full disk, because the command is still writing to those files."""
-    monkeypatch.setattr(output_store, "LEAST_BYTES", 0)
+    monkeypatch.setattr(output_store, "MIN_BYTES", 0)
     for run in ("1-1", "2-1"):
         printed(tmp_path, run, 1_000)
     store = OutputStore(tmp_path, spare_bytes=lambda _: -5_000)
@@ -54,14 +54,14 @@ def test_startup_scan_does_not_evict_output_of_running_commands(
 
 def test_number_of_stored_outputs_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each output uses two inodes, which the daemon needs too."""
-    monkeypatch.setattr(output_store, "MOST_KEPT", 3)
+    monkeypatch.setattr(output_store, "MAX_RUNS", 3)
     store = OutputStore(tmp_path, spare_bytes=lambda _: 10**9)
     for number in range(10):
         printed(tmp_path, f"{number}-1", 10)
         store.ended(f"{number}-1")
     assert sorted(folder.name for folder in tmp_path.iterdir()) == ["7-1", "8-1", "9-1"]
     store = OutputStore(tmp_path, spare_bytes=lambda _: 10**9)
-    monkeypatch.setattr(output_store, "MOST_KEPT", 2)
+    monkeypatch.setattr(output_store, "MAX_RUNS", 2)
     store.find()
     assert store.page("8-1", 0, 100)[1] == 10
     assert not (tmp_path / "7-1").exists()

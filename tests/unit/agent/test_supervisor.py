@@ -37,9 +37,7 @@ async def test_end_reports_exit_code_output_and_result(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("result", ["[" * 60_000, "[" * 900 + "]" * 900, "NaN", "[1e999]", r'{"\ud800": 1}'])
 async def test_undecodable_result_is_dropped(tmp_path: Path, result: str) -> None:
-    """It must neither crash the supervisor, which would end all commands, nor break the agent's
-    connection.
-    """
+    """A bad result must neither crash the supervisor nor break the agent's connection to it."""
     async with kept(tmp_path) as harness:
         other = await harness.pid(harness.start("sleep", "60"))
         run = harness.start("sh", "-c", f"printf %s '{result}' >$RAFTOS_RESULT")

@@ -116,9 +116,7 @@ def test_replicas_are_in_different_zones() -> None:
 
 
 def test_silent_member_is_replaced_only_after_the_grace_period() -> None:
-    """The grace period is 10 s plus 1 s per GB. When the member returns, it regains exactly its old
-    groups.
-    """
+    """The grace period is 10 s plus 1 s per GB. A member that returns regains exactly its old groups."""
     cluster = Cluster(4)
     cluster.settle()
     before = {group.group: {*group.holders} for group in cluster.groups.values()}

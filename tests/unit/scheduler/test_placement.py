@@ -299,7 +299,7 @@ def test_a_round_does_not_look_at_every_queued_submission(cluster, monkeypatch):
             self.lookups += 1
             return super().__getitem__(key)
 
-    monkeypatch.setattr(placement, "MOST_PLACED", 10)
+    monkeypatch.setattr(placement, "MAX_PLACED", 10)
     names = [cluster.submit() for _ in range(60)]
     cluster.node("n1", cores=5)
     queues = cluster.board.queues = Counting(cluster.board.queues)
