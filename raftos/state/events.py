@@ -113,8 +113,9 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
         if size_bytes >= max_bytes:
             more = True
             break
-        entries.append(EventBatch(*row) if entries else _following(EventBatch(*row), after_revision))
-        size_bytes += len(row[2])
+        batch = EventBatch(*row)
+        entries.append(batch if entries else _following(batch, after_revision))
+        size_bytes += len(batch.body)
     # Read this last, so that events dropped while the page was read are noticed.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     return Page(entries, more, dropped)
@@ -136,7 +137,7 @@ def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | Non
 def _following(entry: EventBatch, revision: int) -> EventBatch:
     """Return the part of an event batch that comes after `revision`."""
     stamped = _decode(entry.body)
-    following = [each for each in stamped if each[0] > revision]
+    following = [(at_revision, event) for at_revision, event in stamped if at_revision > revision]
     return entry if len(following) == len(stamped) else entry._replace(body=_encode(following))
 
 

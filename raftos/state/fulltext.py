@@ -135,11 +135,12 @@ class FullText:
         batch: list[tuple[int, int, str]] = []
         characters = 0
         for count, row in enumerate(rows):
-            characters += len(row[2])
-            is_tail = row[0] > indexed or (query.has_prefix and count < NEWEST_TEXTS)
+            text_id, _, content = row
+            characters += len(content)
+            is_tail = text_id > indexed or (query.has_prefix and count < NEWEST_TEXTS)
             if not is_tail or characters > MAX_TAIL_CHARACTERS:
                 break
-            if query.may_match(row[2]):
+            if query.may_match(content):
                 batch.append(row)
             if len(batch) == BATCH_TEXTS:
                 found |= _matching(batch, query.expression)

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from raftos.common.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
@@ -48,6 +48,13 @@ from raftos.state.writer import StateWriter
 __all__ = ["CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
 
 Seen = TypeVar("Seen")
+
+
+class _ViewRequest(NamedTuple):
+    """A pending request for a view of the state at a log index."""
+
+    at_index: int
+    receive: Callable[[Viewed], None]
 
 
 class Machine:
@@ -82,7 +89,7 @@ class Machine:
         self._upgrades = upgrades_of(domains)
         self._copy_lock = threading.Lock()
         self._long_reads = LongReads()
-        self._view_request: tuple[int, Callable[[Viewed], None]] | None = None
+        self._view_request: _ViewRequest | None = None
         self._held_results: list[list[bytes]] = []
         """Results of the entries before a requested view, held until the rest of the call can be applied."""
         self.pause_reason: str | None = None
@@ -225,7 +232,9 @@ class Machine:
         if self._view_request is None and not self._held_results:
             return self._apply(entries)
         if self._view_request is not None:
-            head = [each for each in entries[len(self._held_results) :] if each[0] <= self._view_request[0]]
+            head = [
+                each for each in entries[len(self._held_results) :] if each[0] <= self._view_request.at_index
+            ]
             self._held_results += self._apply(head)
             self._serve_view_request()
         results = self._held_results + self._apply(entries[len(self._held_results) :])
@@ -239,12 +248,12 @@ class Machine:
         """
         if index < self.applied_index:
             return False
-        self._view_request = index, receive
+        self._view_request = _ViewRequest(index, receive)
         self._serve_view_request()
         return True
 
     def _serve_view_request(self) -> None:
-        if self._view_request is not None and self._view_request[0] == self.applied_index:
+        if self._view_request is not None and self._view_request.at_index == self.applied_index:
             (_, receive), self._view_request = self._view_request, None
             try:
                 self.save()

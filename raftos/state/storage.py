@@ -228,7 +228,8 @@ def _require_own_state(path: Path, cluster_id: str) -> int:
         row = None
         if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'machine'").fetchone():
             row = db.execute("SELECT format, cluster_id FROM machine").fetchone()
-        if row and not levels.unreadable(row[0]) and (why := levels.unknown(enabled_level(db))):
+        found_format, found_id = row or (0, "")
+        if row and not levels.unreadable(found_format) and (why := levels.unknown(enabled_level(db))):
             raise StartupError(why)
     except sqlite3.DatabaseError as error:
         if not db_files.generation(path):
@@ -240,13 +241,13 @@ def _require_own_state(path: Path, cluster_id: str) -> int:
         if db_files.generation(path):
             raise _incomplete(path, "it is empty")
         return levels.BASE_FORMAT
-    if why := levels.unreadable(row[0]):
+    if why := levels.unreadable(found_format):
         raise StartupError(f"{path} {why}")
-    if row[1] != cluster_id:
+    if found_id != cluster_id:
         raise StartupError(
-            f"{path} belongs to cluster {row[1]!r}, not to {cluster_id!r}; use another data directory"
+            f"{path} belongs to cluster {found_id!r}, not to {cluster_id!r}; use another data directory"
         )
-    return int(row[0])
+    return int(found_format)
 
 
 def tables(path: Path) -> list[str]:
@@ -357,7 +358,8 @@ def _move_guarded(db: sqlite3.Connection, guard: sqlite3.Connection) -> int:
     with guard:
         guard.execute("BEGIN")
         guard.execute("SELECT 1 FROM machine").fetchone()
-        return _move(db)[0]
+        frames, _ = _move(db)
+        return frames
 
 
 def _move_rest(db: sqlite3.Connection, guard: sqlite3.Connection) -> bool:

@@ -132,7 +132,8 @@ def apply_put_user(db: sqlite3.Connection, command: PutUser, context: Context) -
         if tokens := _conflicting_tokens(db, command.name, context):
             return Rejected("conflict", f"the token {tokens[0]} has this name; revoke it, or choose another")
         context.counts[USERS] += 1
-    password = command.password or (known[1] if known else None)
+    _, old_password = known or (None, None)
+    password = command.password or old_password
     db.execute(_PUT_USER, (command.name, command.role, password))
     _invalidate_credentials(context)
     return Ok(User(command.name, command.role, password is not None))
@@ -150,7 +151,8 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
     context.counts[USERS] -= 1
     context.counts[TOKENS] -= db.execute(_DELETE_LOGINS, (command.name,)).rowcount
     _invalidate_credentials(context)
-    return Ok(User(command.name, known[0], known[1] is not None))
+    role, password = known
+    return Ok(User(command.name, role, password is not None))
 
 
 def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Context) -> Result:
@@ -168,7 +170,7 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
         owner = db.execute(_USER, (command.user,)).fetchone()
         if owner is None:
             return Rejected("not_found", f"there is no user {shown(command.user)}")
-        role = owner[0]
+        role, _ = owner
     elif context.level >= POLICIES_SINCE and role not in {"member", "agent"}:
         if name == role and role in POLICY_ROLES:
             name = f"{role}-{command.id}"
@@ -223,11 +225,11 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
     found = db.execute(_SOURCE, (command.source,)).fetchone()
     if command.source == CLUSTER_LOGIN and context.level >= PRINCIPALS_SINCE:
         found = (CLUSTER_LOGIN, "admin", None, None, None)
-    if found is None or (found[3] is not None and found[3] <= context.time_ms):
+    name, role, user, until_ms, source = found or (None, None, None, None, None)
+    if found is None or (until_ms is not None and until_ms <= context.time_ms):
         return Rejected(
             "denied", reworded("login_ended", "the parent login has expired or was revoked; log in again")
         )
-    name, role, user, until_ms, source = found
     source = source or command.source
     if context.counts[TOKENS] >= context.most[TOKENS]:
         return Rejected(
@@ -282,9 +284,9 @@ def apply_revoke_agent(db: sqlite3.Connection, command: RevokeAgent, context: Co
 
 def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
     known = db.execute(_KNOWN, (command.id,)).fetchone()
-    if known is None or (known[0] is not None and known[0] <= context.time_ms):
+    expires_ms, uses, used_by = known or (None, None, "")
+    if known is None or (expires_ms is not None and expires_ms <= context.time_ms):
         return Rejected("denied", "this token has expired or was revoked; ask for another one")
-    _, uses, used_by = known
     names = used_by.split()
     if uses is not None and command.by not in names:
         if len(names) >= uses:

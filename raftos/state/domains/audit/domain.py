@@ -97,9 +97,10 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     before: bytes | None = None
     expected = 0
     for *row, found in db.execute(_ALL):
-        if before is not None and (row[0] != expected or _hash(before, tuple(row)) != found):
-            yield f"audit entry {row[0]} breaks the hash chain"
-        before, expected = found, row[0] + 1
+        number, *_ = row
+        if before is not None and (number != expected or _hash(before, tuple(row)) != found):
+            yield f"audit entry {number} breaks the hash chain"
+        before, expected = found, number + 1
 
 
 DOMAIN = Domain(

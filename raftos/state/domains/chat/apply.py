@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from itertools import takewhile
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftos.levels import POLICIES_SINCE
 from raftos.state.command import Ok, Rejected, Result
@@ -113,7 +113,8 @@ def apply_archive(db: sqlite3.Connection, command: Archive, context: Context) ->
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
-    if room[3]:
+    _, _, _, archived, _, _ = room
+    if archived:
         return Rejected("conflict", "the room is archived already")
     context.run(_ARCHIVE, (command.room,))
     context.emit(RoomArchived(command.room))
@@ -142,7 +143,8 @@ def _post_rejection(db: sqlite3.Connection, command: Post) -> Rejected:
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
-    if room[3]:
+    _, last, _, archived, _, _ = room
+    if archived:
         return Rejected(
             "conflict", reworded("room_archived", "the room is archived and read-only; post in another room")
         )
@@ -152,7 +154,7 @@ def _post_rejection(db: sqlite3.Connection, command: Post) -> Rejected:
             "no_reply_target",
             "cannot reply to message {sequence}, which does not exist; the latest is {last}",
             sequence=command.reply_to,
-            last=room[1],
+            last=last,
         ),
     )
 
@@ -187,8 +189,9 @@ def apply_redact(db: sqlite3.Connection, command: Redact, context: Context) -> R
     rejected = _check_sender(row, command)
     if rejected is not None:
         return rejected
-    if row[2]:
-        _replace_text(db, context, (row[0], row[2]), "", None)
+    revision, _, text, _ = row
+    if text:
+        _replace_text(db, context, (revision, text), "", None)
         context.emit(MessageRedacted(command.room, command.sequence))
     return Ok(Posted(command.room, command.sequence, context.revision))
 
@@ -197,14 +200,15 @@ def _check_sender(row: Any, command: Edit | Redact) -> Rejected | None:
     """Return a rejection unless the message exists and the command comes from its sender."""
     if row is None:
         return missing(command.room)
-    if row[0] is None:
+    revision, sender, _, _ = row
+    if revision is None:
         return Rejected(
             "not_found",
             reworded(
                 "no_message", "message {sequence} does not exist or has expired", sequence=command.sequence
             ),
         )
-    if row[1] != command.sender:
+    if sender != command.sender:
         return Rejected(
             "denied",
             reworded(
@@ -280,6 +284,16 @@ def _check_marker_limit(db: sqlite3.Connection, number: int, context: Context) -
     )
 
 
+class _OldMessage(NamedTuple):
+    """A row of `_OLDEST`."""
+
+    sequence: int
+    sent_ms: int
+    revision: int
+    sender_bytes: int
+    text_bytes: int
+
+
 def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Result:
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
@@ -287,17 +301,18 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
     number, last, trimmed, _, keep_messages, keep_ms = room
     surplus = trimmed if keep_messages is None else last - keep_messages
     old_ms = -1 if keep_ms is None else context.time_ms - keep_ms
-    oldest = db.execute(_OLDEST, (number, command.before_sequence, MAX_TRIM))
-    trimmed_rows = until(STEP_BYTES, takewhile(lambda row: row[0] <= surplus or row[1] <= old_ms, oldest))
+    oldest = map(_OldMessage._make, db.execute(_OLDEST, (number, command.before_sequence, MAX_TRIM)))
+    due = takewhile(lambda row: row.sequence <= surplus or row.sent_ms <= old_ms, oldest)
+    trimmed_rows: list[_OldMessage] = until(STEP_BYTES, due)
     if not trimmed_rows:
         return Rejected(
             "conflict", reworded("nothing_to_trim", "no message in the room is old enough to be trimmed")
         )
-    through = trimmed_rows[-1][0]
-    FULL_TEXT.remove(db, context, [row[2] for row in trimmed_rows])
+    through = trimmed_rows[-1].sequence
+    FULL_TEXT.remove(db, context, [row.revision for row in trimmed_rows])
     context.run(_DELETE, (number, through))
     context.run(_TRIM, (number, through))
-    context.counts[STATE_BYTES] -= sum(ROW_BYTES + row[3] + row[4] for row in trimmed_rows)
+    context.counts[STATE_BYTES] -= sum(ROW_BYTES + row.sender_bytes + row.text_bytes for row in trimmed_rows)
     context.emit(RoomTrimmed(command.room, through + 1))
     return Ok(Trimmed(command.room, len(trimmed_rows), through + 1))
 

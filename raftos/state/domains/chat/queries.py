@@ -111,10 +111,11 @@ def history(db: sqlite3.Connection, query: History) -> Messages:
     row = rows.fetchone()
     if row is None:
         raise NotFound(missing(query.room).message)
-    kept = [] if row[2] is None else until(MAX_PAGE_BYTES, chain([row], islice(rows, limit - 1)))
+    first, last, sequence, *_ = row
+    kept = [] if sequence is None else until(MAX_PAGE_BYTES, chain([row], islice(rows, limit - 1)))
     items = [Message(**_fields(each[2:])) for each in kept]
     more = rows.fetchone() is not None
-    return Messages(query.room, items if query.last is None else items[::-1], more, *row[:2])
+    return Messages(query.room, items if query.last is None else items[::-1], more, first, last)
 
 
 def _login_column(db: sqlite3.Connection) -> str:
@@ -124,15 +125,17 @@ def _login_column(db: sqlite3.Connection) -> str:
 def _fields(columns: tuple[Any, ...]) -> dict[str, Any]:
     """The fields of a message, from `_COLUMNS`."""
     names = ("sequence", "sender", "text", "sent_at", "reply_to", "edited_at", "login")
-    return dict(zip(names, columns, strict=False), redacted=not columns[2])
+    _, _, text, *_ = columns
+    return dict(zip(names, columns, strict=False), redacted=not text)
 
 
 def markers(db: sqlite3.Connection, query: Markers) -> Readers:
     rows = db.execute(_MARKERS, (query.room,)).fetchall()
     if not rows:
         raise NotFound(missing(query.room).message)
-    items = [Marker(*marker) for _, *marker in rows if marker[0] is not None]
-    return Readers(query.room, items, rows[0][0])
+    items = [Marker(reader, sequence, unread) for _, reader, sequence, unread in rows if reader is not None]
+    last, *_ = rows[0]
+    return Readers(query.room, items, last)
 
 
 def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None) -> FoundPage:
@@ -141,7 +144,7 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         room = db.execute(ROOM_BY_NAME, (query.room,)).fetchone()
         if room is None:
             raise NotFound(missing(query.room).message)
-        number = room[0]
+        number, *_ = room
     elif visible is not None:
         number = [each for each, name in db.execute("SELECT number, room FROM chat_rooms") if visible(name)]
         if not number:

@@ -76,7 +76,8 @@ _ORDERS = {"key": "key", "version": "version", "created": "created", "mod": "mod
 
 
 def pair_of(row: Row, *, bare: bool = False) -> Pair:
-    return Pair(row[0], row[1], row[2], row[3], b"" if bare else row[4], row[5])
+    key, created, mod, version, value, lease = row
+    return Pair(key, created, mod, version, b"" if bare else value, lease)
 
 
 def within(key: bytes, range_end: bytes) -> tuple[str, tuple[bytes, ...]]:
@@ -157,11 +158,14 @@ class _Writer:
     def put(self, step: Put) -> Wrote:
         old = self.current(step.key)
         value, lease = step.value, step.lease
-        if old and step.keep_value:
-            value = old[4]
-        if old and step.keep_lease:
-            lease = old[5]
-        self._change(step.key, old[1] if old else self.before + 1, old[3] + 1 if old else 1, lease, value)
+        created, version = self.before + 1, 0
+        if old:
+            _, created, _, version, old_value, old_lease = old
+            if step.keep_value:
+                value = old_value
+            if step.keep_lease:
+                lease = old_lease
+        self._change(step.key, created, version + 1, lease, value)
         return Wrote(self.revision, pair_of(old) if old and step.prev else None)
 
     def remove(self, step: Remove) -> Removed:
@@ -170,8 +174,8 @@ class _Writer:
             f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT} ORDER BY key",  # noqa: S608
             values,
         ).fetchall()
-        for row in rows:
-            self.delete(row[0])
+        for key, _, _, _, _, _ in rows:
+            self.delete(key)
         return Removed(self.revision, len(rows), [pair_of(row) for row in rows] if step.prev else [])
 
     def find(self, step: Find) -> Found:
@@ -285,7 +289,10 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
 def _lease_exists(db: sqlite3.Connection, lease: int) -> bool:
     """Whether the lease exists and is not in the process of being revoked."""
     row = db.execute(_LEASE, (lease,)).fetchone()
-    return row is not None and row[0] > 0
+    if row is None:
+        return False
+    ttl_ms, _ = row
+    return bool(ttl_ms > 0)
 
 
 def apply_grant(db: sqlite3.Connection, command: Grant, context: Context) -> Result:
@@ -309,7 +316,7 @@ def apply_grant(db: sqlite3.Connection, command: Grant, context: Context) -> Res
 
 def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Result:
     row = db.execute(_LEASE, (command.id,)).fetchone()
-    ttl_ms = row[0] if row else 0
+    ttl_ms, _ = row or (0, 0)
     if ttl_ms:
         context.run(
             "UPDATE etcd_leases SET expires_ms = ? WHERE id = ?", (context.time_ms + ttl_ms, command.id)
@@ -341,7 +348,10 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
     writer = _Writer(db, context)
     for seen in command.leases:
         row = db.execute(_LEASE, (seen.id,)).fetchone()
-        if row and row[1] == seen.expires_ms <= context.time_ms and writer.rows == 0:
+        if row is None:
+            continue
+        _, expires_ms = row
+        if expires_ms == seen.expires_ms <= context.time_ms and writer.rows == 0:
             _revoke_lease(writer, seen.id)  # one lease per command: it may use the whole row limit
     return Ok(Reached(writer.done()))
 

@@ -121,12 +121,15 @@ def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
     if not ttl_ms:
         return Lease(query.id, -1, revision)
     left_s = max(0, expires_ms - now_ms) // 1000
-    return Lease(query.id, left_s, revision, ttl_ms // 1000, [row[4] for row in rows if row[4] is not None])
+    return Lease(
+        query.id, left_s, revision, ttl_ms // 1000, [key for _, _, _, _, key in rows if key is not None]
+    )
 
 
 def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:
     rows = db.execute(_LEASES).fetchall()
-    return Leases([row[1] for row in rows if row[1] is not None], rows[0][0])
+    revision, _ = rows[0]
+    return Leases([lease for _, lease in rows if lease is not None], revision)
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:

@@ -189,13 +189,13 @@ def _deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[
     found = []
     for number, kind, file in db.execute(_TRASHED, (path,)).fetchall():
         if kind == FILE:
-            found.append(_DeletedFile(number, file, current(db, file)[0], is_within=False))
+            found.append(_DeletedFile(number, file, current(db, file).version, is_within=False))
             break
     above = path
     while context.level >= FILE_HISTORY_SINCE and (above := above.rpartition("/")[0]):
         for number, kind, folder in db.execute(_TRASHED, (above,)).fetchall():
             if kind == FOLDER and (file := find(db, path.removeprefix(above), folder).file) is not None:
-                found.append(_DeletedFile(number, file, current(db, file)[0], is_within=True))
+                found.append(_DeletedFile(number, file, current(db, file).version, is_within=True))
                 break
     return found
 
@@ -397,7 +397,7 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
     version, content, size_bytes = current(db, source.file)
     last_version = 0
     if target.file is not None:
-        last_version = current(db, target.file)[0]
+        last_version = current(db, target.file).version
         bury_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
         last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
@@ -415,7 +415,7 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
 def _size_of(db: sqlite3.Connection, spot: Spot) -> int:
     if spot.folder is not None:
         return spot.folder.size_bytes
-    return 0 if spot.file is None else current(db, spot.file)[2]
+    return 0 if spot.file is None else current(db, spot.file).size_bytes
 
 
 def bury_file(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
@@ -124,14 +124,24 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
     return Ok(next(parts_in(db.execute(_ONE_PART, (whole.content, command.number)))))
 
 
+class _PartSizes(NamedTuple):
+    """A row of `_SIZES`."""
+
+    content: int
+    number: int
+    size_bytes: int
+    chunks: int
+    headers_bytes: int
+
+
 def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Result:
     whole = begun(db, command.upload)
     if whole is None:
         return _no_such_upload()
-    rows = db.execute(_SIZES, (whole.content,)).fetchall()
+    rows = [_PartSizes(*row) for row in db.execute(_SIZES, (whole.content,))]
     requested = set(command.parts)
-    joined = [row for row in rows if row[0] in requested]
-    if tuple(row[0] for row in joined) != command.parts:
+    joined = [row for row in rows if row.content in requested]
+    if tuple(row.content for row in joined) != command.parts:
         return Rejected(
             "conflict",
             reworded("part_changed", "a part is missing or was replaced; list the parts and retry"),
@@ -145,14 +155,14 @@ def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Resul
                 limit=MAX_UNUSED_PARTS,
             ),
         )
-    size_bytes = sum(row[2] for row in joined)
+    size_bytes = sum(row.size_bytes for row in joined)
     spot = find(db, whole.path)
     if rejected := check_target(db, spot, command.expect_version, size_bytes):
         return rejected
     for content, number, _, _, headers in rows:
         if content not in requested:
             drop_part(db, whole.content, number, content, headers, context)
-    db.execute(_SEAL, (size_bytes, sum(row[3] for row in joined), whole.content))
+    db.execute(_SEAL, (size_bytes, sum(row.chunks for row in joined), whole.content))
     db.execute(_NO_UPLOAD, (whole.content,))
     forget_join(db, whole.content, context)
     made = Content(whole.content, size_bytes, "", packed(command.headers))

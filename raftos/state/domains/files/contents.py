@@ -25,6 +25,7 @@ from __future__ import annotations
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
@@ -146,7 +147,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
     store_sizes(db, segment, command.sizes or (), context)
     found = claim_chunks(db, command.hashes, sizes, command.group, context)
-    return Ok(Claimed([found[name][0] for name in command.hashes]))
+    return Ok(Claimed([found[name].group for name in command.hashes]))
 
 
 def refusal_of(segments: int) -> str:
@@ -156,26 +157,35 @@ def refusal_of(segments: int) -> str:
     return "this upload takes parts, each an upload with an id of its own; `files.join` makes the file"
 
 
+class ChunkClaim(NamedTuple):
+    """The placement group of a claimed chunk, and whether the chunk is already stored."""
+
+    group: int
+    is_stored: bool
+
+
 def claim_chunks(
     db: sqlite3.Connection, hashes: Sequence[bytes], sizes: Sequence[int], group: int, context: Context
-) -> dict[bytes, tuple[int, bool]]:
+) -> dict[bytes, ChunkClaim]:
     """Add a reference per occurrence of each chunk. Returns, by hash, its group and whether it is stored."""
     size_of = dict(zip(hashes, sizes, strict=False))
     new: list[tuple[bytes, int, int, int]] = []
-    found: dict[bytes, tuple[int, bool]] = {}
+    found: dict[bytes, ChunkClaim] = {}
     moved = False
     for name, times in Counter(hashes).items():
         known = db.execute(_CHUNK, (name,)).fetchone()
         if known is None:
             new.append((name, size_of[name], group, times))
-            found[name] = (group, False)
-        elif copies_of(known[0]) < copies_of(group):
+            found[name] = ChunkClaim(group, is_stored=False)
+            continue
+        known_group, _, revision = known
+        if copies_of(known_group) < copies_of(group):
             db.execute(_REGROUP, (times, group, context.revision, name))
-            found[name] = (group, known[2] > 0)
-            moved = moved or known[2] > 0
+            found[name] = ChunkClaim(group, revision > 0)
+            moved = moved or revision > 0
         else:
             db.execute(_REFER, (times, name))
-            found[name] = (known[0], known[2] > 0)
+            found[name] = ChunkClaim(known_group, revision > 0)
     db.executemany(_NEW_CHUNK, new)
     context.counts[STATE_BYTES] += ROW_BYTES * len(new)
     if moved:
@@ -216,7 +226,8 @@ def apply_abandon(db: sqlite3.Connection, command: Abandon, context: Context) ->
     row = db.execute(_UPLOAD, (command.upload,)).fetchone()
     if row is None:
         return Rejected("not_found", "there is no such upload; it was committed, or has expired")
-    forget_upload(db, row[0], context)
+    content, _ = row
+    forget_upload(db, content, context)
     return Ok(Abandoned())
 
 
@@ -284,11 +295,12 @@ def take_apart(
     segment = content << SEGMENT_BITS | number
     found = db.execute(_SEGMENT, (segment,)).fetchone()
     if found is not None:
+        _, blob = found
         db.execute(_DROP_SEGMENT, (segment,))
         store_sizes(db, segment, (), context)
-        context.counts[STATE_BYTES] -= ROW_BYTES + len(found[1])
-        chunks = len(found[1]) // HASH_BYTES
-        _release(db, hashes_in(found[1]), context, kind)
+        context.counts[STATE_BYTES] -= ROW_BYTES + len(blob)
+        chunks = len(blob) // HASH_BYTES
+        _release(db, hashes_in(blob), context, kind)
         if db.execute(_SEGMENT, (segment + 1,)).fetchone() is not None:
             return chunks, number + 1
     db.execute(_DROP_CONTENT, (content,))

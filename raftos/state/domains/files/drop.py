@@ -22,9 +22,9 @@ _TREE = "SELECT path, subject FROM file_trash WHERE id = ? AND kind = ?"
 
 def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Result:
     found = find_version(db, command.file, command.version)
-    if found is None or not found[1]:
+    if found is None or not found.content:
         return Rejected("not_found", f"{shown(command.path)} has no contents of version {command.version}")
-    is_newest = current(db, command.file)[0] == command.version
+    is_newest = current(db, command.file).version == command.version
     if is_newest:
         live = find(db, command.path)
         spot = _in_deleted_folder(db, command) if command.deletion else live
@@ -40,11 +40,14 @@ def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Resul
             context.emit(FileRemoved(command.path, "file"))
         prune(db, spot.chain, context)
     drop_version(db, command.file, found, context)
-    return Ok(Removed(command.path, int(is_newest), found[2]))
+    return Ok(Removed(command.path, int(is_newest), found.size_bytes))
 
 
 def _in_deleted_folder(db: sqlite3.Connection, command: Drop) -> Spot | None:
     row = db.execute(_TREE, (command.deletion, FOLDER)).fetchone()
-    if row is None or not command.path.startswith(f"{row[0]}/"):
+    if row is None:
         return None
-    return find(db, command.path.removeprefix(row[0]), row[1])._replace(path=command.path)
+    path, folder = row
+    if not command.path.startswith(f"{path}/"):
+        return None
+    return find(db, command.path.removeprefix(path), folder)._replace(path=command.path)

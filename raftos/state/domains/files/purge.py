@@ -85,7 +85,7 @@ class _Step:
         for spot in _inside_deleted_folders(self._db, self._path):
             if spot.file is not None:
                 yield from self._drop_old(spot.file)
-                files, size_bytes, name = 1, current(self._db, spot.file)[2], spot.name
+                files, size_bytes, name = 1, current(self._db, spot.file).size_bytes, spot.name
                 self._drop(FILE, spot.file)
             else:
                 assert spot.folder is not None
@@ -170,8 +170,8 @@ def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     live = find(db, query.path)
     spots = [live, *_inside_deleted_folders(db, query.path)]
     roots = [spot.folder.number if spot.folder else spot.file for spot in spots]
-    roots += [row[3] for where in _TRASH for row in db.execute(where, (query.path,))]
+    roots += [subject for where in _TRASH for _, _, _, subject in db.execute(where, (query.path,))]
     size_bytes = sum(db.execute(_BYTES, (root,)).fetchone()[0] for root in roots)
     if live.file is not None:
-        size_bytes -= current(db, live.file)[2]
+        size_bytes -= current(db, live.file).size_bytes
     return RetainedSize(size_bytes - (live.folder.size_bytes if live.folder else 0))

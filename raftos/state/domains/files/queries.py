@@ -201,7 +201,7 @@ def policy(db: sqlite3.Connection, query: Policy) -> Policies:
         raise Conflict(rejected.message)
     copies, keep_ms, room = rules_of(spot.chain if spot.folder is None else [*spot.chain, spot.folder])
     if room is not None and spot.file is not None:
-        room += current(db, spot.file)[2]
+        room += current(db, spot.file).size_bytes
     return Policies(copies, keep_ms, room, enabled_level(db))
 
 
@@ -238,15 +238,19 @@ def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
     row = db.execute(_SEGMENT, (number,)).fetchone()
     if row is None:
         raise NotFound("this version of the file was deleted; open the file again")
-    hashes = hashes_in(row[1])
+    size_bytes, blob = row
+    hashes = hashes_in(blob)
     groups = [db.execute(_CHUNK, (name,)).fetchone()[0] for name in hashes]
-    return SegmentChunks(row[0], hashes, groups, tuple(stored_sizes(db, number, enabled_level(db))))
+    return SegmentChunks(size_bytes, hashes, groups, tuple(stored_sizes(db, number, enabled_level(db))))
 
 
 def only_chunk(db: sqlite3.Connection, piece: Piece) -> bytes | None:
     """Return the hash of a segment's chunk if it has exactly one, else None."""
     row = db.execute(_SEGMENT, (piece.content << SEGMENT_BITS | piece.number,)).fetchone()
-    names = hashes_in(row[1]) if row else []
+    if row is None:
+        return None
+    _, blob = row
+    names = hashes_in(blob)
     return names[0] if len(names) == 1 else None
 
 
@@ -280,7 +284,8 @@ def parts(db: sqlite3.Connection, query: Parts) -> FileParts:
 @at_once
 def needed(db: sqlite3.Connection, query: Needed) -> NeededChunks:
     rows = [(name, db.execute(_CHUNK, (name,)).fetchone()) for name in hashes_in(query.hashes)]
-    return NeededChunks([NeededChunk(name, row[0], row[1] > 0) for name, row in rows if row])
+    known = [(name, row) for name, row in rows if row]
+    return NeededChunks([NeededChunk(name, group, revision > 0) for name, (group, revision) in known])
 
 
 def chunks(db: sqlite3.Connection, query: Chunks) -> StoredChunks:

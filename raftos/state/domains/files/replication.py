@@ -127,7 +127,7 @@ def _step_folder(db: sqlite3.Connection, folder: int, copies: int, after: str) -
     entries = db.execute(_ENTRIES, (folder, after, ENTRIES_PER_STEP)).fetchall()
     for name, number in entries:
         if not name.endswith("/"):
-            _queue_content(db, current(db, number)[1], copies)
+            _queue_content(db, current(db, number).content, copies)
         elif folder_of(db, number).copies is None:
             db.execute(_QUEUE_FOLDER, (number, copies))
     if len(entries) == ENTRIES_PER_STEP:
@@ -147,14 +147,16 @@ def _step_content(
         group = candidates[(content >> ID_BITS) % len(candidates)]
         given = (content, position, SEGMENT_BITS)
         segments = db.execute(_SEGMENTS, given).fetchall() or db.execute(_SEGMENTS_OF_PARTS, given).fetchall()
-        names = hashes_in(segments[0][1]) if segments else []
+        if segments:
+            _, blob = segments[0]
+            names = hashes_in(blob)
         for name in names:
             [(before,)] = db.execute("SELECT grp FROM file_chunks WHERE hash = ?", (name,))
             if copies_of(before) < copies:
                 db.execute(_REGROUP, (group, context.revision, name))
                 groups.add(group)
         if len(segments) > 1:
-            following = segments[1][0]
+            following, _ = segments[1]
             db.execute(
                 "UPDATE file_pending_contents SET position = ? WHERE content = ?", (following, content)
             )

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
@@ -62,10 +63,29 @@ _IS_UPLOAD_EXPIRED = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_m
 _ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? ORDER BY name LIMIT ?"
 
 
-def current(db: sqlite3.Connection, file: int) -> tuple[int, int, int]:
+class CurrentVersion(NamedTuple):
+    """The newest version of a file."""
+
+    version: int
+    content: int
+    """The content id; 0 if the file is deleted."""
+    size_bytes: int
+
+
+class VersionRow(NamedTuple):
+    """A version of a file, with the sizes that dropping it frees."""
+
+    version: int
+    content: int
+    """The content id; 0 for a deletion marker."""
+    size_bytes: int
+    headers_bytes: int
+
+
+def current(db: sqlite3.Connection, file: int) -> CurrentVersion:
     """Return a file's newest version number, its content id (0 if deleted) and its size in bytes."""
     version, content, size_bytes = db.execute(_CURRENT, (file,)).fetchone()
-    return version, content, size_bytes
+    return CurrentVersion(version, content, size_bytes)
 
 
 def add_version(
@@ -115,7 +135,8 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
         if number < 0:
             rows += _expire_upload(db, -number, context)
         elif found := db.execute(_DUE, (number, context.time_ms)).fetchone():
-            rows += _STEPS[found[0]](db, number, found[1], found[2], context)
+            kind, subject, part = found
+            rows += _STEPS[kind](db, number, subject, part, context)
     return Ok(Done(rows))
 
 
@@ -151,10 +172,10 @@ def _expire_version(db: sqlite3.Connection, number: int, file: int, version: int
     return 4
 
 
-def find_version(db: sqlite3.Connection, file: int, version: int) -> tuple[int, int, int, int] | None:
+def find_version(db: sqlite3.Connection, file: int, version: int) -> VersionRow | None:
     """A version's number, its content (0: deleted), its size and the size of its headers."""
-    found: tuple[int, int, int, int] | None = db.execute(_VERSION, (file, version)).fetchone()
-    return found
+    row = db.execute(_VERSION, (file, version)).fetchone()
+    return None if row is None else VersionRow(*row)
 
 
 def drop_version(

@@ -102,8 +102,9 @@ def find_in(db: sqlite3.Connection, chain: list[Folder], path: str, name: str) -
     row = db.execute(_EITHER, (chain[-1].number, f"{name}/", name)).fetchone()
     if row is None:
         return Spot(path, chain, [], name)
-    if row[1] is None:
-        return Spot(path, chain, [], name, file=row[0])
+    number, files, _, _, _, _, _ = row
+    if files is None:
+        return Spot(path, chain, [], name, file=number)
     return Spot(path, chain, [], name, folder=Folder(*row))
 
 

@@ -47,14 +47,14 @@ def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], b
     folder = spot.folder.number
     above, _, prefix = query.prefix.rpartition("/")
     base = f"{above}/" if "/" in query.prefix else ""
-    row: tuple[int, int, int] | None = None
+    lasting = made_ms = 0
     for part in base.split("/")[:-1]:
         row = db.execute(_FOLDER, (folder, f"{part}/")).fetchone()
         if row is None:
             return FoundFiles([], more=False)
-        folder = row[0]
-    if row is not None and row[1] and not prefix and base > query.after and visible(base):
-        walker.add(_folder(base, row[2]))
+        folder, lasting, made_ms = row
+    if lasting and not prefix and base > query.after and visible(base):
+        walker.add(_folder(base, made_ms))
     if query.after.startswith(base):
         walker.go(folder, base, prefix, query.after[len(base) :])
     elif query.after < base:

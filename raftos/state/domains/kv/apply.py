@@ -193,7 +193,8 @@ def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> R
     if rejected is not None:
         return rejected
     db.execute(_DELETE, (command.key,))
-    _record_deletion(context, command.key, row[2])
+    _, _, size_bytes = row
+    _record_deletion(context, command.key, size_bytes)
     return Ok(Deleted(command.key, context.revision))
 
 
@@ -206,7 +207,8 @@ def apply_touch(db: sqlite3.Connection, command: Touch, context: Context) -> Res
         return rejected
     expires_ms = context.time_ms + command.ttl_ms
     db.execute(_TOUCH, (expires_ms, command.key))
-    return Ok(Touched(command.key, row[1], context.wall_of(expires_ms)))
+    _, revision, _ = row
+    return Ok(Touched(command.key, revision, context.wall_of(expires_ms)))
 
 
 def apply_delete_prefix(
@@ -244,14 +246,16 @@ def _apply_write(
     row = db.execute(_METADATA, (write.key,)).fetchone()
     if row:
         db.execute(_DELETE, (write.key,))
-        _record_deletion(context, write.key, row[2])
+        _, _, size_bytes = row
+        _record_deletion(context, write.key, size_bytes)
     return TxnDeleted(write.key, deleted=row is not None)
 
 
 def apply_lock(db: sqlite3.Connection, command: Lock, context: Context) -> Result:
     key = LOCKED + command.name
     if row := db.execute(_METADATA, (key,)).fetchone():
-        return Rejected("conflict", f"lock {shown(command.name)} is held with token {row[1]}")
+        _, token, _ = row
+        return Rejected("conflict", f"lock {shown(command.name)} is held with token {token}")
     if context.counts[LOCKS] >= context.most[LOCKS]:
         return Rejected(
             "limit_reached",
@@ -271,7 +275,8 @@ def apply_lock(db: sqlite3.Connection, command: Lock, context: Context) -> Resul
 
 def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Result:
     row = db.execute(_METADATA, (LOCKED + command.name,)).fetchone()
-    if row is None or row[1] != command.token:
+    _, token, _ = row or (0, 0, 0)
+    if row is None or token != command.token:
         return _not_held(command.name, row)
     expires_ms = context.time_ms + command.ttl_ms
     db.execute(_TOUCH, (expires_ms, LOCKED + command.name))
@@ -281,10 +286,11 @@ def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Res
 def apply_unlock(db: sqlite3.Connection, command: Unlock, context: Context) -> Result:
     key = LOCKED + command.name
     row = db.execute(_METADATA, (key,)).fetchone()
-    if row is None or row[1] != command.token:
+    _, token, size_bytes = row or (0, 0, 0)
+    if row is None or token != command.token:
         return _not_held(command.name, row)
     db.execute(_DELETE, (key,))
-    _record_deletion(context, key, row[2])
+    _record_deletion(context, key, size_bytes)
     return Ok(Unlocked(command.name))
 
 
@@ -296,7 +302,8 @@ def _not_held(name: str, row: tuple[int, int, int] | None) -> Rejected:
                 "lock_not_held", "lock {name} is not held; it has expired or was released", name=shown(name)
             ),
         )
-    return Rejected("conflict", f"lock {shown(name)} is held with token {row[1]}")
+    _, token, _ = row
+    return Rejected("conflict", f"lock {shown(name)} is held with token {token}")
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:

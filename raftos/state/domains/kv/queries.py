@@ -74,7 +74,7 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
     for prefix in prefixes or [query.prefix]:
         first, comparison = (last, ">") if last >= prefix else (prefix, ">=")
         rows = db.execute(_PAGE.format(value, comparison, condition), (first, after(prefix), query.limit + 1))
-        at_revision = next(rows)[2]
+        _, _, at_revision, _, _ = next(rows)
         for key, version, revision, content, expires_ms in rows:
             if len(items) == query.limit or size_bytes >= MAX_PAGE_BYTES:
                 return Page(items, _cursor_of(items[-1].key), at_revision)

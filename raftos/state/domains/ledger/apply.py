@@ -131,7 +131,7 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
 def end_hold(db: sqlite3.Connection, command: SettleHold | ReleaseHold | ExpireHold, context: Context) -> Ok:
     block, key = BlockBuilder(db, context), (command.debit, command.id)
     found = records.entries_with_id(db, *key)
-    if not found or (hold := found[0][0]).kind != "hold":
+    if not found or (hold := found[0].entry).kind != "hold":
         raise NotFound(f"{command.debit} has no hold {shown(command.id)}")
     entry = replace(hold, kind="release", timeout_ms=0, proof="")
     if not isinstance(command, ExpireHold):

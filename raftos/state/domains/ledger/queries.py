@@ -60,12 +60,13 @@ def get_history(db: sqlite3.Connection, query: GetHistory) -> Postings:
         row = db.execute(_POSTING, (number, query.name)).fetchone()
         if row is None:
             raise InvalidInput("the cursor is not from this account's history")
-        entry = LedgerEntry(*row[3:])
+        previous, balance, time_ms, *columns = row
+        entry = LedgerEntry(*columns)
         change = (
             0 if entry.kind not in MOVING else -entry.amount if entry.debit == query.name else entry.amount
         )
-        items.append(Posting(number >> POSITION_BITS, row[2], entry, change, row[1]))
-        number = row[0]
+        items.append(Posting(number >> POSITION_BITS, time_ms, entry, change, balance))
+        number = previous
     return Postings(items, number or None)
 
 

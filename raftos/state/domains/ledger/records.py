@@ -7,7 +7,7 @@ an account's history needs no index.
 from __future__ import annotations
 
 import sqlite3
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import astuple
@@ -67,23 +67,39 @@ def load(db: sqlite3.Connection, name: str) -> AccountRow:
 
 def head(db: sqlite3.Connection) -> tuple[int, str]:
     row = db.execute(_HEAD).fetchone()
-    return (row[0], row[1].hex()) if row else (0, GENESIS)
+    if row is None:
+        return 0, GENESIS
+    height, digest = row
+    return height, digest.hex()
 
 
-def entries_with_id(db: sqlite3.Connection, debit: str, entry_id: str) -> list[tuple[LedgerEntry, Receipt]]:
+class WrittenEntry(NamedTuple):
+    """An entry of the ledger, and the receipt of its block."""
+
+    entry: LedgerEntry
+    receipt: Receipt
+
+
+def entries_with_id(db: sqlite3.Connection, debit: str, entry_id: str) -> list[WrittenEntry]:
     """The entry with an id; for a hold, also the one that ended it."""
     rows = db.execute(_BY_ID, (debit, entry_id))
-    return [(LedgerEntry(*row[2:]), Receipt(row[0], row[1].hex(), repeated=True)) for row in rows]
+    return [
+        WrittenEntry(LedgerEntry(*columns), Receipt(height, digest.hex(), repeated=True))
+        for height, digest, *columns in rows
+    ]
 
 
 def repeated(db: sqlite3.Connection, entry: LedgerEntry) -> Receipt | None:
     """The receipt of an entry that was written before. Raises Conflict if its id has other contents."""
     found = entries_with_id(db, entry.debit, entry.id)
-    if found and found[0][0] != entry:
+    if not found:
+        return None
+    written, receipt = found[0]
+    if written != entry:
         raise Conflict(
-            f"{entry.debit} used the id {shown(entry.id)} with other contents in block {found[0][1].height}"
+            f"{entry.debit} used the id {shown(entry.id)} with other contents in block {receipt.height}"
         )
-    return found[0][1] if found else None
+    return receipt
 
 
 class BlockBuilder:

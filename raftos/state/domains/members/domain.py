@@ -120,7 +120,8 @@ def apply_register(
     if enables_level and not context.counts[CLUSTER_LEVEL]:
         context.enable(command.level)
     known = db.execute(_STATE, (command.id,)).fetchone()
-    since_ms = known[1] if known and known[0] == "alive" else context.time_ms
+    state, known_since_ms = known or (None, None)
+    since_ms = known_since_ms if state == "alive" else context.time_ms
     about = (command.version, "alive", since_ms, command.level)
     db.execute(_WRITE, (command.id, command.name, command.endpoint, command.peer_address, *about))
     context.emit(MemberRegistered(command.id, command.name))
@@ -131,8 +132,9 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
     known = db.execute(_STATE, (command.id,)).fetchone()
     if known is None:
         return Rejected("not_found", f"no member has the id {command.id!r}")
-    if known[0] != command.expect_state:
-        return Rejected("conflict", f"member {command.id!r} is {known[0]}, not {command.expect_state}")
+    state, _ = known
+    if state != command.expect_state:
+        return Rejected("conflict", f"member {command.id!r} is {state}, not {command.expect_state}")
     db.execute(_MARK, (command.state, context.time_ms, command.id))
     context.emit(MemberMarked(command.id, command.state))
     return Ok(Marked(command.id, command.state, context.revision))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -112,12 +114,19 @@ def template_of(db: sqlite3.Connection, name: str, version: int) -> Template | N
     return decode_template(row[0]) if row else None
 
 
+class _VersionSize(NamedTuple):
+    """A row of `_VERSIONS`."""
+
+    version: int
+    size_bytes: int
+
+
 def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Template, context: Context) -> None:
     """Store a version and begin its rollout. The oldest goes, unless a rollback would need it."""
-    kept = db.execute(_VERSIONS, (record.name,)).fetchall()
-    version, blob = kept[-1][0] + 1 if kept else 1, encode(template)
+    kept = [_VersionSize(*row) for row in db.execute(_VERSIONS, (record.name,))]
+    version, blob = kept[-1].version + 1 if kept else 1, encode(template)
     if len(kept) >= KEPT_VERSIONS:
-        unneeded = [row for row in kept if row[0] not in {record.stable, record.previous}]
+        unneeded = [row for row in kept if row.version not in {record.stable, record.previous}]
         _drop_versions(db, record.name, unneeded[:1], context)
     db.execute(
         "INSERT INTO service_versions VALUES (?, ?, ?, ?)", (record.name, version, context.time_ms, blob)
@@ -131,7 +140,9 @@ def begin_rollout(record: ServiceRecord, version: int, context: Context) -> None
     record.rollout = Rollout(version, "running", context.time_ms)
 
 
-def _drop_versions(db: sqlite3.Connection, name: str, rows: list[tuple[int, int]], context: Context) -> None:
+def _drop_versions(
+    db: sqlite3.Connection, name: str, rows: Sequence[tuple[int, int]], context: Context
+) -> None:
     for version, size_bytes in rows:
         db.execute("DELETE FROM service_versions WHERE service = ? AND version = ?", (name, version))
         context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes

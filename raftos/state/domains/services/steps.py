@@ -7,7 +7,7 @@ either has changed.
 from __future__ import annotations
 
 import sqlite3
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,6 +38,20 @@ UPDATE service_instances SET since_ms = iif(phase = ?1, since_ms, ?2), phase = ?
 _INSTANCE = "SELECT phase, node, version, created_ms FROM service_instances WHERE task = ? AND service = ?"
 _TASK = "SELECT state, exit_code, reason FROM tasks WHERE id = ?"
 _IS_ALIVE = "SELECT 1 FROM agents WHERE name = ? AND state = 'alive'"
+
+
+class _InstanceRow(NamedTuple):
+    """A row of `_INSTANCE`."""
+
+    phase: str
+    node: str
+    version: int
+    created_ms: int
+
+
+def _load_instance(db: sqlite3.Connection, task: int, service: str) -> _InstanceRow | None:
+    row = db.execute(_INSTANCE, (task, service)).fetchone()
+    return None if row is None else _InstanceRow(*row)
 
 
 class Step(ServiceCommand, frozen=True):
@@ -89,10 +103,10 @@ class MarkInstance(Step, frozen=True, tag="services.mark"):
     detail: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
-        row = db.execute(_INSTANCE, (self.task, record.name)).fetchone()
-        if row is None or row[0] not in ACTIVE:
+        row = _load_instance(db, self.task, record.name)
+        if row is None or row.phase not in ACTIVE:
             return _STALE
-        phase = "healthy" if self.healthy else "starting" if row[0] == "starting" else "unhealthy"
+        phase = "healthy" if self.healthy else "starting" if row.phase == "starting" else "unhealthy"
         db.execute(_MARK, (phase, context.time_ms, self.detail, self.task))
         return None
 
@@ -120,9 +134,9 @@ class Retire(Step, frozen=True, tag="services.retire"):
     failure: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
-        row = db.execute(_INSTANCE, (self.task, record.name)).fetchone()
-        task = db.execute(_TASK, (self.task,)).fetchone()
-        if row is None or row[0] != self.phase or task is None or task[0] >= SUCCEEDED:
+        row = _load_instance(db, self.task, record.name)
+        state, _, _ = db.execute(_TASK, (self.task,)).fetchone() or (None, None, None)
+        if row is None or row.phase != self.phase or state is None or state >= SUCCEEDED:
             return _STALE
         drains = self.phase == "healthy" and record.settings.drain_ms > 0
         db.execute(_MARK, ("draining" if drains else "stopping", context.time_ms, self.failure, self.task))
@@ -139,23 +153,21 @@ class Reap(Step, frozen=True, tag="services.reap"):
     task: TaskNumber
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
-        row = db.execute(_INSTANCE, (self.task, record.name)).fetchone()
+        row = _load_instance(db, self.task, record.name)
         state, exit_code, reason = db.execute(_TASK, (self.task,)).fetchone() or (CANCELLED, None, None)
         if row is None or state < SUCCEEDED:
             return _STALE
         db.execute("DELETE FROM service_instances WHERE task = ?", (self.task,))
         is_lost = exit_code is None and (
-            row[0] != "starting" or not db.execute(_IS_ALIVE, row[1:2]).fetchone()
+            row.phase != "starting" or not db.execute(_IS_ALIVE, (row.node,)).fetchone()
         )
-        if row[0] in ACTIVE and state != CANCELLED and not is_lost:
+        if row.phase in ACTIVE and state != CANCELLED and not is_lost:
             parts = ("" if exit_code is None else f"exit code {exit_code}", reason)
             _note_failure(record, self.task, row, ": ".join(filter(None, parts)), context)
         return None
 
 
-def _note_failure(
-    record: ServiceRecord, task: int, row: tuple[str, str, int, int], reason: str, context: Context
-) -> None:
+def _note_failure(record: ServiceRecord, task: int, row: _InstanceRow, reason: str, context: Context) -> None:
     _, node, version, created_ms = row
     if version != record.version:
         return

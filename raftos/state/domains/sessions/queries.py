@@ -63,10 +63,11 @@ class SessionRecord(NamedTuple):
 def load(db: sqlite3.Connection, session: str) -> SessionRecord | None:
     if (row := db.execute(_LOAD, (int(session),)).fetchone()) is None:
         return None
-    kept = decode_kept(row[0])
+    blob, state, *columns = row
+    kept = decode_kept(blob)
     assert kept.origin is not None
     assert kept.session is not None
-    return SessionRecord(kept.origin, kept.session, _STATES.get(row[1], "closed"), *row[2:])
+    return SessionRecord(kept.origin, kept.session, _STATES.get(state, "closed"), *columns)
 
 
 def missing(session: str) -> str:

@@ -94,7 +94,8 @@ def apply_submit(
     session: SessionOptions | None = None,
 ) -> Result:
     if command.key is not None and (known := db.execute(_BY_KEY, (command.key,)).fetchone()):
-        return Ok(Submitted(str(known[0]), known[1]))
+        known_id, known_count = known
+        return Ok(Submitted(str(known_id), known_count))
     is_array = command.count is not None or bool(command.items)
     count = len(command.items) or command.count or 1
     waits_for = dict.fromkeys(int(name) for name in command.after)

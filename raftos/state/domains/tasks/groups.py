@@ -8,7 +8,7 @@ throughout, so its dependants and waiting clients see no failure.
 from __future__ import annotations
 
 import sqlite3
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, NamedTuple
 
 from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Command, Ok, Result, described
@@ -53,14 +53,24 @@ class RestartGroup(Command, frozen=True, tag="tasks.restart_group"):
     first: Annotated[int, described("The task of rank 0.")]
 
 
+class _Rank(NamedTuple):
+    """A row of `_RANKS`: one task of a group."""
+
+    task: int
+    state: int
+    node: str
+    failures: int
+    result_bytes: int
+
+
 def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: Context) -> Result:
     first, now_ms = command.first, context.time_ms
     row = db.execute("SELECT last FROM task_group_restarts WHERE first = ?", (first,)).fetchone()
     if row is None:
         return Ok(Done([]))
     last, submission = row[0], first >> NUMBER_BITS
-    ranks = db.execute(_RANKS, (first, last)).fetchall()
-    states = [rank[1] for rank in ranks]
+    ranks = [_Rank(*rank) for rank in db.execute(_RANKS, (first, last))]
+    states = [rank.state for rank in ranks]
     if not ranks or max(states) > SUCCEEDED:
         db.execute(_FORGET, (first,))
         end_some(db, first, last, CANCELLED, "cancelled", context)
@@ -74,15 +84,15 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
                 db.execute(_SET, (0, now_ms, PARKED_MS, task))
                 context.emit(TasksReturned(str(submission), [name_of(task)], PARKED_MS, "recalled"))
     else:
-        failures = max(rank[3] for rank in ranks)
+        failures = max(rank.failures for rank in ranks)
         not_before_ms = now_ms + pause_ms(first, failures)
         db.execute(_FORGET, (first,))
         db.execute(_RELEASE, (now_ms, not_before_ms, failures + 1, first, last))
         db.execute(
             "UPDATE submissions SET open = open + ? WHERE id = ?", (states.count(SUCCEEDED), submission)
         )
-        context.counts[STATE_BYTES] -= sum(rank[4] for rank in ranks)
-        names = [name_of(rank[0]) for rank in ranks]
+        context.counts[STATE_BYTES] -= sum(rank.result_bytes for rank in ranks)
+        names = [name_of(rank.task) for rank in ranks]
         context.emit(TasksReturned(str(submission), names, not_before_ms, "failed"))
     return Ok(Done([]))
 

@@ -212,9 +212,9 @@ class Ended:
     def attempt(self, item: Ending) -> bool:
         """Handle an attempt that failed, was lost or was stopped. Returns False if the report is stale."""
         row = self._db.execute(_ATTEMPT, (item.task, item.attempt, item.node)).fetchone()
-        if row is None or (row[0] == ASSIGNED and item.exit_code == 0):
+        state, failures, losses, retries, max_losses, ending = row or (0, 0, 0, 0, 0, 0)
+        if row is None or (state == ASSIGNED and item.exit_code == 0):
             return False
-        state, failures, losses, retries, max_losses, ending = row
         is_lost = item.exit_code is None or not item.started
         if retries and not ending and self._restarts_group(item, may_retry=failures < retries):
             self._store_attempt(item, lost=is_lost)
@@ -335,11 +335,12 @@ def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> R
     found = db.execute(_STATE, (first,)).fetchone() if first == last else row
     if row is None or found is None:
         return missing(command.id)
-    has_ended = found[0] >= SUCCEEDED if first == last else row[4] is not None
+    open_tasks, _, _, _, ended_ms = row
+    has_ended = found[0] >= SUCCEEDED if first == last else ended_ms is not None
     if has_ended:
         return Rejected("conflict", f"{command.id} has ended; there is nothing to cancel")
     if first != last:
-        return Ok(Cancelled(command.id, *cancel_submission(db, submission, row[0], "cancelled", context)))
+        return Ok(Cancelled(command.id, *cancel_submission(db, submission, open_tasks, "cancelled", context)))
     if context.level >= GROUPS_SINCE and (group := db.execute(_RESTARTING, (first,)).fetchone()):
         first, last = group
         db.execute("DELETE FROM task_group_restarts WHERE first = ?", (first,))
@@ -433,9 +434,10 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     row = db.execute(_KEPT, (submission,)).fetchone()
     if row is None or (first == last and db.execute(_STATE, (first,)).fetchone() is None):
         return missing(command.id)
-    if row[1] in {CANCELLING, DOOMED}:
+    blob, ending = row
+    if ending in {CANCELLING, DOOMED}:
         return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
-    kept = decode_kept(row[0])
+    kept = decode_kept(blob)
     if kept.service is not None:
         return Rejected(
             "conflict", f"{command.id} belongs to the service {kept.service.name}, which replaces it"

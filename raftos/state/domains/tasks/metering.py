@@ -85,10 +85,11 @@ def meter(db: sqlite3.Connection, attempts: Iterable[int | Ending], context: Con
         if (work := submissions.get(task >> NUMBER_BITS)) is None:
             [(blob,)] = db.execute("SELECT kept FROM submissions WHERE id = ?", (task >> NUMBER_BITS,))
             work = submissions[task >> NUMBER_BITS] = decode_metered(blob)
-        duration_ms = context.time_ms - row[2]
+        node, attempt_number, since_ms = row
+        duration_ms = context.time_ms - since_ms
         if isinstance(attempt, int):
             added = Totals(0, *work.reserved(duration_ms))
-        elif attempt.started and row[:2] == (attempt.node, attempt.attempt):
+        elif attempt.started and (node, attempt_number) == (attempt.node, attempt.attempt):
             used = attempt.usage
             if attempt.exit_code is not None:  # A short task counts as running while it waits on its node.
                 duration_ms = min(duration_ms, max(used.wall_ms, 0))
@@ -97,13 +98,13 @@ def meter(db: sqlite3.Connection, attempts: Iterable[int | Ending], context: Con
             continue
         if isinstance(attempt, int) or attempt.exit_code != 0:  # Its group may stop it in this command.
             db.execute("UPDATE tasks SET metered_ms = ? WHERE id = ?", (context.time_ms, task))
-        key = (work.origin.principal, work.owner, row[0])
+        key = (work.origin.principal, work.owner, node)
         totals[key] = totals[key].plus(added) if key in totals else added
-    for key, added in totals.items():
+    for (principal, owner, node), added in totals.items():
         _store(
             db,
-            (context.wall_of(context.time_ms) // DAY_MS, *key),
-            added._replace(cost=_accrue(db, key[0], added)),
+            (context.wall_of(context.time_ms) // DAY_MS, principal, owner, node),
+            added._replace(cost=_accrue(db, principal, added)),
         )
 
 

@@ -106,11 +106,12 @@ def credential_of(db: sqlite3.Connection, task: int) -> TaskCredential | None:
     row = db.execute(_RUNNING, (task,)).fetchone()
     if row is None:
         return None
-    kept = decode_kept(row[1])
+    fencing_token, blob = row
+    kept = decode_kept(blob)
     if kept.origin is None or kept.spec.access is None or not (role := principals.role_of(db, kept.origin)):
         return None
     role = principals.lower_role(role, kept.spec.access)
-    return TaskCredential(row[0], Credential("", kept.owner, role, None, kept.origin.principal))
+    return TaskCredential(fencing_token, Credential("", kept.owner, role, None, kept.origin.principal))
 
 
 def is_running(db: sqlite3.Connection, attempt: tuple[int, int]) -> bool:

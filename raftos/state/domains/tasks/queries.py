@@ -405,7 +405,10 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
 
 def _head(db: sqlite3.Connection, task: int) -> Head | None:
     row = db.execute(f"SELECT node, ports FROM tasks WHERE id = ? AND state >= {RUNNING}", (task,)).fetchone()
-    return None if row is None else Head(row[0] or "", _decode_ports(row[1]) if row[1] else {})
+    if row is None:
+        return None
+    node, ports = row
+    return Head(node or "", _decode_ports(ports) if ports else {})
 
 
 def submission_of_task(db: sqlite3.Connection, task: int) -> Kept | None:

@@ -70,7 +70,8 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
     ).fetchone()
     if row is None:
         raise NotFound(records.missing(query.name).message)
-    record, spec = records.decode_record(row[0]), records.decode_spec(row[1])
+    record_blob, spec_blob = row
+    record, spec = records.decode_record(record_blob), records.decode_spec(spec_blob)
     return TriggerDetail(
         **asdict(_summary(db, record)),
         spec=replace(spec, env={}),
