@@ -169,7 +169,7 @@ def _copy_chunks(
     catalog: Catalog, index: ChunkIndex, writer: _PackWriter, source: Source, progress: Progress
 ) -> None:
     total_bytes = sum(size for name, size, _ in catalog.chunks() if not index.find(name))
-    batches = _batches(chunk for chunk in catalog.chunks() if not index.find(chunk[0]))
+    batches = _batches((name, size, group) for name, size, group in catalog.chunks() if not index.find(name))
     in_flight: deque[tuple[int, Future[dict[bytes, Content]]]] = deque()
     done_bytes = 0
     while True:

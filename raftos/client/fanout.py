@@ -112,7 +112,7 @@ def _shape(value: Any) -> str | None:
 
 
 def _sum(named: Sequence[tuple[str, Any]]) -> Any:
-    first = named[0][1]
+    _, first = named[0]
     expected = _shape(first) or "a number"
     for name, value in named:
         if _shape(value) != expected:

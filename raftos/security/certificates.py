@@ -103,14 +103,15 @@ class Authority:
     def _unsigned(
         self, subject: str, key: ec.EllipticCurvePublicKey, period: tuple[datetime, datetime]
     ) -> x509.CertificateBuilder:
+        not_before, not_after = period
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         return (
             x509.CertificateBuilder()
             .subject_name(_named(subject))
             .issuer_name(_named(self._name))
             .public_key(key)
-            .not_valid_before(period[0])
-            .not_valid_after(period[1])
+            .not_valid_before(not_before)
+            .not_valid_after(not_after)
             .add_extension(issuer, critical=False)
         )
 

@@ -188,8 +188,8 @@ def pin_of(authority_pem: str) -> str:
 
 def overlap(one_pem: str, other_pem: str) -> bool:
     """Whether two PEM texts share a certificate, or neither contains one."""
-    found = set(CERTIFICATE.findall(one_pem)), set(CERTIFICATE.findall(other_pem))
-    return not found[0].isdisjoint(found[1]) or found == (set(), set())
+    one, other = set(CERTIFICATE.findall(one_pem)), set(CERTIFICATE.findall(other_pem))
+    return not one.isdisjoint(other) or not (one or other)
 
 
 def pinned(text: str, authority_pem: str) -> str:

@@ -72,7 +72,7 @@ def _lock(block: bytes, file: Path) -> bytes:
     """Resolve once for each block and index. The versions in SCRIPT.lock are kept where they still fit."""
     beside = Path(f"{file}.lock")
     existing = read_bytes(beside, MAX_SCRIPT_BYTES) if beside.exists() else b""
-    settings = sorted(each for each in os.environ.items() if each[0].startswith("UV_"))
+    settings = sorted((key, value) for key, value in os.environ.items() if key.startswith("UV_"))
     cached = home() / "job-locks" / hashlib.sha256(repr((block, existing, settings)).encode()).hexdigest()
     with suppress(FileNotFoundError):
         return cached.read_bytes()

@@ -144,9 +144,10 @@ class OutputReader:
     ) -> Logs | MissingOutput:
         if task.node is None or _is_silent_job(task):
             return Logs(id=task.id, attempt=task.attempt, node=None, pieces=[], next=0, ended=True)
-        outage = self._outages.get(task.node)
-        if outage and task.state in ENDED and task.since_ms <= outage[0]:
-            return outage[1]
+        if outage := self._outages.get(task.node):
+            outage_ms, missing_output = outage
+            if task.state in ENDED and task.since_ms <= outage_ms:
+                return missing_output
         tail = self._tail if after is None else None
         request = ReadLogs(
             id=task.id, attempt=task.attempt, node=task.node, after=after or 0, tail=tail, wait_ms=wait_ms

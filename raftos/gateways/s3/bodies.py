@@ -76,7 +76,9 @@ class Body:
         self._md5 = hashlib.md5(usedforsecurity=False)
         trailer = self._headers.get("x-amz-trailer", "").strip().lower().removeprefix(checksums.PREFIX)
         expected = checksums.wanted(self._headers)
-        self._name = expected[0] if expected else trailer if trailer in checksums.NAMES else algorithm.lower()
+        self._name = (
+            expected.algorithm if expected else trailer if trailer in checksums.NAMES else algorithm.lower()
+        )
         self._checksum = checksums.begin(self._name) if self._name else None
 
     async def fill(self, buffer: memoryview) -> int:
@@ -110,8 +112,8 @@ class Body:
         if self._headers.get("x-amz-trailer", "").strip().lower() not in {"", *trailers}:
             raise S3Error("MalformedTrailerError", "the trailing checksum is missing")
         expected = checksums.wanted({**self._headers, **trailers})
-        if expected and self.checksum.get(checksums.PREFIX + expected[0]) != expected[1]:
-            raise S3Error("BadDigest", f"the body does not match the declared {expected[0]}")
+        if expected and self.checksum.get(checksums.PREFIX + expected.algorithm) != expected.value:
+            raise S3Error("BadDigest", f"the body does not match the declared {expected.algorithm}")
 
     @property
     def etag(self) -> str:

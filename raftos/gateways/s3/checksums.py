@@ -11,7 +11,7 @@ import hashlib
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.xml import Element
@@ -71,16 +71,23 @@ def elements(headers: Mapping[str, str], *, with_type: bool = True) -> list[Elem
     return [*found, ("ChecksumType", headers[TYPE])] if with_type and TYPE in headers else found
 
 
-def wanted(headers: Mapping[str, str]) -> tuple[str, str] | None:
+class DeclaredChecksum(NamedTuple):
+    """A checksum that a request declares in a header or a trailer."""
+
+    algorithm: str
+    value: str
+
+
+def wanted(headers: Mapping[str, str]) -> DeclaredChecksum | None:
     """Return the algorithm and value of the checksum in a request's headers, or None. Raises S3Error."""
     found = [
-        (name.removeprefix(PREFIX), value)
+        DeclaredChecksum(name.removeprefix(PREFIX), value)
         for name, value in headers.items()
         if name.startswith(PREFIX) and name not in {TYPE, ALGORITHM}
     ]
     if len(found) > 1:
         raise S3Error("InvalidRequest", "give one checksum, not several")
-    if found and found[0][0] not in NAMES:
+    if found and found[0].algorithm not in NAMES:
         raise S3Error("NotImplemented", f"the supported checksums are {', '.join(NAMES)}", 501)
     return found[0] if found else None
 

@@ -189,8 +189,8 @@ async def complete(call: Call) -> Response:
     declared = checksums.wanted(
         {name: call.header(name) or "" for name in _CHECKSUM_HEADERS if call.header(name)}
     )
-    if declared and checksum.get(checksums.PREFIX + declared[0]) != declared[1]:
-        raise S3Error("BadDigest", f"the object does not match the declared {declared[0]}")
+    if declared and checksum.get(checksums.PREFIX + declared.algorithm) != declared.value:
+        raise S3Error("BadDigest", f"the object does not match the declared {declared.algorithm}")
     md5s = b"".join(bytes.fromhex(part.headers["etag"]) for part in parts)
     etag = f"{hashlib.md5(md5s, usedforsecurity=False).hexdigest()}-{len(parts)}"
     kept = {name: value for name, value in begun.headers.items() if name not in _CHECKSUM_OPTIONS}

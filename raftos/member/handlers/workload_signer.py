@@ -43,9 +43,10 @@ class WorkloadSigner:
 
     def _service_of(self, db: sqlite3.Connection, instance: int, who: Identity) -> str:
         row = self._member.machine.level >= SERVICES_SINCE and queries.tls_instance(db, instance)
-        if not row or (record := records.load(db, row[0])) is None:
+        service, node_name = row or ("", "")
+        if not row or (record := records.load(db, service)) is None:
             raise NotFound(f"{instance} is not a running instance of a service with TLS")
-        node = found(db, row[1])
+        node = found(db, node_name)
         if not (who.may_learn_secret or (who.role == "agent" and node is not None and node.id == who.name)):
             raise Denied(f"only the node that runs the instance {instance} gets its certificate")
         if reason := principals.role_refusal(db, record.origin):

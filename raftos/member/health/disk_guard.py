@@ -45,7 +45,11 @@ class DiskGuard:
 
     async def rejections(self, writes: Mapping[int, Write], deadline: float) -> dict[int, RaftosError]:
         """The errors of growing writes, by position. A retry of an applied write still gets its result."""
-        growing = {place: write[0] for place, write in writes.items() if self._machine.grows(write[1])}
+        growing = {
+            place: request_id
+            for place, (request_id, command) in writes.items()
+            if self._machine.grows(command)
+        }
         try:
             if any(growing.values()):
                 await self._consensus.read_barrier(deadline)

@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from raftos.consensus.base import Status
+
+
+class _Target(NamedTuple):
+    """A commit index, and the monotonic time at which it was seen."""
+
+    commit_index: int
+    seen_s: float
 
 
 class Freshness:
@@ -10,15 +19,15 @@ class Freshness:
 
     def __init__(self, fresh_s: float) -> None:
         self.fresh_s = fresh_s
-        self._target: tuple[int, float] | None = None
+        self._target: _Target | None = None
         """A commit index and when it was seen. A busy follower may never reach the newest one."""
 
     def observe(self, status: Status, now_s: float) -> None:
-        if self._target is not None and status.applied_index >= self._target[0]:
-            self.fresh_s, self._target = self._target[1], None
+        if self._target is not None and status.applied_index >= self._target.commit_index:
+            self.fresh_s, self._target = self._target.seen_s, None
         if not status.has_quorum:
             return
         if status.applied_index >= status.commit_index:
             self.fresh_s, self._target = now_s, None
         elif self._target is None:
-            self._target = (status.commit_index, now_s)
+            self._target = _Target(status.commit_index, now_s)

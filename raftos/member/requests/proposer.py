@@ -66,13 +66,15 @@ class Proposer:
             to_retry = await self._stale_id_indexes(requests, outcomes, made, asked_at, deadline)
             now_ms = self._consensus.cluster_time_ms()
             for index in to_retry:
-                requests[index] = (self._ids.mint(now_ms), requests[index][1])
+                _, command = requests[index]
+                requests[index] = (self._ids.mint(now_ms), command)
             if to_retry:
                 retried = await self._propose([requests[index] for index in to_retry], deadline)
                 for index, outcome in zip(to_retry, retried, strict=True):
                     outcomes[index] = outcome
             for index in made:
-                outcomes[index] = _with_id(outcomes[index], requests[index][0])
+                request_id, _ = requests[index]
+                outcomes[index] = _with_id(outcomes[index], request_id)
         return outcomes
 
     async def _propose(self, requests: Sequence[tuple[bytes, Command]], deadline: float) -> list[Outcome]:
@@ -101,12 +103,13 @@ class Proposer:
         deadline: float,
     ) -> list[int]:
         """Return the indexes in `made` whose generated ids expired because the local clock was stale."""
+        ids = [request_id for request_id, _ in requests]
         expired = [index for index in made if isinstance(outcomes[index], Expired)]
-        if not all(self._was_too_old(requests[index][0], asked_at) for index in expired):
+        if not all(self._was_too_old(ids[index], asked_at) for index in expired):
             with suppress(Unavailable):
                 # The response can arrive before the entry that updates the clock is applied here.
                 await self._consensus.read_barrier(deadline)
-        return [index for index in expired if self._was_too_old(requests[index][0], asked_at)]
+        return [index for index in expired if self._was_too_old(ids[index], asked_at)]
 
     def _was_too_old(self, request_id: bytes, asked_at: float) -> bool:
         """Whether the id had already expired at `asked_at`, judging by the current cluster time."""

@@ -18,7 +18,7 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftos.client import AsyncClient
 from raftos.client.events import Event
@@ -49,6 +49,13 @@ QUIET_S = 3.0
 """Seconds without a bookmark after which the stream counts as stalled. Members send one every 2 s."""
 
 
+class _Presence(NamedTuple):
+    """The user's announced state in a room."""
+
+    room: str
+    state: str
+
+
 class Session:
     """One user's chat. `changed` is called after every change of the model."""
 
@@ -64,7 +71,7 @@ class Session:
         self._opening: object = None
         """A marker of the latest `open` call. Of concurrent calls, only the latest takes effect."""
         self._typed_at = float("-inf")
-        self._announced: tuple[str, str] | None = None
+        self._announced: _Presence | None = None
         self._announced_at = 0.0
         self._polled_at = float("-inf")
 
@@ -302,10 +309,10 @@ class Session:
         now = time.monotonic()
         state = TYPING if now - self._typed_at < TYPING_FOR_S else HERE
         again_s, ttl_s = (TYPING_AGAIN_S, TYPING_TTL_S) if state == TYPING else (HERE_AGAIN_S, HERE_TTL_S)
-        presence = (self.model.window.room, state)
+        presence = _Presence(self.model.window.room, state)
         if presence == self._announced and now - self._announced_at < again_s:
             return
-        await self._client.beacons.announce(_topic(presence[0]), self.model.user, state, ttl_s=ttl_s)
+        await self._client.beacons.announce(_topic(presence.room), self.model.user, state, ttl_s=ttl_s)
         self._announced, self._announced_at = presence, now
 
     def _leave_room(self) -> Coroutine[Any, Any, None]:
@@ -314,12 +321,10 @@ class Session:
         room, sequence = self.model.room, self.model.to_mark()
         return self._send_leave(presence, room, sequence)
 
-    async def _send_leave(
-        self, presence: tuple[str, str] | None, room: Room | None, sequence: int | None
-    ) -> None:
+    async def _send_leave(self, presence: _Presence | None, room: Room | None, sequence: int | None) -> None:
         with suppress(RaftosError):  # Harmless: the beacon expires, and the messages stay unread.
             if presence is not None:
-                await self._client.beacons.announce(_topic(presence[0]), self.model.user, ttl_s=GONE_TTL_S)
+                await self._client.beacons.announce(_topic(presence.room), self.model.user, ttl_s=GONE_TTL_S)
             if room is not None and sequence is not None:
                 await self._mark(room, sequence)
 
