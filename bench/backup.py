@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 
-from bench.contents import made, processor_s
+from bench.contents import cpu_time_s, make_random_file
 from bench.figures import parse_when_idle
 from bench.raftos_cluster import Raftos
 from tests.compat.releases import CURRENT, Installation, build
@@ -36,19 +36,19 @@ with Client(timeout_s=60) as client, ThreadPoolExecutor(64) as pool:
 def measure(cluster: Raftos, home: Path, *arguments: str) -> tuple[float, float]:
     """CPU seconds of client and members together, and the client's peak memory in MiB."""
     pids = cluster.pids()
-    before_s = processor_s(pids)
+    before_s = cpu_time_s(pids)
     command = [str(Path(sys.executable).with_name("raftos")), *arguments]
     environment = {**os.environ, "RAFTOS_HOME": str(home)}
     with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL) as process:
         _, status, usage = os.wait4(process.pid, 0)
     if status:
         raise RuntimeError(f"{' '.join(command)} failed")
-    return usage.ru_utime + usage.ru_stime + processor_s(pids) - before_s, usage.ru_maxrss / 1024
+    return usage.ru_utime + usage.ru_stime + cpu_time_s(pids) - before_s, usage.ru_maxrss / 1024
 
 
 def store(cluster: Raftos, file: Path, size_bytes: int) -> None:
     """Store random bytes and wait for all replicas, so that repair does not count as backup."""
-    cluster.cli("fs", "put", str(made(file, size_bytes)), f"/data/{file.name}")
+    cluster.cli("fs", "put", str(make_random_file(file, size_bytes)), f"/data/{file.name}")
     file.unlink()
     wait_for_replicas(cluster)
 
@@ -67,7 +67,7 @@ def backup_cpu_s(installation: Installation, home: Path, keys: int, file: Path) 
 
     def used_s() -> float:
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return usage.ru_utime + usage.ru_stime + processor_s(pids)
+        return usage.ru_utime + usage.ru_stime + cpu_time_s(pids)
 
     installation.cli("dev", "start", "--detach", home=home)
     try:
@@ -94,7 +94,7 @@ def backup_cpu_s(installation: Installation, home: Path, keys: int, file: Path) 
 def compare_with_release(keys: int, megabytes: int) -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        file = made(folder / "file", megabytes * 10**6)
+        file = make_random_file(folder / "file", megabytes * 10**6)
         old_s = backup_cpu_s(build(UNCHECKED, folder / "release"), folder / "old", keys, file)
         new_s = backup_cpu_s(CURRENT, folder / "new", keys, file)
     print(

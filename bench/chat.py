@@ -54,7 +54,7 @@ async def fill(client: AsyncClient, messages: int) -> None:
     await asyncio.sleep(SETTLED_AFTER_S)
 
 
-async def measured(call: Callable[[], Awaitable[object]], count: int) -> Load:
+async def measure(call: Callable[[], Awaitable[object]], count: int) -> Load:
     latencies_s = []
     began_s = time.perf_counter()
     for _ in range(count):
@@ -85,11 +85,11 @@ async def readings(client: AsyncClient, messages: int, count: int) -> dict[str, 
         return call
 
     return {
-        "page": await measured(page, count),
-        "newest page": await measured(newest, count),
-        "search, common words": await measured(search(0, 1, 2), count),
-        "search, words of all kinds": await measured(search(0, 10, 100, 1_000, 10_000), count),
-        "search, in one room": await measured(search(0, 10, 100, 1_000, within=room(3)), count),
+        "page": await measure(page, count),
+        "newest page": await measure(newest, count),
+        "search, common words": await measure(search(0, 1, 2), count),
+        "search, words of all kinds": await measure(search(0, 10, 100, 1_000, 10_000), count),
+        "search, in one room": await measure(search(0, 10, 100, 1_000, within=room(3)), count),
     }
 
 

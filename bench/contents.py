@@ -31,7 +31,7 @@ THREADS = 32
 SMALL_BYTES = 1_000
 PIECE_BYTES = 4 * 1024 * 1024
 TREE = 5_000
-AT_ONCE = 256
+IN_FLIGHT = 256
 LIMIT_S = 180.0
 
 
@@ -45,7 +45,7 @@ def timed(work: Callable[[], object]) -> float:
     return time.perf_counter() - began_s
 
 
-def made(file: Path, size_bytes: int) -> Path:
+def make_random_file(file: Path, size_bytes: int) -> Path:
     """Write `size_bytes` of random data to `file`, fsync it, and return the path."""
     with file.open("wb") as opened:
         for start in range(0, size_bytes, PIECE_BYTES):
@@ -77,7 +77,7 @@ def write_small(folders: list[Path], count: int) -> None:
         list(threads.map(write, range(count)))
 
 
-def processor_s(pids: list[int]) -> float:
+def cpu_time_s(pids: list[int]) -> float:
     return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids)
 
 
@@ -102,14 +102,14 @@ def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Ro
     for folder in folders:
         folder.mkdir()
     for number in range(rounds):
-        source, back = made(root / "source", size_bytes), root / "back"
+        source, back = make_random_file(root / "source", size_bytes), root / "back"
         # Called immediately
         found.note("cp to three, MB/s", mb / timed(lambda: copy(source, folders)))  # noqa: B023
-        before_s, began_s = processor_s(ours.pids()), time.perf_counter()
+        before_s, began_s = cpu_time_s(ours.pids()), time.perf_counter()
         ours.cli("fs", "put", str(source), f"/{number}")
         found.note("put, MB/s", mb / (time.perf_counter() - began_s))
         wait_clean(ours)
-        found.note("processor, s", processor_s(ours.pids()) - before_s)
+        found.note("processor, s", cpu_time_s(ours.pids()) - before_s)
         found.note("cp to one, MB/s", mb / timed(lambda: copy(source, folders[:1])))  # noqa: B023
         found.note("get, MB/s", mb / timed(lambda: ours.cli("fs", "get", f"/{number}", str(back))))  # noqa: B023
         assert back.stat().st_size == size_bytes
@@ -164,7 +164,7 @@ async def names(ours: Raftos) -> dict[str, float]:
     """Return the rates per second of concurrent `mkdir`, `mv` and `stat` requests."""
     found = {}
     async with client_of(ours) as client:
-        semaphore = asyncio.Semaphore(AT_ONCE)
+        semaphore = asyncio.Semaphore(IN_FLIGHT)
 
         async def one(verb: str, number: int) -> None:
             async with semaphore:
@@ -195,9 +195,9 @@ def wait_clean(ours: Raftos) -> float:
     raise TimeoutError(f"not every file has all its copies after {LIMIT_S:.0f} s")
 
 
-def beside(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
+def writes_during_upload(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
     """Measure the latency of `kv.put` during a large upload, and the members' memory afterwards."""
-    source = made(root / "beside", size_bytes)
+    source = make_random_file(root / "beside", size_bytes)
     with ThreadPoolExecutor(1) as thread:
         putting = thread.submit(ours.cli, "fs", "put", str(source), "/beside")
         load = ours.load("put", 1, 3)
@@ -207,7 +207,7 @@ def beside(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
     yield Row("the largest member afterwards, memory", largest, "MiB", wanted=250, at_most=True)
 
 
-def healing(folder: Path, source: Path) -> Iterator[Row]:
+def repair(folder: Path, source: Path) -> Iterator[Row]:
     """Measure re-replication after one of four members fails permanently."""
     with closing(Raftos(folder)) as ours:
         ours.cli("dev", "start", "--nodes", "4", "--detach")
@@ -238,6 +238,6 @@ def rows(fresh: Callable[[], Path], *, size_bytes: int, count: int, rounds: int)
         yield from large(ours, root, size_bytes, rounds)
         yield from small(ours, root, count, rounds)
         for verb, per_s in asyncio.run(names(ours)).items():
-            yield Row(f"`{verb}`, {AT_ONCE} in flight", per_s, "/s", wanted=5_000)
-        yield from beside(ours, root, size_bytes)
-    yield from healing(fresh(), root / "source")
+            yield Row(f"`{verb}`, {IN_FLIGHT} in flight", per_s, "/s", wanted=5_000)
+        yield from writes_during_upload(ours, root, size_bytes)
+    yield from repair(fresh(), root / "source")

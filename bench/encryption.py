@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 
-from bench.contents import made, processor_s
+from bench.contents import cpu_time_s, make_random_file
 from bench.figures import median, parse_when_idle
 from bench.raftos_cluster import Raftos
 
@@ -28,11 +28,11 @@ def cost(cluster: Raftos, work: Callable[[], object]) -> tuple[float, float]:
     """CPU seconds of the members, and of the whole machine, which includes the client and kernel threads."""
     pids = cluster.pids()
     os.sync()
-    members_s, machine_s = processor_s(pids), machine_cpu_s()
+    members_s, machine_s = cpu_time_s(pids), machine_cpu_s()
     work()
     cluster.settle()
     os.sync()
-    return processor_s(pids) - members_s, machine_cpu_s() - machine_s
+    return cpu_time_s(pids) - members_s, machine_cpu_s() - machine_s
 
 
 def measure(file: Path, keys: int, *, encrypted: bool) -> dict[str, tuple[float, float]]:
@@ -60,7 +60,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name:
-        file = made(Path(name) / "file", arguments.megabytes * 10**6)
+        file = make_random_file(Path(name) / "file", arguments.megabytes * 10**6)
         rounds = [
             [measure(file, arguments.keys, encrypted=encrypted) for encrypted in (False, True)]
             for _ in range(arguments.rounds)

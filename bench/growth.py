@@ -21,7 +21,7 @@ from typing import NamedTuple
 import uvloop
 
 from bench.client import VALUE, key
-from bench.contents import client_of, processor_s
+from bench.contents import client_of, cpu_time_s
 from bench.figures import HEAD, Row, footprint, line, parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos import AsyncClient
@@ -76,9 +76,9 @@ def cost_us(
         async with client:
             return sum(await asyncio.gather(*(work() for _ in range(in_flight))))
 
-    before_s = processor_s(pids)
+    before_s = cpu_time_s(pids)
     count = uvloop.run(run())
-    return 1e6 * (processor_s(pids) - before_s) / count
+    return 1e6 * (cpu_time_s(pids) - before_s) / count
 
 
 def figures(cluster: Raftos, kind: Kind, have: int, size: int) -> dict[tuple[str, str], float]:

@@ -29,8 +29,8 @@ from raftos_cli.bench.tasks import ACTING, acting
 
 RATE = 300
 MACHINES = 10
-ROOM = {"cpu": 100_000_000}
-HELD = 50
+CAPACITY = {"cpu": 100_000_000}
+TASKS_PER_NODE = 50
 LIMIT_S = 30.0
 
 
@@ -104,7 +104,7 @@ def ran(actors: Iterable[Actor]) -> dict[tuple[str, int], float]:
 
 
 async def lost(client: AsyncClient, actors: list[Actor]) -> Lost:
-    array = await client.tasks.submit(["sleep", "60"], where=ACTING, count=HELD * len(actors))
+    array = await client.tasks.submit(["sleep", "60"], where=ACTING, count=TASKS_PER_NODE * len(actors))
     tasks = {f"{array.id}.{number}" for number in range(1, array.count + 1)}
     await until(lambda: tasks <= {task for task, _ in ran(actors)})
     gone, others = actors[0], actors[1:]
@@ -139,7 +139,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 async def run(arguments: argparse.Namespace) -> object:
     machines = {"stay": 100, "idle": 1_000}.get(arguments.op, MACHINES)
-    async with acting(resolve(None, None, None), machines, ROOM) as actors, AsyncClient() as client:
+    async with acting(resolve(None, None, None), machines, CAPACITY) as actors, AsyncClient() as client:
         match arguments.op:
             case "latency":
                 return await latency(client, actors, arguments.seconds)

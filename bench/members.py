@@ -25,7 +25,7 @@ from raftos import Client, config
 from raftos.common.durable import write_json
 from raftos.consensus.snapshots import Header, read_header
 from raftos_cli.dev.cluster import DevCluster, Member
-from raftos_cli.dev.startup import Leader, Status, ask, bring_up, is_ready
+from raftos_cli.dev.startup import Leader, Status, bring_up, is_ready, probe
 
 START_S = 60.0
 WAIT_S = 900.0
@@ -139,7 +139,7 @@ class Members:
         seen: list[Leader] = []
 
         def is_led() -> bool:
-            bodies = [ask(self.dev, member, "/v1/leader") for member in self.dev.living()]
+            bodies = [probe(self.dev, member, "/v1/leader") for member in self.dev.living()]
             views = [msgspec.json.decode(body, type=Leader) for body in bodies if body is not None]
             seen[:] = sorted(views, key=lambda view: view.term)
             return bool(seen)
@@ -152,7 +152,7 @@ class Members:
         return sorted(self.members, key=lambda member: member.name != leader)
 
     def status(self, member: Member) -> Status | None:
-        body = ask(self.dev, member, "/v1/status")
+        body = probe(self.dev, member, "/v1/status")
         return None if body is None else msgspec.json.decode(body, type=Status)
 
     def is_caught_up(self, member: Member, leader: Member) -> bool:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import psutil
 
-from bench.contents import made, processor_s
+from bench.contents import cpu_time_s, make_random_file
 from bench.figures import parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos.client import Client
@@ -37,15 +37,15 @@ def run_round(client: Client, pids: list[int], folder: Path, size_bytes: int) ->
     """The ratios of CPU time, summed over this process, rclone and the members."""
 
     def measure(transfer: Callable[..., object], source: object, target: object) -> float:
-        before_s = processor_s(pids)
+        before_s = cpu_time_s(pids)
         transfer(source, target)
-        used_s = processor_s(pids) - before_s
+        used_s = cpu_time_s(pids) - before_s
         wait(lambda: client.files.fsck().clean)
         return used_s
 
     local, mounted = folder / "local", folder / "mount" / "file"
-    put_s = measure(client.files.put, "/data/sdk", made(local, size_bytes))
-    write_s = measure(shutil.copyfile, made(local, size_bytes), mounted)
+    put_s = measure(client.files.put, "/data/sdk", make_random_file(local, size_bytes))
+    write_s = measure(shutil.copyfile, make_random_file(local, size_bytes), mounted)
     get_s = measure(client.files.get, "/data/file", local)
     read_s = measure(shutil.copyfile, mounted, local)
     return {"write": write_s / put_s, "read": read_s / get_s}

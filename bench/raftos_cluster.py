@@ -158,7 +158,7 @@ class Raftos:
         return found
 
     @contextmanager
-    def staying(self) -> Iterator[None]:
+    def simulated_nodes(self) -> Iterator[None]:
         """Add 100 simulated nodes to the cluster for the duration of the block."""
         command = [sys.executable, "-m", "bench.machines", "stay"]
         with subprocess.Popen(

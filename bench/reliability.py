@@ -308,7 +308,7 @@ def parse_arguments() -> argparse.Namespace:
     return parse_when_idle(parser)
 
 
-def measured(names: list[str], root: Path, plan: Plan) -> Iterator[Row]:
+def run_parts(names: list[str], root: Path, plan: Plan) -> Iterator[Row]:
     """Run the named parts and yield their rows, deleting each part's data before the next."""
     for name in names:
         say(f"--- {name}")
@@ -325,7 +325,7 @@ def main() -> int:
     root = Path(tempfile.mkdtemp(prefix="raftos-bench-", dir=arguments.dir))
     try:
         plan = QUICK if arguments.quick else Plan()
-        for row in measured(arguments.only or list(PARTS), root, plan):
+        for row in run_parts(arguments.only or list(PARTS), root, plan):
             print(line(row), flush=True)  # Flush, so that a later failure loses no results.
             reached = reached and row.reached is not False
     finally:

@@ -23,12 +23,12 @@ import boto3
 import urllib3
 from botocore.config import Config
 
-from bench.contents import Rounds, client_of, made, processor_s, timed, wait_clean
+from bench.contents import Rounds, client_of, cpu_time_s, make_random_file, timed, wait_clean
 from bench.figures import Row
 from bench.raftos_cluster import Raftos
 
 SMALL_BYTES = 16 * 1024
-AT_ONCE = 64
+IN_FLIGHT = 64
 COPIES_IN_FLIGHT = 512
 PAGE = 1_000
 LISTINGS = 200
@@ -49,7 +49,7 @@ class Keys:
             region_name="us-east-1",
             aws_access_key_id=self._found["AWS_ACCESS_KEY_ID"],
             aws_secret_access_key=self._found["AWS_SECRET_ACCESS_KEY"],
-            config=Config(max_pool_connections=AT_ONCE, signature_version="s3v4"),
+            config=Config(max_pool_connections=IN_FLIGHT, signature_version="s3v4"),
         )
 
     def rclone(self, *arguments: str) -> None:
@@ -77,7 +77,7 @@ def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) ->
             for way in ("fs", "rclone") if number % 2 == 0 else ("rclone", "fs"):
                 name = f"{way}-{number}"
                 if verb == "put":
-                    made(root / name, size_bytes)
+                    make_random_file(root / name, size_bytes)
                 # Called immediately
                 found.note(f"{way} {verb}", mb / timed(lambda: works[f"{way} {verb}"](name)))  # noqa: B023
                 wait_clean(ours)
@@ -90,15 +90,15 @@ def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) ->
 def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
     """Measure the members' CPU time per small object uploaded."""
     found, s3, pids = Rounds(), keys.client(), ours.pids()
-    before_s = processor_s(pids)
+    before_s = cpu_time_s(pids)
     time.sleep(2 * QUIET_S)
-    idle = (processor_s(pids) - before_s) / (2 * QUIET_S)
+    idle = (cpu_time_s(pids) - before_s) / (2 * QUIET_S)
 
     def through_boto3(number: int) -> None:
         def put(each: int) -> None:
             s3.put_object(Bucket="bench", Key=f"s3/{number}/{each}", Body=os.urandom(SMALL_BYTES))
 
-        with ThreadPoolExecutor(AT_ONCE) as threads:
+        with ThreadPoolExecutor(IN_FLIGHT) as threads:
             list(threads.map(put, range(count)))
 
     def through_sdk(number: int) -> None:
@@ -107,12 +107,12 @@ def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
     for number in range(rounds):
         works = {"boto3": through_boto3, "SDK": through_sdk}
         for way, work in works.items() if number % 2 == 0 else reversed(works.items()):
-            before_s, began_s = processor_s(pids), time.perf_counter()
+            before_s, began_s = cpu_time_s(pids), time.perf_counter()
             work(number)
             time.sleep(QUIET_S)  # Include the last replicas, which are written asynchronously.
-            used_s = processor_s(pids) - before_s - idle * (time.perf_counter() - began_s)
+            used_s = cpu_time_s(pids) - before_s - idle * (time.perf_counter() - began_s)
             found.note(f"{way}, ms of members", used_s * 1000 / count)
-    yield Row(f"16 KiB objects through boto3, {AT_ONCE} in flight: members' CPU time, against the SDK",
+    yield Row(f"16 KiB objects through boto3, {IN_FLIGHT} in flight: members' CPU time, against the SDK",
               found["boto3, ms of members"], "ms each", peer=found["SDK, ms of members"], wanted=1.3,
               at_most=True)  # fmt: skip
 
@@ -120,7 +120,7 @@ def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
 async def put_small(ours: Raftos, number: int, count: int) -> None:
     """Upload `count` small objects through the SDK."""
     async with client_of(ours) as client:
-        semaphore = asyncio.Semaphore(AT_ONCE)
+        semaphore = asyncio.Semaphore(IN_FLIGHT)
 
         async def put(each: int) -> None:
             async with semaphore:

@@ -27,7 +27,7 @@ URL = "/v1/files/content"
 STALLED = 50
 SAMPLES = 200
 SETTLE_S = 3.0
-MOST_RATIO, MOST_MIB = 3.0, 250
+MAX_RATIO, MAX_MIB = 3.0, 250
 
 
 class Member:
@@ -87,7 +87,7 @@ def measure(member: Member, readers: int) -> bool:
         f"({get_ms / idle_ms:.1f} x idle), PUT of 100 kB {put_ms:.1f} ms "
         f"({put_ms / idle_put_ms:.1f} x idle), peak memory {peak_mib:.0f} MiB"
     )
-    return get_ms <= MOST_RATIO * idle_ms and peak_mib < MOST_MIB
+    return get_ms <= MAX_RATIO * idle_ms and peak_mib < MAX_MIB
 
 
 def main() -> int:

@@ -11,7 +11,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from bench.backup import measure, wait_for_replicas
-from bench.contents import made, processor_s
+from bench.contents import cpu_time_s, make_random_file
 from bench.figures import median, parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos import Client
@@ -24,10 +24,10 @@ ROUNDS, ROUND_BYTES = 6, 128 * 2**20
 def upload_s(cluster: Raftos, client: Client, file: Path) -> float:
     """CPU seconds of client and members, until all replicas exist."""
     pids = [*cluster.pids(), os.getpid()]
-    before_s = processor_s(pids)
+    before_s = cpu_time_s(pids)
     client.files.put("/large", file)
     wait_for_replicas(cluster)
-    return processor_s(pids) - before_s
+    return cpu_time_s(pids) - before_s
 
 
 def delta(cluster: Raftos, home: Path, size_bytes: int) -> None:
@@ -36,15 +36,15 @@ def delta(cluster: Raftos, home: Path, size_bytes: int) -> None:
         patch.dict(os.environ, RAFTOS_HOME=str(home)),
         Client([each.endpoint for each in cluster.nodes()]) as client,
     ):
-        upload_s(cluster, client, made(file, 2**26))  # Warm up the buffers.
+        upload_s(cluster, client, make_random_file(file, 2**26))  # Warm up the buffers.
         ratios = []
         for number in range(ROUNDS):
             cpu_s = {}
             for variable in (True, False) if number % 2 else (False, True):
                 with patch.object(chunker, "VARIABLE_CHUNKS_SINCE", LEVEL if variable else LEVEL + 1):
-                    cpu_s[variable] = upload_s(cluster, client, made(file, ROUND_BYTES))
+                    cpu_s[variable] = upload_s(cluster, client, make_random_file(file, ROUND_BYTES))
             ratios.append(cpu_s[True] / cpu_s[False])
-        client.files.put("/large", made(file, size_bytes))
+        client.files.put("/large", make_random_file(file, size_bytes))
         with file.open("rb") as source, changed.open("wb") as target:
             target.write(source.read(1000) + b"x")
             shutil.copyfileobj(source, target)

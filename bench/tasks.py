@@ -80,7 +80,7 @@ def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
     lost = cluster.machines("lost", seconds)
     yield Row("from `down` of a machine until its last task runs elsewhere", lost["ms"], "ms", wanted=1_000,
               at_most=True, note=f"{lost['tasks']} tasks")  # fmt: skip
-    with cluster.staying():
+    with cluster.simulated_nodes():
         for verb in ("status", "ps"):
             began_s = time.perf_counter()
             cluster.cli(verb)

@@ -35,7 +35,7 @@ class Echo:
     def unlinked(self, peer: str, generation: int) -> None:
         raise AssertionError("the link of a benchmark must stand")
 
-    def hearing(self, peer: str, generation: int) -> None:
+    def receiving(self, peer: str, generation: int) -> None:
         pass
 
     def moved(self, peer: str, address: str) -> None:
@@ -63,7 +63,7 @@ class Pinger:
     def unlinked(self, peer: str, generation: int) -> None:
         raise AssertionError("the link of a benchmark must stand")
 
-    def hearing(self, peer: str, generation: int) -> None:
+    def receiving(self, peer: str, generation: int) -> None:
         pass
 
     def moved(self, peer: str, address: str) -> None:

@@ -63,7 +63,7 @@ class Stream:
         return bool(data)
 
 
-def opened(host: str, port: int, token: str, *, keep: bool) -> Stream:
+def open_stream(host: str, port: int, token: str, *, keep: bool) -> Stream:
     """Open an event stream, and read it up to and including its first bookmark."""
     connection = socket.create_connection((host, port))
     connection.sendall(
@@ -128,7 +128,7 @@ def main() -> None:
     parts = urlsplit(arguments.endpoint)
     token = resolve([arguments.endpoint], None).token
     streams = [
-        opened(parts.hostname or "", parts.port or 0, token, keep=number == 0)
+        open_stream(parts.hostname or "", parts.port or 0, token, keep=number == 0)
         for number in range(arguments.watchers)
     ]
     for stream in streams:

@@ -19,7 +19,7 @@ from raftos.client import AsyncClient
 from raftos_cli.chat.tui.app import Chat
 from tools import console
 from tools.markdown import ROOT
-from tools.screenshots import FOLDER, MOST_BYTES, said
+from tools.screenshots import FOLDER, MAX_BYTES, run_checked
 
 SIZE = (92, 27)
 LIMIT_S = 20.0
@@ -68,7 +68,7 @@ async def take(home: Path) -> str:
         async with chat.run_test(size=SIZE) as pilot:
             await until(pilot, "the chat follows a member", lambda chat: chat.model.link.member is not None)
             victim = chat.model.link.member
-            said(f"raftos dev kill {str(victim).removeprefix('n')}", home)
+            run_checked(f"raftos dev kill {str(victim).removeprefix('n')}", home)
             await others.chat.send("general", f"{victim} is down on purpose. Still with me?", sender="grace")
             for name in ("barbara", "grace", "linus"):
                 state = "typing" if name == "barbara" else "here"
@@ -89,14 +89,14 @@ def without_fonts(picture: str) -> str:
 def main() -> None:
     target = FOLDER / "chat-tui.svg"
     with console.temporary_home() as home:
-        said("raftos dev start --detach", home)
+        run_checked("raftos dev start --detach", home)
         os.environ["RAFTOS_HOME"] = str(home)
         picture = without_fonts(asyncio.run(take(home)))
     assert "url(http" not in picture
     target.write_text(picture, encoding="utf-8")
     size_bytes = target.stat().st_size
-    if size_bytes > MOST_BYTES:
-        sys.exit(f"{target} has {size_bytes} bytes, more than {MOST_BYTES}")
+    if size_bytes > MAX_BYTES:
+        sys.exit(f"{target} has {size_bytes} bytes, more than {MAX_BYTES}")
     print(f"wrote {target.relative_to(ROOT)}, {size_bytes} bytes", file=sys.stderr)
 
 

@@ -164,7 +164,7 @@ def run(command: str, home: Path) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
-def alike(output: str) -> list[str]:
+def normalize(output: str) -> list[str]:
     """Return the sorted lines of an output, with numbers, paths and whitespace normalized."""
     text = re.sub(r"~?/\S+", "/PATH", output)
     text = re.sub(r"\d+(\.\d+)?", "0", text)

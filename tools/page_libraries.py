@@ -39,7 +39,7 @@ _IMPORT = re.compile(r'(from|import)"([^".][^"]*)"')
 _MAP = re.compile(r"\n//# sourceMappingURL=\S+\s*$")
 
 
-def rewritten(source: str) -> str:
+def rewrite_module(source: str) -> str:
     """Make a module's imports relative and drop its source map. Raises KeyError for an unvendored package."""
     return _IMPORT.sub(lambda found: f'{found[1]}"./{_NAMES[found[2]]}"', _MAP.sub("\n", source))
 
@@ -67,7 +67,7 @@ def main() -> None:
         with npm.package(module.package, module.version) as package:
             source = npm.content(package, module.path).decode()
             licences[module.package] = npm.content(package, "LICENSE")
-        files[module.file] = rewritten(source).encode()
+        files[module.file] = rewrite_module(source).encode()
     FOLDER.mkdir(exist_ok=True)
     for name, data in files.items():
         (FOLDER / name).write_bytes(data)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Page
 
 FOLDER = ROOT / "docs" / "images"
-MOST_BYTES = 200_000
+MAX_BYTES = 200_000
 
 _OVERWRITE = """secret => {
     const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
@@ -28,7 +28,7 @@ _OVERWRITE = """secret => {
 }"""
 
 
-def said(command: str, home: Path) -> str:
+def run_checked(command: str, home: Path) -> str:
     """Run a shell command and return its output. Exit if it fails."""
     code, output = console.run(command, home)
     if code:
@@ -51,25 +51,25 @@ def take_api_docs(page: Page, endpoint: str, secret: str, target: Path) -> None:
     page.screenshot(path=target, full_page=True, clip={"x": 0, "y": 0, "width": 1280, "height": height})
 
 
-def live(home: Path) -> None:
+def generate_activity(home: Path) -> None:
     """Generate activity for the dashboard: writes, tasks and a member outage."""
-    said("raftos chat create general", home)
-    said("raftos chat send general 'the new model is trained'", home)
-    said("raftos task submit --count 12 -- sh -c 'sleep $((RAFTOS_TASK_INDEX % 5 + 2))'", home)
+    run_checked("raftos chat create general", home)
+    run_checked("raftos chat send general 'the new model is trained'", home)
+    run_checked("raftos task submit --count 12 -- sh -c 'sleep $((RAFTOS_TASK_INDEX % 5 + 2))'", home)
     time.sleep(20)
-    said("raftos dev kill 3", home)
-    said("raftos kv put config/colour blue", home)
+    run_checked("raftos dev kill 3", home)
+    run_checked("raftos kv put config/colour blue", home)
     time.sleep(12)
-    said("raftos dev restart 3", home)
-    said("raftos task submit -- python3 evaluate.py", home)
+    run_checked("raftos dev restart 3", home)
+    run_checked("raftos task submit -- python3 evaluate.py", home)
     script = r'for n in $(seq 9); do printf "epoch $n \033[32mok\033[0m\n"; sleep 4; done'
-    said(f"raftos task submit --memory 512M -- sh -c '{script}'", home)
+    run_checked(f"raftos task submit --memory 512M -- sh -c '{script}'", home)
     time.sleep(15)
 
 
 def take_dashboard(page: Page, home: Path) -> None:
     """Take screenshots of the dashboard's overview and of a task with its output."""
-    page.goto(said("raftos dashboard --print", home))
+    page.goto(run_checked("raftos dashboard --print", home))
     page.get_by_role("heading", name="Activity").wait_for()
     time.sleep(3)
     page.set_viewport_size({"width": 1280, "height": 860})
@@ -83,15 +83,17 @@ def take_dashboard(page: Page, home: Path) -> None:
 def main() -> None:
     FOLDER.mkdir(exist_ok=True)
     with console.temporary_home() as home, browser.page() as page:
-        said("raftos dev start --detach", home)
-        member = json.loads(said("raftos dev status -o json", home))["nodes"][0]
-        take_api_docs(page, member["endpoint"], said("raftos token show", home), FOLDER / "api-docs.png")
-        live(home)
+        run_checked("raftos dev start --detach", home)
+        member = json.loads(run_checked("raftos dev status -o json", home))["nodes"][0]
+        take_api_docs(
+            page, member["endpoint"], run_checked("raftos token show", home), FOLDER / "api-docs.png"
+        )
+        generate_activity(home)
         take_dashboard(page, home)
     for picture in FOLDER.glob("*.png"):
         size_bytes = picture.stat().st_size
-        if size_bytes > MOST_BYTES:
-            sys.exit(f"{picture} has {size_bytes} bytes, more than {MOST_BYTES}")
+        if size_bytes > MAX_BYTES:
+            sys.exit(f"{picture} has {size_bytes} bytes, more than {MAX_BYTES}")
         print(f"wrote {picture.relative_to(ROOT)}, {size_bytes} bytes", file=sys.stderr)
 
 

@@ -14,7 +14,7 @@ from tools.console import Played
 from tools.markdown import Block
 
 
-def renewed(block: Block, played: list[Played]) -> str:
+def render_block(block: Block, played: list[Played]) -> str:
     """Render a console block with the current output of its commands."""
     parts = []
     for one in played:
@@ -33,7 +33,7 @@ def play(page: Path) -> None:
             played.setdefault(one.block, []).append(one)
     text = page.read_text(encoding="utf-8")
     for block, steps in played.items():
-        text = text.replace(f"```{block.language}\n{block.text}```", renewed(block, steps))
+        text = text.replace(f"```{block.language}\n{block.text}```", render_block(block, steps))
     # This run's temporary home
     text = re.sub(r"/tmp/raftos-docs-\w+", "~/.local/state/raftos", text)  # noqa: S108
     page.write_text(text, encoding="utf-8")

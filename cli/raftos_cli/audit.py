@@ -13,8 +13,8 @@ from raftos_cli.common.sanitizer import one_line
 if TYPE_CHECKING:
     from raftos.state.domains.audit import Entry
 
-PAGE = 1_000
-LOOK_S = 0.5
+PAGE_SIZE = 1_000
+POLL_INTERVAL_S = 0.5
 
 
 @click.command(
@@ -44,16 +44,16 @@ def audit(run: Invocation, since: int | None, follow: bool) -> None:
     after = 0
     with run.client() as client:
         while True:
-            page = client.access.audit(after=after, since_ms=max(0, since_ms), limit=PAGE)
+            page = client.access.audit(after=after, since_ms=max(0, since_ms), limit=PAGE_SIZE)
             after = page[-1].number if page else after
             if follow:
                 for entry in page:
                     run.output.line(_value(entry), lambda entry=entry: _line(entry))  # type: ignore[misc]
             entries += page
-            if len(page) < PAGE:
+            if len(page) < PAGE_SIZE:
                 if not follow:
                     break
-                time.sleep(LOOK_S)
+                time.sleep(POLL_INTERVAL_S)
     run.output.data([_value(entry) for entry in entries], lambda: "\n".join(map(_line, entries)) or None)
 
 

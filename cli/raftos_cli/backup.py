@@ -18,7 +18,7 @@ from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocati
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
-from raftos_cli.dev.commands import MOST_MEMBERS
+from raftos_cli.dev.commands import MAX_MEMBERS
 from raftos_cli.snapshot import RESUME, paused_option
 
 if TYPE_CHECKING:
@@ -240,7 +240,7 @@ def _ask_for_backup(repository: Repository) -> str | None:
 )
 @target_argument
 @id_option
-@click.option("--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Local members.  [default: 3]")
+@click.option("--nodes", type=WholeNumber(1, MAX_MEMBERS), metavar="N", help="Local members.  [default: 3]")
 @click.option(
     "--data-dir", metavar="D", type=click.Path(path_type=Path), help="The local cluster's directory."
 )

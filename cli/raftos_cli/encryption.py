@@ -17,7 +17,7 @@ from raftos_cli.common.base import Group, Invocation, pass_invocation
 from raftos_cli.common.member_dir import CONFIG
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.start import default_folder
-from raftos_cli.status import ask_status, encryption_of
+from raftos_cli.status import encryption_of, fetch_status
 
 encryption = Group(
     "encryption",
@@ -131,7 +131,7 @@ def status(run: Invocation, local: bool, data_dir: Path | None, config: Path | N
         state = _state_of(storage)
         run.output.data({"data_dir": str(storage.data), "state": state}, lambda: state)
         return
-    value, error = ask_status(run)
+    value, error = fetch_status(run)
     if error is not None:
         raise error
     items = [{field: node[field] for field in ("name", "role", "encrypted")} for node in value["nodes"]]

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 
-class Whole(io.FileIO):
+class FullWriteFile(io.FileIO):
     """A raw file whose `write` retries partial writes until all data is written."""
 
     def write(self, data: ReadableBuffer, /) -> int:
@@ -39,12 +39,12 @@ def main() -> None:
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
     elif isinstance(sys.stdout.buffer, io.FileIO):
-        whole = Whole(sys.stdout.fileno(), "wb", closefd=False)
+        whole = FullWriteFile(sys.stdout.fileno(), "wb", closefd=False)
         sys.stdout = io.TextIOWrapper(whole, sys.stdout.encoding, sys.stdout.errors, write_through=True)
     try:
-        from raftos_cli.fast_get import answered
+        from raftos_cli.fast_get import try_fast_get
 
-        if answered(sys.argv[1:]):
+        if try_fast_get(sys.argv[1:]):
             return
         from raftos_cli.main import main as run
 

@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.follow import Revision, timestamp, told
+from raftos_cli.common.follow import Revision, read_updates, timestamp
 from raftos_cli.common.output import one_line
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def events(run: Invocation, since: int, follow: bool, topics: tuple[str, ...], p
         run.client() as client,
         client.events(topics, prefix=prefix, since=since, give_up_s=give_up_s) as stream,
     ):
-        for updates in told(run, stream):
+        for updates in read_updates(run, stream):
             for item in updates:
                 if not isinstance(item, Bookmark):
                     _print(run, item)

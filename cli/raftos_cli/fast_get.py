@@ -18,7 +18,7 @@ from raftos.common.home import home
 
 TIMEOUT_S = 1.0
 PLAIN = "http://"
-OTHERWISE_KNOWN = (
+DISABLING_VARIABLES = (
     "RAFTOS_ENDPOINTS",
     "RAFTOS_TOKEN",
     "RAFTOS_TOKEN_FILE",
@@ -27,10 +27,12 @@ OTHERWISE_KNOWN = (
 )
 
 
-def answered(arguments: Sequence[str]) -> bool:
+def try_fast_get(arguments: Sequence[str]) -> bool:
     """Try the fast path and return whether it printed the value. If not, the full CLI must run."""
     match arguments:
-        case ["kv", "get", key] if not key.startswith("-") and not any(map(os.environ.get, OTHERWISE_KNOWN)):
+        case ["kv", "get", key] if not key.startswith("-") and not any(
+            map(os.environ.get, DISABLING_VARIABLES)
+        ):
             try:
                 sys.stdout.buffer.write(_value_of(key) + b"\n")
                 sys.stdout.flush()

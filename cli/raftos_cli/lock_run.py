@@ -127,7 +127,7 @@ async def _run(held: AsyncLock, words: Sequence[str], run: Invocation) -> int:
             command = await asyncio.create_subprocess_exec(*words, env=os.environ | variables)
         except OSError as error:
             return _not_run(run, words[0], error)
-        signals.go_to(command)
+        signals.forward_to(command)
         reason = await _wait_for_exit_or_loss(command, held)
         if reason is None:
             assert command.returncode is not None
@@ -184,7 +184,7 @@ class _Signals:
     def __exit__(self, *_: object) -> None:
         self._handlers.close()
 
-    def go_to(self, command: Process) -> None:
+    def forward_to(self, command: Process) -> None:
         self._command = command
         for number in self._early:
             self._on_signal(number)

@@ -16,7 +16,7 @@ from raftos_cli.common.confirm import confirm, read_line, yes_option
 from raftos_cli.common.connect import (
     endpoint_of,
     given_token,
-    remember,
+    save_context,
     token_file_option,
     token_option,
 )
@@ -67,7 +67,7 @@ def login(
     else:
         access = _log_in_with_password(endpoint_of(host, tls=True), user, yes=yes)
     me, context = asyncio.run(_context(access, run.timeout_s))
-    chosen = remember(context, name=name)
+    chosen = save_context(context, name=name)
     run.output.data(
         {"name": me.name, "role": me.role, "cluster": me.cluster, "context": chosen}, lambda: None
     )
@@ -112,11 +112,11 @@ def _log_in_with_password(endpoint: str, user: str, *, yes: bool) -> Target:
 def _authority(endpoint: str, *, yes: bool) -> str:
     """Return the endpoint's CA certificate, if a saved context has it or the user confirms its pin."""
     from raftos.client import contexts
-    from raftos.client.http.trust import introduced
+    from raftos.client.http.trust import fetch_authorities
 
     parts = urlsplit(endpoint)
     try:
-        found = asyncio.run(introduced(parts.hostname or "", parts.port or 0))
+        found = asyncio.run(fetch_authorities(parts.hostname or "", parts.port or 0))
     except OSError as error:
         raise Unreachable(f"{endpoint} cannot be reached: {error.strerror or error}") from error
     if not found:

@@ -108,9 +108,9 @@ class Root(Group):
 
     def main(self, args: Sequence[str] | None = None, prog_name: str | None = None, **_: Any) -> NoReturn:  # type: ignore[override]
         if instruction := os.environ.get(COMPLETE):
-            from raftos_cli.common.completion import answer
+            from raftos_cli.common.completion import handle_completion
 
-            sys.exit(answer(self, instruction))
+            sys.exit(handle_completion(self, instruction))
         sys.exit(self.run(list(sys.argv[1:] if args is None else args)))
 
     def run(self, arguments: list[str], shell: Invocation | None = None) -> int:

@@ -26,14 +26,14 @@ from raftos_cli.common.connect import (
     endpoint_of,
     given_token,
     own_address,
+    plan_join,
     ports_from,
-    remember,
-    take_seat,
+    save_context,
     token_file_option,
     token_option,
 )
 from raftos_cli.common.member_dir import Home
-from raftos_cli.start import default_folder, host_name, run_daemon, tell
+from raftos_cli.start import default_folder, host_name, print_member, run_daemon
 
 INVITATION_TTL_S = 3600
 LEAVE_TIMEOUT_S = 30.0
@@ -103,16 +103,16 @@ def init(
         )
         secret = secrets.token_bytes(SECRET_BYTES)
         write_file(home.private(home.secret_file), f"{secret.hex()}\n".encode())
-        home.settle()  # Bootstrapping contacts no cluster, so there is no join to resume.
+        home.discard_plan()  # Bootstrapping contacts no cluster, so there is no join to resume.
         config = home.configure(
             plan, cluster=cluster, cluster_id=str(uuid.uuid4()), voters=(plan.voter(),), joined=False
         )
-    context = home.administration()
-    remember(context)
+    context = home.admin_context()
+    save_context(context)
     pin = keys.pin_of(context.authority)
     invitation = keys.invitation(secret, pin, int(time.time()) + INVITATION_TTL_S)
     line = f"raftos join {host}{f':{port}' if port else ''} --token {invitation}"
-    tell(run, home, config, join=line)
+    print_member(run, home, config, join=line)
     run.output.say(f"\nRun this on each other host within an hour:\n\n  {line}\n")
     if not prepare:
         run_daemon(home)
@@ -169,14 +169,14 @@ def join(
                 raise Conflict(
                     f"{home.folder} already contains the member {known.name}; `raftos start` runs it"
                 )
-            take_seat(home, endpoint, name or host_name(), "learner" if learner else "voter", advertise, port)
+            plan_join(home, endpoint, name or host_name(), "learner" if learner else "voter", advertise, port)
         elif name:
             home.rename(name)
         with Client([endpoint], token=str(credential), timeout_s=run.timeout_s) as client:
             config = home.finish(client)
-        home.settle()
-    remember(home.administration(), use=False)
-    tell(run, home, config)
+        home.discard_plan()
+    save_context(home.admin_context(), use=False)
+    print_member(run, home, config)
     run.output.say(f"{config.name} joined the cluster {config.cluster!r}.")
     if not prepare:
         run_daemon(home)
@@ -213,7 +213,7 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
         run.output.say(f"{config.name} has left the cluster {config.cluster!r} already.")
         return
     confirm(f"Remove {config.name} from the cluster {config.cluster!r} permanently?", yes=yes)
-    access = home.administration()
+    access = home.admin_context()
     # The first member's configuration lists no other member, so add the saved contexts' endpoints.
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
     endpoints = [*access.endpoints, *(endpoint for each in known for endpoint in each.endpoints)]

@@ -14,7 +14,7 @@ from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import readable_size
-from raftos_cli.status import ask_status, skew
+from raftos_cli.status import fetch_status, skew
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -58,7 +58,7 @@ node = Group(
 @pass_invocation
 def ls(run: Invocation) -> None:
     """List the nodes with their ids, roles, versions and levels."""
-    value, error = ask_status(run)
+    value, error = fetch_status(run)
 
     def table() -> None:
         names = ("name", "id", "role", "state", "endpoint", "version", "level")
@@ -80,7 +80,7 @@ def ls(run: Invocation) -> None:
 @pass_invocation
 def show(run: Invocation, name: str) -> None:
     """Show the details of a member, by name or id."""
-    value, error = ask_status(run)
+    value, error = fetch_status(run)
     if error is not None:
         raise error
     found = next((each for each in value["nodes"] if name in {each["name"], each["id"]}), None)
@@ -162,13 +162,13 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
         try:
             done = msgspec.to_builtins(client.members.remove(name, force=force))
         except NotFound as error:
-            done = _forget(client, name, error)
+            done = _remove_agent(client, name, error)
     run.output.data(done, lambda: None)
     outcome = "was removed from the cluster" if done["changed"] else "was already removed"
     run.output.say(f"{done['name']} {outcome}.")
 
 
-def _forget(client: Client, name: str, error: NotFound) -> dict[str, Any]:
+def _remove_agent(client: Client, name: str, error: NotFound) -> dict[str, Any]:
     """Remove the agent `name`. Raises `error` if no such agent exists."""
     try:
         machine = client.machines.show(name)

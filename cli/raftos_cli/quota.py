@@ -13,7 +13,7 @@ from raftos_cli.common.names import quotas
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import readable_size
 
-MOST = 2**53 - 1
+MAX_AMOUNT = 2**53 - 1
 
 quota = Group(
     "quota",
@@ -31,7 +31,7 @@ def amount_from(name: str, text: str) -> int:
     from raftos.client.options.values import size_from
 
     amount = size_from(text)
-    if amount is None or amount > MOST:
+    if amount is None or amount > MAX_AMOUNT:
         raise InvalidInput(f"{text!r} is not a valid amount; use a number, or a size like 512MiB or 100GB")
     if not (_is_size(name) or text.isdigit()):
         raise InvalidInput(f"{name} is a count: use a whole number without a unit")

@@ -51,12 +51,12 @@ def run_recovery(config: Path, answer: str | None) -> dict[str, Any]:
     """Run the recovery, prompting for the cluster's name if `answer` is None. Raises RaftosError."""
     from raftos_cli.common.offline import run_offline
 
-    refuse_unasked(answer)
+    require_confirmation(answer)
     given = () if answer is None else ("--yes", answer)
     return run_offline("recover", "--config", config, *given, asks=answer is None)
 
 
-def refuse_unasked(answer: str | None) -> None:
+def require_confirmation(answer: str | None) -> None:
     """Raise InvalidInput if `answer` is None and there is no terminal to prompt on."""
     if answer is None and not sys.stdin.isatty():
         raise InvalidInput(

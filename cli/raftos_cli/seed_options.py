@@ -106,15 +106,15 @@ def start_of(
             f"{conflicts[0]} cannot be combined with --seeds; use RAFTOS_LISTEN or RAFTOS_ADVERTISE"
         )
     listen = with_port(given["listen"] or "", API_PORT)
-    port = _checked("listen", listen)
+    port = _validate_address("listen", listen)
     listed = [each.strip() for each in (given["seeds"] or "").split(",")]
     seeds = list(dict.fromkeys(with_port(each, port) for each in listed if each))
     advertise = with_port(given["advertise"] or _own_host(seeds), port)
     for seed in seeds:
-        _checked("seeds", seed)
-    _checked("advertise", advertise)
+        _validate_address("seeds", seed)
+    _validate_address("advertise", advertise)
     if service := with_port(given["service"], port) if given["service"] else "":
-        _checked("service", service)
+        _validate_address("service", service)
     start = Start(
         folder=str(folder),
         name=name or _name_of(advertise),
@@ -131,7 +131,7 @@ def start_of(
     return msgspec.json.encode(start).decode()
 
 
-def _checked(option: str, host: str) -> int:
+def _validate_address(option: str, host: str) -> int:
     """Validate the `host:port` value of an option, and return the port. Raises InvalidInput."""
     source = f"--{option} (or {VARIABLES[option]})"
     try:

@@ -15,7 +15,7 @@ from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocati
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell
 from raftos_cli.common.sizes import progress_bar, readable_size
-from raftos_cli.dev.commands import MOST_MEMBERS
+from raftos_cli.dev.commands import MAX_MEMBERS
 
 SAVE_TIMEOUT_S = 60.0
 NO_CONTENTS = "A snapshot has no file contents; `raftos backup create` saves them too."
@@ -102,7 +102,7 @@ def inspect(run: Invocation, file: Path) -> None:
 )
 @file_argument
 @click.option(
-    "--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Number of members.  [default: 3]"
+    "--nodes", type=WholeNumber(1, MAX_MEMBERS), metavar="N", help="Number of members.  [default: 3]"
 )
 @click.option("--data-dir", metavar="D", type=click.Path(path_type=Path), help="Data directory.")
 @click.option("--detach", is_flag=True, help="Return once the cluster accepts writes.")

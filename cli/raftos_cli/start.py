@@ -28,8 +28,8 @@ from raftos.config.env import read_overrides
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
-from raftos_cli.common.connect import renew, take_seat
-from raftos_cli.common.member_dir import Home, Role, give_up
+from raftos_cli.common.connect import plan_join, renew_admin_contexts
+from raftos_cli.common.member_dir import Home, Role, force_remove
 from raftos_cli.seed_options import restore_of, seeds_options, start_of
 
 if TYPE_CHECKING:
@@ -135,12 +135,12 @@ def start(
         elif home.plan() is None and home.config() is None:
             if not through:
                 raise _without_member(home)
-            take_seat(home, _endpoint(run, through), name or host_name(), role, port=port)
+            plan_join(home, _endpoint(run, through), name or host_name(), role, port=port)
         config = _finish(run, home, through) if home.plan() else home.config()
         assert config is not None
         config = _update_config(run, home, config, port, tasks)
-    renew(home)
-    tell(run, home, config)
+    renew_admin_contexts(home)
+    print_member(run, home, config)
     if not prepare:
         run_daemon(home)
 
@@ -151,7 +151,7 @@ def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:
     if not (home.folder / "seat.json").exists():
         raise InvalidInput(f"{home.folder} contains no member that was started with --seeds; omit --offline")
     with home.exclusively():
-        home.refuse_in_use()
+        home.check_not_in_use()
         write_file(home.folder / REQUEST_FILE, b"")
     run.output.say("At its next start this member rejoins under a new id, and keeps its file contents.")
 
@@ -160,11 +160,11 @@ def _update_config(
     run: Invocation, home: Home, before: Config, port: int | None, tasks: bool | None
 ) -> Config:
     """Apply a directory move, `--port` and `--tasks` to the configuration, and persist it."""
-    config = home.brought_here(before)
+    config = home.relocate(before)
     if config != before:
         run.output.say(f"{home.folder} was moved here from {Path(before.secret_file).parent}.")
     if port is not None:
-        config = home.moved_to(port, config)
+        config = home.change_port(port, config)
     return config if tasks is None else home.with_tasks(config, runs=tasks)
 
 
@@ -241,10 +241,10 @@ def _begin_rejoin(
     config = home.config()
     if config is None:
         raise InvalidInput(f"{home.folder} contains no member to rejoin")
-    home.refuse_in_use()
+    home.check_not_in_use()
     with _client(run, through) as client:
-        give_up(client, config.member_id)
-    home.begin_anew(config, role, port=port, purge=purge)
+        force_remove(client, config.member_id)
+    home.begin_rejoin(config, role, port=port, purge=purge)
 
 
 def _endpoint(run: Invocation, through: tuple[str, ...]) -> str:
@@ -269,12 +269,12 @@ def _client(run: Invocation, through: tuple[str, ...]) -> Client:
 def _finish(run: Invocation, home: Home, through: tuple[str, ...]) -> Config:
     with _client(run, through) as client:
         config = home.finish(client)
-    home.settle()
+    home.discard_plan()
     run.output.say(f"{config.name} joined the cluster {config.cluster!r}.")
     return config
 
 
-def tell(run: Invocation, home: Home, config: Config, **more: str) -> None:
+def print_member(run: Invocation, home: Home, config: Config, **more: str) -> None:
     """Print a member's name, endpoint and configuration path. JSON output also has its ids and `more`."""
     value = {
         "name": config.name,

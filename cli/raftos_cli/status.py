@@ -86,7 +86,7 @@ def status(run: Invocation, interval_s: float | None, check: bool) -> int:
     """
     if interval_s is not None:
         _watch(run, interval_s)
-    value, error = ask_status(run)
+    value, error = fetch_status(run)
     run.output.data(value, lambda: click.echo("\n".join(status_lines(value))))
     if error is not None:
         raise error
@@ -103,7 +103,7 @@ def verdict(value: Value) -> int:
     return 0 if is_healthy else RaftosError.exit_code
 
 
-def ask_status(run: Invocation) -> tuple[Value, RaftosError | None]:
+def fetch_status(run: Invocation) -> tuple[Value, RaftosError | None]:
     """Return (status, None), or (a placeholder status, the error) if no member responds."""
     try:
         with run.client(timeout_s=run.chosen_timeout_s or STATUS_TIMEOUT_S) as client:

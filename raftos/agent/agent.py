@@ -24,7 +24,7 @@ from raftos.agent.attempts import Allocation, Attempts
 from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.cleanup import remove_finished, remove_leftovers
 from raftos.agent.environment import environment
-from raftos.agent.exec import SESSION
+from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.heartbeats import RETRY_S, Cluster, Heartbeats, first_of, spawn
 from raftos.agent.instances import InstanceMonitor
@@ -129,7 +129,7 @@ class Agent:
             await first_of(supervisor, self.supervisor.caught_up.wait())
             await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
             await asyncio.to_thread(
-                self.output_store.find, lambda name: self._attempts.is_running(run_in(name))
+                self.output_store.scan, lambda name: self._attempts.is_running(run_in(name))
             )
             spawn(self.heartbeats.renew_overdue_leases(), self._background)
             spawn(self._gpus.run(), self._background)
@@ -217,12 +217,12 @@ class Agent:
     # Supervisor events.
 
     def _on_event(self, event: Running | Ended) -> None:
-        if event.run.startswith(SESSION):  # An `exec` command left in the record is not a task.
+        if event.run.startswith(EXEC_PREFIX):  # An `exec` command left in the record is not a task.
             self.supervisor.forget(event.run)
             return
         if isinstance(event, Running):
             allocation = msgspec.convert(event.note, Allocation)
-            self._attempts.found(event.run, allocation)
+            self._attempts.on_running(event.run, allocation)
             self._instances.watch(event.run, allocation)
             self.sessions.watch(event.run, allocation)
             if allocation.service and allocation.service.tls:
@@ -230,10 +230,10 @@ class Agent:
             return
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
-        self._attempts.ended(event.run, ended_of(event, self.sessions.forget(event.run)))
+        self._attempts.on_ended(event.run, ended_of(event, self.sessions.forget(event.run)))
         if self._settings.containers and event.note and msgspec.convert(event.note, Allocation).is_container:
             self._settings.containers.sweep_due.set()
-        self._attempts.begin(boot_s())
+        self._attempts.start_ready(boot_s())
         self._due.set()
         if not self._to_clean:
             spawn(self._clean_up_soon(), self._background)
@@ -248,7 +248,7 @@ class Agent:
                 if event.end.output_bytes:
                     self.output_store.ended(self.output_names.of(event.run))
 
-        await asyncio.sleep(CLEAN_UP_S if self._attempts.has_more else 0)
+        await asyncio.sleep(CLEAN_UP_S if self._attempts.has_queued else 0)
         events, self._to_clean = self._to_clean, []
         await asyncio.to_thread(clean_up, events)
 

@@ -34,9 +34,9 @@ GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL for a cancelled task."""
 MIN_LEASE_S = 0.3
 """The remaining lease needed to start an attempt. With less, it would be killed before doing any work."""
-PATIENCE_S = 1.0
+MAX_QUEUED_S = 1.0
 """A granted attempt that has waited this long for capacity is returned, so that another node can run it."""
-MOST_RESULTS = 256 * 1024
+MAX_RESULT_CHARACTERS = 256 * 1024
 """Total characters of results per heartbeat, as requests are limited to 4 MiB. One result is always sent."""
 PORT_TRIES = 100
 LEASE_SHARE = 0.8
@@ -116,7 +116,7 @@ class Attempts:
         self._held: dict[str, Held] = {}
 
     @property
-    def has_more(self) -> bool:
+    def has_queued(self) -> bool:
         """Whether a granted attempt is queued, ready to start as soon as capacity is free."""
         return any(held.state == "waiting" and held.granted for held in self._held.values())
 
@@ -137,7 +137,7 @@ class Attempts:
 
     # Building heartbeats.
 
-    def news(self) -> tuple[tuple[Attempt, ...], tuple[Wanted, ...], tuple[Ended, ...]]:
+    def report(self) -> tuple[tuple[Attempt, ...], tuple[Wanted, ...], tuple[Ended, ...]]:
         """The `held`, `starts` and `ends` fields of the next heartbeat."""
         self._request_starts()
         held = [each for each in self._held.values() if each.state in {"waiting", "running"}]
@@ -147,7 +147,7 @@ class Attempts:
             if each.wanted and not each.granted
         ]
         ends: list[Ended] = []
-        left = MOST_RESULTS
+        left = MAX_RESULT_CHARACTERS
         for each in self._held.values():
             if each.end is None:
                 continue
@@ -195,7 +195,7 @@ class Attempts:
 
     # Applying heartbeat responses.
 
-    def told(self, sync: Sync, sent_s: float, response: Told, now_s: float) -> None:
+    def apply_response(self, sync: Sync, sent_s: float, response: Told, now_s: float) -> None:
         """Apply the response to the heartbeat sent at `sent_s`. Leases count from that time."""
         stopped = {run_of(each.task, each.attempt) for each in response.stop}
         for stop in response.stop:
@@ -214,7 +214,7 @@ class Attempts:
             covered = {run_of(each.task, each.attempt) for each in sync.held}
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
             self._renew_leases(covered - stopped, sent_s, response.lease_ms / 1000)
-        self.begin(now_s)
+        self.start_ready(now_s)
         self._return_overdue(now_s)
 
     def _accept(self, assigned: Assigned, now_s: float) -> None:
@@ -257,7 +257,7 @@ class Attempts:
         if leases:
             self._executor.cover(leases)
 
-    def begin(self, now_s: float) -> None:
+    def start_ready(self, now_s: float) -> None:
         """Start the attempts that have a grant, a lease and enough capacity, in assignment order."""
         ready = [
             (run, held) for run, held in self._held.items()
@@ -284,7 +284,7 @@ class Attempts:
     def _return_overdue(self, now_s: float) -> None:
         """Report granted attempts that have waited too long for capacity as not started."""
         for held in self._held.values():
-            if held.state == "waiting" and held.granted and now_s >= held.since_s + PATIENCE_S:
+            if held.state == "waiting" and held.granted and now_s >= held.since_s + MAX_QUEUED_S:
                 held.state = "ended"
                 held.end = Ended(held.attempt.task, held.attempt.attempt, started=False)
 
@@ -300,12 +300,12 @@ class Attempts:
 
     # Supervisor events.
 
-    def found(self, run: str, allocation: Allocation) -> None:
+    def on_running(self, run: str, allocation: Allocation) -> None:
         """Record that a command is running, adopting it if a previous daemon started it."""
         if run not in self._held:
             self._held[run] = Held(attempt_of(run), "running", allocation, granted=True)
 
-    def ended(self, run: str, end: Ended) -> None:
+    def on_ended(self, run: str, end: Ended) -> None:
         """Record that a command and all its descendants have exited."""
         held = self._held.setdefault(run, Held(attempt_of(run), "ended", Allocation({})))
         if held.state == "dropped":

@@ -15,7 +15,7 @@ from raftos.errors import UNDECODABLE, InvalidInput, RaftosError
 from raftos.rpc.agents import RETURN, Errand, Return
 from raftos.rpc.base import MEMBER, Served
 
-PATIENCE_S = 2.0
+CALL_TIMEOUT_S = 2.0
 """The timeout of a call, which matches that of the calling member."""
 
 _log = structlog.get_logger(__name__)
@@ -64,11 +64,11 @@ class CallHandler:
             request = msgspec.msgpack.decode(call.body, type=served.verb.request)
         except UNDECODABLE as error:
             raise InvalidInput(f"this node cannot decode the request: {error}") from error
-        response = await served.handler(request, MEMBER, time.monotonic() + PATIENCE_S)
+        response = await served.handler(request, MEMBER, time.monotonic() + CALL_TIMEOUT_S)
         return msgspec.msgpack.encode(response)
 
     def _member(self, url: str) -> Core:
         if url not in self._members:
             target = msgspec.structs.replace(self._access, endpoints=(url,))
-            self._members[url] = Core(target, timeout_s=PATIENCE_S, attempt_timeout_s=PATIENCE_S)
+            self._members[url] = Core(target, timeout_s=CALL_TIMEOUT_S, attempt_timeout_s=CALL_TIMEOUT_S)
         return self._members[url]

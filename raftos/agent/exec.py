@@ -26,9 +26,9 @@ from raftos.errors import LimitReached, NotFound, Unavailable
 from raftos.rpc.machines import Execute, Execution, Read, Write, Written
 from raftos.rpc.sessions import TerminalSize
 
-SESSION = "exec-"
+EXEC_PREFIX = "exec-"
 """The prefix of the run names of `exec` commands. No task's run name has it."""
-MOST_SESSIONS = 100
+MAX_EXEC_COMMANDS = 100
 SUPERVISOR_START_S = 15.0
 DRAIN_S = 1.0
 """How long output is read after a command exits, if another process holds the pipe open."""
@@ -109,7 +109,7 @@ class Session(Stream):
         return End("lost", None, "it was killed because its supervisor exited")
 
 
-class Sessions:
+class ExecCommands:
     """The `exec` commands on this node. They run as `user`, or as the daemon's user if that is None."""
 
     def __init__(self, supervisor: SupervisorClient, user: str | None) -> None:
@@ -128,14 +128,14 @@ class Sessions:
             raise Unavailable("this node cannot start commands; see its log") from None
         if name in self._open:
             return name
-        if len(self._open) >= MOST_SESSIONS:
+        if len(self._open) >= MAX_EXEC_COMMANDS:
             self._evict_delivered()
-        if len(self._open) >= MOST_SESSIONS:
+        if len(self._open) >= MAX_EXEC_COMMANDS:
             raise LimitReached(
-                f"this node is at its limit of {MOST_SESSIONS} remote commands; wait for one to finish"
+                f"this node is at its limit of {MAX_EXEC_COMMANDS} remote commands; wait for one to finish"
             )
         order = Order(
-            f"{SESSION}{secrets.token_hex(8)}",
+            f"{EXEC_PREFIX}{secrets.token_hex(8)}",
             list(wanted.argv),
             wanted.env,
             user=self._user,
@@ -143,7 +143,7 @@ class Sessions:
         )
         try:
             session = self._open[name] = Session(connect(self._supervisor.folder))
-            self._supervisor.set_sessions(len(self._open))
+            self._supervisor.set_exec_count(len(self._open))
             self._reset_idle_timer(name)
             await session.begin(order)
         except OSError as error:
@@ -190,6 +190,6 @@ class Sessions:
     def _close(self, name: str) -> None:
         if (session := self._open.pop(name, None)) is not None:
             session.close()
-            self._supervisor.set_sessions(len(self._open))
+            self._supervisor.set_exec_count(len(self._open))
         if (timer := self._idle_timers.pop(name, None)) is not None:
             timer.cancel()

@@ -34,7 +34,7 @@ from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Errand, Load,
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
-GATHER_S = 0.005
+BATCH_DELAY_S = 0.005
 """How long an update waits so that others can share its heartbeat."""
 BUSY_BATCH_DELAY_S = 0.1
 """The batching delay while granted tasks are queued here, so that the node does not idle meanwhile."""
@@ -95,7 +95,7 @@ class Heartbeats:
         self._attempts, self._supervisor, self._stop = attempts, supervisor, stop
         self._instances, self._sessions, self._ports = instances, sessions, ports
         self._output_names, self._gpus, self._load = output_names, gpus, load
-        self.on_errands: Callable[[Sequence[Errand]], None] | None = None
+        self.on_calls: Callable[[Sequence[Errand]], None] | None = None
         """Handles the calls that heartbeat responses carry to an agent without an API listener."""
         self._in_flight: set[asyncio.Task[None]] = set()
         self._reporting: asyncio.Task[None] | None = None
@@ -129,9 +129,9 @@ class Heartbeats:
             await asyncio.wait_for(self._looked_up.wait(), ADDRESS_WAIT_S)
         while True:
             self._due.clear()
-            spawn(self._sync(), self._in_flight)
+            spawn(self._send_heartbeat(), self._in_flight)
             await first_of(supervisor, self._due.wait())
-            await asyncio.sleep(BUSY_BATCH_DELAY_S if self._attempts.has_more else GATHER_S)
+            await asyncio.sleep(BUSY_BATCH_DELAY_S if self._attempts.has_queued else BATCH_DELAY_S)
             if self._reporting is not None:
                 await asyncio.wait([self._reporting])
             while len(self._in_flight) >= MAX_HEARTBEATS_IN_FLIGHT:
@@ -148,10 +148,10 @@ class Heartbeats:
         while True:
             left_s = self._renewed_s + URGENT_SHARE * self._lease_ms / 1000 - boot_s()
             if left_s <= 0 and self._attempts.running:
-                await self._sync(urgent=True)
+                await self._send_heartbeat(urgent=True)
             await asyncio.sleep(left_s if left_s > 0 else URGENT_CHECK_S)
 
-    async def _sync(self, *, urgent: bool = False) -> None:
+    async def _send_heartbeat(self, *, urgent: bool = False) -> None:
         """Send one heartbeat and apply its response. The latest regular heartbeat schedules the next."""
         self._sent += 1
         number, sent_s = self._sent, boot_s()
@@ -179,12 +179,12 @@ class Heartbeats:
                 await asyncio.to_thread(self._output_names.save)
             self._rejected_s = None
             self._log_connectivity(response.refused or None)
-            if response.errands and self.on_errands is not None:
-                self.on_errands(response.errands)
+            if response.errands and self.on_calls is not None:
+                self.on_calls(response.errands)
             if number > self._applied:
                 self._applied, self._sent_about = number, about
                 self._introduce, self._cluster_level = response.introduce, response.level
-                self._attempts.told(heartbeat, sent_s, response, boot_s())
+                self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
                 if response.lease_ms:
                     self._lease_ms, self._renewed_s = response.lease_ms, sent_s
             delay_s = (
@@ -222,7 +222,7 @@ class Heartbeats:
         self,
     ) -> tuple[tuple[agents.Attempt, ...], tuple[agents.Wanted, ...], tuple[agents.Ended, ...]]:
         """`Attempts.report`, without the fields that the cluster does not accept yet."""
-        held, starts, ends = self._attempts.news()
+        held, starts, ends = self._attempts.report()
         if self._cluster_level < TASK_OUTPUT_SINCE:
             replace = msgspec.structs.replace
             ends = tuple(replace(end, usage=replace(end.usage, output_bytes=0)) for end in ends)

@@ -18,7 +18,7 @@ import psutil
 
 from raftos.agent.attempts import Allocation, attempt_of
 from raftos.agent.certificates import InstanceCertificates
-from raftos.agent.exec import SESSION, Session
+from raftos.agent.exec import EXEC_PREFIX, Session
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
 from raftos.client.services.identity import DIRECTORY_VARIABLE
@@ -111,7 +111,7 @@ class InstanceMonitor:
         if taken.service and taken.service.tls:
             variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(run))
         order = Order(
-            f"{SESSION}{secrets.token_hex(8)}",
+            f"{EXEC_PREFIX}{secrets.token_hex(8)}",
             ["/bin/sh", "-c", check.command],
             {**variables, "RAFTOS_TASK_ADDRESS": _local(self._address())},
             folder=taken.folder,

@@ -23,9 +23,9 @@ from pathlib import Path
 import msgspec
 
 from raftos.agent.attempts import GRACE_S, Allocation, attempt_of, run_of
-from raftos.agent.exec import SESSION
+from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.supervisor.run import boot_s
-from raftos.agent.supervisor_client import MOST_LINE_BYTES, Away, Ended, Running, connect, decode_event
+from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Running, connect, decode_event
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.errors import RaftosError
@@ -81,7 +81,7 @@ class LeaseRenewer:
     async def _listen(self) -> None:
         while line := await self._reader.readline():
             event = decode_event(line)
-            if isinstance(event, Running) and not event.run.startswith(SESSION):
+            if isinstance(event, Running) and not event.run.startswith(EXEC_PREFIX):
                 self._runs[event.run] = msgspec.convert(event.note, Allocation)
             elif isinstance(event, Ended):
                 self._runs.pop(event.run, None)
@@ -111,7 +111,7 @@ class LeaseRenewer:
 
 async def stand_in(folder: Path, part: Part) -> None:
     """Take the place of the daemon at the keeper of a folder. Raises OSError if there is none."""
-    reader, writer = await asyncio.open_unix_connection(sock=connect(folder), limit=MOST_LINE_BYTES)
+    reader, writer = await asyncio.open_unix_connection(sock=connect(folder), limit=MAX_LINE_BYTES)
     await LeaseRenewer(part, reader, writer).run()
 
 

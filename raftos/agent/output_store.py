@@ -33,7 +33,7 @@ class OutputStore:
         self._folder = folder
         self._spare_bytes = spare_bytes
         self._lock = threading.Lock()
-        self._kept: OrderedDict[str, int] = OrderedDict()
+        self._sizes: OrderedDict[str, int] = OrderedDict()
         """The output size in bytes of each ended command, oldest first."""
         self._evicted: OrderedDict[str, None] = OrderedDict()
         """The runs whose output was evicted, oldest first."""
@@ -75,7 +75,7 @@ class OutputStore:
 
     # Eviction.
 
-    def find(self, is_running: Callable[[str], bool] = lambda _run: False) -> None:
+    def scan(self, is_running: Callable[[str], bool] = lambda _run: False) -> None:
         """Account for the stored output of ended commands, and remove old empty directories."""
         found = []
         for folder in self._folder.iterdir():
@@ -103,23 +103,23 @@ class OutputStore:
             self._evict()
 
     def _set_size(self, run: str, size: int) -> None:
-        self._total += size - self._kept.pop(run, 0)
-        self._kept[run] = size
+        self._total += size - self._sizes.pop(run, 0)
+        self._sizes[run] = size
 
     def _evict(self) -> None:
         spare = self._spare_bytes(self._folder)
-        while self._kept and self._total > MIN_BYTES and (self._total > MAX_BYTES or spare < 0):
+        while self._sizes and self._total > MIN_BYTES and (self._total > MAX_BYTES or spare < 0):
             run, size = self._evict_oldest()
             self._evicted[run] = None
             spare += size
-        while len(self._kept) + len(self._evicted) > MAX_RUNS:
+        while len(self._sizes) + len(self._evicted) > MAX_RUNS:
             run = self._evicted.popitem(last=False)[0] if self._evicted else self._evict_oldest()[0]
             with suppress(OSError):
                 (self._folder / run).rmdir()
 
     def _evict_oldest(self) -> tuple[str, int]:
         """Delete the output of the command that ended first; return its run name and size in bytes."""
-        run, size = self._kept.popitem(last=False)
+        run, size = self._sizes.popitem(last=False)
         with suppress(FileNotFoundError):
             for segment in (self._folder / run).iterdir():
                 segment.unlink(missing_ok=True)

@@ -15,7 +15,7 @@ import msgspec
 
 from raftos.agent.agent import Agent
 from raftos.agent.attempts import attempt_of, run_of
-from raftos.agent.exec import SESSION, Sessions
+from raftos.agent.exec import EXEC_PREFIX, ExecCommands
 from raftos.agent.output import GAP, STDOUT, Piece
 from raftos.agent.processes import ORDER, Processes
 from raftos.agent.session.runtime import SessionRuntime
@@ -35,11 +35,11 @@ LIST_S = 1.0
 """The timeout per node when listing all processes, so that unresponsive nodes do not delay the list."""
 DOWN_S = 1.2
 """The timeout of a request to a node that is marked down, which may just have come back."""
-LOOK_S = 0.05
+POLL_S = 0.05
 """The polling interval while a client waits for new output."""
 
 
-RunErrand = Callable[[str, str, bytes, float], Awaitable[bytes]]
+CallAgent = Callable[[str, str, bytes, float], Awaitable[bytes]]
 """Calls an agent that has no listener: `(agent_id, verb, request, timeout_s)`, with msgpack bodies."""
 Answer = TypeVar("Answer")
 Asked = TypeVar("Asked", bound=verbs.Relayable)
@@ -57,7 +57,7 @@ class NodeRouter:
         access: Target,
         *,
         runs: bool = True,
-        errand: RunErrand | None = None,
+        errand: CallAgent | None = None,
     ) -> None:
         """`runs` is whether this node runs commands. `errand` calls agents that have no API listener."""
         self._call_agent = errand
@@ -66,7 +66,7 @@ class NodeRouter:
         self._agent = agent
         self._cluster = cluster
         self._access = access
-        self._exec_commands = Sessions(agent.supervisor, agent.user)
+        self._exec_commands = ExecCommands(agent.supervisor, agent.user)
         self._processes = Processes(name)
         self._clients: dict[str, Core] = {}
         agent.sessions.show = self._session
@@ -90,7 +90,7 @@ class NodeRouter:
 
     # Relaying to other nodes.
 
-    async def _ask(self, node: str, verb: Verb[Asked, Given], request: Asked) -> Given:
+    async def _relay(self, node: str, verb: Verb[Asked, Given], request: Asked) -> Given:
         """Relay a request to another node. Raises NotFound, NodeDown, Unavailable or that node's error."""
         if request.relayed:
             raise NotFound(f"this is {self._name}, not {node}; retry shortly")
@@ -145,14 +145,14 @@ class NodeRouter:
                 over = task.state in {"succeeded", "failed", "cancelled"}
                 if over or time.monotonic() >= until_s:
                     return verbs.Logs(id=request.id, attempt=0, node=None, pieces=[], next=0, ended=over)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
                 task = await self._task(request.id)
             attempt = request.attempt or task.attempt
             request = msgspec.structs.replace(request, attempt=attempt, node=_node_of(task, attempt))
         assert request.node is not None
         if request.node == self._name:
             return await self._own_logs(request, until_s)
-        return await self._ask(request.node, verbs.LOGS, request)
+        return await self._relay(request.node, verbs.LOGS, request)
 
     async def _task(self, task_id: str) -> tasks.TaskDetail:
         """Look up one task. Raises NotFound, or InvalidInput for an array."""
@@ -178,13 +178,13 @@ class NodeRouter:
             pieces, following = await asyncio.to_thread(output_store.page, name, after, verbs.PAGE_BYTES)
             if pieces or over or time.monotonic() >= until_s:
                 break
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         if size and following < size and not await asyncio.to_thread(output_store.has_more, name, following):
             pieces.append(Piece(following, 0, GAP, b"", size - following))  # Evicted, or never written.
             following = size
         return verbs.Logs(
             id=request.id, attempt=request.attempt, node=self._name,
-            pieces=[shown(piece) for piece in pieces], next=following, ended=over and not pieces,
+            pieces=[to_api_piece(piece) for piece in pieces], next=following, ended=over and not pieces,
         )  # fmt: skip
 
     async def _final_size(self, task_id: str, attempt: int) -> int | None:
@@ -203,7 +203,7 @@ class NodeRouter:
         by_admin = who.may_learn_secret and (request.by_admin or not request.relayed)
         request = msgspec.structs.replace(request, by_admin=by_admin)
         if request.node != self._name:
-            return await self._ask(request.node, verbs.EXECUTE, request)
+            return await self._relay(request.node, verbs.EXECUTE, request)
         if not self._runs:
             raise Denied(f"{self._name} runs no commands; its setting `tasks` is false")
         if self._agent.user is None and not by_admin:
@@ -215,17 +215,17 @@ class NodeRouter:
 
     async def _write(self, request: verbs.Write, _who: Identity, _deadline: float) -> verbs.Written:
         if request.node != self._name:
-            return await self._ask(request.node, verbs.WRITE, request)
+            return await self._relay(request.node, verbs.WRITE, request)
         return await self._exec_commands.write(request)
 
     async def _read(self, request: verbs.Read, _who: Identity, _deadline: float) -> verbs.Execution:
         if request.node != self._name:
-            return await self._ask(request.node, verbs.READ, request)
+            return await self._relay(request.node, verbs.READ, request)
         return await self._exec_commands.read(request)
 
     async def _stop(self, request: verbs.Stop, _who: Identity, _deadline: float) -> verbs.Session:
         if request.node != self._name:
-            return await self._ask(request.node, verbs.STOP, request)
+            return await self._relay(request.node, verbs.STOP, request)
         self._exec_commands.stop(request.session)
         return verbs.Session(self._name, request.session)
 
@@ -252,7 +252,7 @@ class NodeRouter:
                     raise Conflict(f"session {session.id} is {session.state}")
                 request = msgspec.structs.replace(request, id=session.id)
                 if session.node != self._name:
-                    return await self._ask(session.node, verb, request)
+                    return await self._relay(session.node, verb, request)
             return await local(self._agent.sessions.find(request.id), request)
 
         return verb.by(handle)
@@ -261,7 +261,7 @@ class NodeRouter:
 
     async def _list(self, request: verbs.ListProcesses, _who: Identity, _deadline: float) -> verbs.Processes:
         if request.node is not None and request.node != self._name:
-            return await self._ask(request.node, verbs.PROCESSES, request)
+            return await self._relay(request.node, verbs.PROCESSES, request)
         if request.node is not None:
             return verbs.Processes(items=await self._own_processes(request))
         known = (await self._query(agents.List(), agents.Agents)).items
@@ -288,7 +288,7 @@ class NodeRouter:
 
     async def _own_processes(self, request: verbs.ListProcesses) -> list[verbs.Process]:
         runs = await self._agent.supervisor.pids()
-        of_tasks = {pid: attempt_of(run).task for pid, run in runs.items() if not run.startswith(SESSION)}
+        of_tasks = {pid: attempt_of(run).task for pid, run in runs.items() if not run.startswith(EXEC_PREFIX)}
         return await asyncio.to_thread(self._processes.list, request, of_tasks)
 
 
@@ -302,7 +302,7 @@ def _node_of(task: tasks.TaskDetail, attempt: int) -> str:
     raise NotFound(f"task {task.id} has no attempt {attempt}; its latest one is {task.attempt}")
 
 
-def shown(piece: Piece) -> verbs.Piece:
+def to_api_piece(piece: Piece) -> verbs.Piece:
     if piece.stream == GAP:
         return verbs.Piece(piece.time_ms, "gap", missing_bytes=piece.missing_bytes)
     return verbs.Piece(piece.time_ms, "stdout" if piece.stream == STDOUT else "stderr", piece.data)

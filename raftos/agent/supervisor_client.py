@@ -33,7 +33,7 @@ import structlog
 from raftos.agent.supervisor.run import Order, Reason
 from raftos.levels import LEVEL, TASKS_SINCE
 
-MOST_LINE_BYTES = 4 * 1024 * 1024
+MAX_LINE_BYTES = 4 * 1024 * 1024
 RETRY_S = 1.0
 ROOT = Path(__file__).parents[2]
 """The directory that contains the package; needed because the supervisor runs without site-packages."""
@@ -192,7 +192,7 @@ class SupervisorClient:
         self._in_use.discard(run)
         self._replace_if_outdated()
 
-    def set_sessions(self, count: int) -> None:
+    def set_exec_count(self, count: int) -> None:
         """Record how many `exec` commands use the supervisor through connections of their own."""
         self._exec_count = count
         self._replace_if_outdated()
@@ -251,7 +251,7 @@ class SupervisorClient:
         except (FileNotFoundError, ConnectionRefusedError):
             await self._launch()
             connection = connect(self.folder)
-        return await asyncio.open_unix_connection(sock=connection, limit=MOST_LINE_BYTES)
+        return await asyncio.open_unix_connection(sock=connection, limit=MAX_LINE_BYTES)
 
     async def _launch(self) -> None:
         """Start a supervisor, and return once it listens. Raises OSError."""

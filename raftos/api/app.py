@@ -16,10 +16,10 @@ import msgspec
 import structlog
 
 from raftos.api.auth import Gate, token_of
-from raftos.api.cookies import Sessions
+from raftos.api.cookies import BrowserLogins
 from raftos.api.fast_path import FastPath
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import MethodNotAllowed, Response, error_answer, time_headers
+from raftos.api.http.responses import MethodNotAllowed, Response, error_response, time_headers
 from raftos.api.openapi import OpenApi
 from raftos.api.routes import dashboard, domains, rpc, swagger
 from raftos.api.routes.access import AuthorityRoute, KeysRoute
@@ -86,7 +86,7 @@ def build_routes(
     more: Iterable[Served],
     metrics: Metrics,
     streams: Streams,
-    logins: Sessions,
+    logins: BrowserLogins,
     authority: str,
     files: Files | None,
 ) -> dict[str, dict[str, Handler]]:
@@ -107,7 +107,7 @@ def build_routes(
         HISTORY.by(member.load_history.show),
         *(files.served if files else ()),
         SYNC.by(member.agent_relay.sync),
-        RETURN.by(member.agent_caller.returned),
+        RETURN.by(member.agent_caller.accept_result),
     )
     finishers = {LOGIN.name: logins.begin, ENTER.name: logins.begin, LOGOUT.name: logins.end}
     routes: dict[str, dict[str, Handler]] = {
@@ -160,12 +160,12 @@ class App:
         self._foreign = foreign
         self._member = member
         self._gate = gate
-        self._logins = Sessions(tls=gate.tls)
+        self._logins = BrowserLogins(tls=gate.tls)
         self.streams = Streams(member)
         self.refusals = refusals or AuthThrottle()
         self._metrics = Metrics(member, self.streams, self.refusals, files.store if files else None)
         self.repeated = FastPath(member, self._error_response, self._metrics.observe)
-        member.credentials.on_change(self.repeated.forget)
+        member.credentials.on_change(self.repeated.clear)
         self.routes: Mapping[str, Mapping[str, Handler]] = build_routes(
             member, more, self._metrics, self.streams, self._logins, authority, files
         )
@@ -180,7 +180,7 @@ class App:
         return path
 
     async def answer(self, request: Request) -> Response:
-        started, changes = time.perf_counter(), self.repeated.changes
+        started, changes = time.perf_counter(), self.repeated.generation
         if self._foreign is not None and self._foreign.takes(request):
             response = await self._foreign.answer(request)
             self._metrics.observe("s3", response.status, time.perf_counter() - started)
@@ -190,7 +190,7 @@ class App:
             handler = await self._route(request, pattern)
             response = await handler(request)
             if request.head:
-                self.repeated.learn(request, changes)
+                self.repeated.cache(request, changes)
             if MEMBERS in request.headers and request.who.role:
                 response.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
         except RaftosError as error:
@@ -199,7 +199,7 @@ class App:
                 response.headers = f"Allow: {', '.join(self.routes[pattern])}\r\n"
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
             _log.exception("internal error while serving a request", path=request.path)
-            response = error_answer(Fault(f"a bug in raftos: {type(error).__name__}; see the member's log"))
+            response = error_response(Fault(f"a bug in raftos: {type(error).__name__}; see the member's log"))
         response.headers += time_headers(
             self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
         )
@@ -221,7 +221,7 @@ class App:
             is_signed = request.headers.get(b"authorization", b"").startswith(b"AWS4-")
             guesses = bool(token_of(request)) or is_signed or request.path in ENTRANCES
             if guesses and (wait_s := self.refusals.wait_s(request.remote)) > 0:
-                response = error_answer(
+                response = error_response(
                     LimitReached(
                         f"too many failed authentication attempts from this address; wait {wait_s} s"
                     )
@@ -255,7 +255,9 @@ class App:
         return handler
 
     def _error_response(self, error: RaftosError) -> Response:
-        response = error_answer(error, leader=self._member.roster.leader_name() if error.retryable else None)
+        response = error_response(
+            error, leader=self._member.roster.leader_name() if error.retryable else None
+        )
         if error.http_status == 401:
             response.headers = 'WWW-Authenticate: Bearer realm="raftos"\r\n'
         return response

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 from raftos.api.auth import token_of
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Response, error_answer, json_answer
+from raftos.api.http.responses import Response, error_response, json_response
 from raftos.api.routes.access import AuthorityRoute
 from raftos.api.routes.health import livez
 from raftos.errors import NotReady, RaftosError, Unauthorized
@@ -46,7 +46,7 @@ class BootstrapApp:
         try:
             return await self._answer(request)
         except RaftosError as error:
-            return error_answer(error)
+            return error_response(error)
 
     async def _answer(self, request: Request) -> Response:
         if request.path == "/livez":
@@ -59,7 +59,7 @@ class BootstrapApp:
                     "credential", request.remote, "the credential is not derived from the cluster's secret"
                 )
                 raise Unauthorized("this request requires the credential derived from the cluster's secret")
-            return json_answer(self._seed())
+            return json_response(self._seed())
         raise NotReady(self._reason())
 
     def close(self) -> None:

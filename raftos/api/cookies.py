@@ -29,7 +29,7 @@ _HALF_TOKEN_PREFIX = f"raftos_{keys.PAGE}_"
 _ALLOWED_FETCH_SITES = {b"same-origin", b"none"}
 
 
-class Sessions:
+class BrowserLogins:
     """Sets, reads and clears login cookies. With `tls`, cookies are marked `Secure`."""
 
     def __init__(self, *, tls: bool) -> None:

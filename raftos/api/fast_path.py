@@ -33,7 +33,7 @@ import structlog
 from raftos.api.http.connection import Connection, Request
 from raftos.api.http.requests import timeout_ms
 from raftos.api.http.responses import Response, time_headers
-from raftos.api.routes.domains import answer_of, path_of, read_write
+from raftos.api.routes.domains import command_response, path_of, read_write
 from raftos.errors import Fault, InvalidInput, RaftosError
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
@@ -43,7 +43,7 @@ from raftos.state.domains.table import OFFERED
 
 MAX_HEADS = 4_096
 """Maximum cached request heads. A head includes Content-Length, so one client needs several entries."""
-GATHER_S = 0.001
+BATCH_WAIT_S = 0.001
 """How long a batch waits for the next commands of clients that have just received a response."""
 
 _COMMANDS = {path_of(tag): kind for tag, kind in OFFERED.items()}
@@ -84,7 +84,7 @@ class FastPath:
         self._render_error = refusal
         self._observe = observe
         self._heads: dict[bytes, Known] = {}
-        self.changes = 0
+        self.generation = 0
         """Cache generation: the number of times that the cache was cleared."""
         self._waiting: defaultdict[tuple[Identity, int], list[_Call]] = defaultdict(list)
         self._serving: set[asyncio.Task[None]] = set()
@@ -97,12 +97,12 @@ class FastPath:
     def __len__(self) -> int:
         return len(self._heads)
 
-    def learn(self, request: Request, changes: int) -> None:
+    def cache(self, request: Request, changes: int) -> None:
         """Cache the head of a served request. `changes` is the cache generation before authentication.
 
         A stale generation is ignored, so that a credential revoked during the request is not cached again.
         """
-        if changes != self.changes or request.who.grants.rate is not None:
+        if changes != self.generation or request.who.grants.rate is not None:
             return
         kind = _COMMANDS.get(request.path)
         headers = request.headers
@@ -118,10 +118,10 @@ class FastPath:
             len(request.body),
         )
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Clear the cache, so that every request head is authenticated again."""
         self._heads.clear()
-        self.changes += 1
+        self.generation += 1
 
     def take(self, connection: Connection, head: bytes, body: bytes) -> bool:
         """Queue a command whose head is cached. Return False if the request must take the normal path."""
@@ -143,7 +143,7 @@ class FastPath:
                 self._timer.cancel()
             self._timer = loop.call_soon(self._flush)
         elif self._timer is None:
-            self._timer = loop.call_later(GATHER_S, self._flush)
+            self._timer = loop.call_later(BATCH_WAIT_S, self._flush)
         return True
 
     def _flush(self) -> None:
@@ -173,4 +173,4 @@ class FastPath:
             self._observe(call.route, response.status, now_s - call.began_s)
 
     def _response(self, outcome: bytes | RaftosError) -> Response:
-        return self._render_error(outcome) if isinstance(outcome, RaftosError) else answer_of(outcome)
+        return self._render_error(outcome) if isinstance(outcome, RaftosError) else command_response(outcome)

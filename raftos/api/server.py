@@ -15,7 +15,7 @@ from collections import Counter
 from typing import Protocol
 
 from raftos.api.http.connection import Connection, Request, Shortcut, render
-from raftos.api.http.responses import Response, error_answer
+from raftos.api.http.responses import Response, error_response
 from raftos.config import is_loopback, split_address
 from raftos.errors import InvalidInput, LimitReached, StartupError
 from raftos.security.acceptor import Acceptor, bind
@@ -23,14 +23,14 @@ from raftos.security.throttle import AuthThrottle
 
 GRACE_S = 1.0
 DRAIN_S = 0.25
-PATIENCE_S = 10.0
+HANDSHAKE_TIMEOUT_S = 10.0
 """Time allowed for setting up a new connection, including the TLS handshake."""
 
 CHECK_INTERVAL_S = 1.0
 MAX_CONNECTIONS = 10_000
 MAX_CONNECTIONS_PER_ADDRESS = MAX_CONNECTIONS // 4
 """Maximum connections per remote address, except loopback, so that one client cannot lock out the rest."""
-MAX_TOLD = 100
+MAX_EXCESS_CONNECTIONS = 100
 """Connections above an address's limit that get an error response; further ones are dropped."""
 MAX_HELD_BYTES = 256 * 1024 * 1024
 """Limit on all buffered request bodies together, since they are read before authentication."""
@@ -87,7 +87,7 @@ class Port:
             self._listener = None
 
 
-class Shares(set[Connection]):
+class ConnectionSet(set[Connection]):
     """The set of open connections, which enforces the limit per remote address."""
 
     def __init__(self, refusals: AuthThrottle) -> None:
@@ -98,7 +98,9 @@ class Shares(set[Connection]):
     def has_room(self, remote: str) -> bool:
         """Whether to accept a connection from `remote`, if only to send it an error about its limit."""
         excess = self._per_address[remote] - MAX_CONNECTIONS_PER_ADDRESS
-        return len(self) < MAX_CONNECTIONS and (excess < MAX_TOLD or is_loopback(f"[{remote}]:1"))
+        return len(self) < MAX_CONNECTIONS and (
+            excess < MAX_EXCESS_CONNECTIONS or is_loopback(f"[{remote}]:1")
+        )
 
     def add(self, connection: Connection) -> None:
         super().add(connection)
@@ -106,7 +108,7 @@ class Shares(set[Connection]):
         if self._per_address[connection.remote] > MAX_CONNECTIONS_PER_ADDRESS and not is_loopback(
             f"[{connection.remote}]:1"
         ):
-            connection.turn_away(_TOO_MANY)
+            connection.reject_and_close(_TOO_MANY)
             self._refusals.note("connection", connection.remote, "it reached its connection limit")
 
     def discard(self, connection: object) -> None:
@@ -122,16 +124,16 @@ class Server:
 
     def __init__(self, app: Site, listener: socket.socket, context: ssl.SSLContext | None = None) -> None:
         self._app = app
-        self._connections = Shares(app.refusals)
+        self._connections = ConnectionSet(app.refusals)
         self._monitor_task: asyncio.Task[None]
         self._acceptor = Acceptor(
             listener,
             lambda: Connection(self._app.answer, self._connections, self._app.repeated),
             lambda remote, reason: app.refusals.note("connection", remote, reason),
             context=context,
-            patience_s=PATIENCE_S,
+            patience_s=HANDSHAKE_TIMEOUT_S,
             has_room=self._connections.has_room,
-            plain=render(error_answer(_TLS_REQUIRED), last=True, with_body=True),
+            plain=render(error_response(_TLS_REQUIRED), last=True, with_body=True),
         )
 
     def start(self) -> None:
@@ -144,7 +146,7 @@ class Server:
             await asyncio.sleep(CHECK_INTERVAL_S)
             now_s = time.monotonic()
             for connection in list(self._connections):
-                connection.look(now_s)
+                connection.check_timeouts(now_s)
             self._enforce_memory_limit()
 
     def _enforce_memory_limit(self) -> None:
@@ -153,7 +155,7 @@ class Server:
         excess_bytes = sum(held.values()) - MAX_HELD_BYTES
         if excess_bytes <= 0:
             return
-        for connection in sorted(held, key=lambda each: each.stands_since_s):
+        for connection in sorted(held, key=lambda each: each.last_progress_s):
             self._app.refusals.note("connection", connection.remote, "it held a large request for too long")
             connection.abort()
             excess_bytes -= held[connection]

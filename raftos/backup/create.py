@@ -21,7 +21,7 @@ from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Reposito
 from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.errors import Conflict
-from raftos.rpc.chunks import MAX_TOGETHER_BYTES
+from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.rpc.secrets import StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS
 
@@ -190,7 +190,7 @@ def _batches(chunks: Iterable[tuple[bytes, int, int]]) -> Iterator[_Batch]:
     names: list[bytes] = []
     current = total = 0
     for name, size, group in chunks:
-        if names and (group != current or total + size > MAX_TOGETHER_BYTES or len(names) == MAX_CHUNKS):
+        if names and (group != current or total + size > MAX_BATCH_BYTES or len(names) == MAX_CHUNKS):
             yield _Batch(current, names, total)
             names, total = [], 0
         names.append(name)

@@ -40,7 +40,7 @@ class Damaged(RaftosError):
     code: ClassVar[str] = "damaged"
 
 
-class Mistaken(InvalidInput):
+class HashMismatch(InvalidInput):
     """The received content does not match the chunk's hash."""
 
 

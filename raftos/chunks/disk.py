@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from raftos.chunks.buffers import Buffers
-from raftos.chunks.content import Content, Full, Missing, Mistaken, name_of
+from raftos.chunks.content import Content, Full, HashMismatch, Missing, name_of
 from raftos.chunks.large import PACKED, Large, names_in, read_aside
 from raftos.chunks.small import Small
 from raftos.chunks.space import space_of
@@ -60,7 +60,7 @@ class Disk:
         self._require_room(size_bytes)
         with _translate_disk_errors():
             self._large.keep(name, buffer, size_bytes)
-        self._replaced([name])
+        self._discard_damaged([name])
 
     def keep_small(self, chunks: Sequence[tuple[bytes, Content]]) -> Future[None]:
         """Store small chunks atomically, in a shared batch. The future completes once they are durable.
@@ -76,7 +76,7 @@ class Disk:
             try:
                 with _translate_disk_errors():
                     written.result()
-                self._replaced([name for name, _ in chunks])
+                self._discard_damaged([name for name, _ in chunks])
             except Exception as error:  # noqa: BLE001 - passed to the caller through the future
                 done.set_exception(error)
             else:
@@ -104,7 +104,7 @@ class Disk:
         except Missing:
             return self.small.read(name)
 
-    def look_again(self, name: bytes, buffer: memoryview) -> int:
+    def reread_damaged(self, name: bytes, buffer: memoryview) -> int:
         """Reread a large chunk that was set aside as damaged; return its size if it is intact, else 0."""
         return read_aside(self._aside, name, buffer)
 
@@ -113,7 +113,7 @@ class Disk:
         for name in names:
             self._large.remove(name)
         self.small.remove(names).result()
-        self._replaced(names)
+        self._discard_damaged(names)
 
     def names(self, part: int) -> list[bytes]:
         """The sorted chunk names whose first byte is `part`, including those of damaged replicas."""
@@ -143,7 +143,7 @@ class Disk:
         if self.free_bytes() < size_bytes:
             raise Full("the disk for files is full, except for its reserved space")
 
-    def _replaced(self, names: Iterable[bytes]) -> None:
+    def _discard_damaged(self, names: Iterable[bytes]) -> None:
         """Delete the damaged replicas of chunks that have been replaced or removed."""
         for name in self.damaged().intersection(names):
             for suffix in ("", PACKED):
@@ -152,7 +152,7 @@ class Disk:
 
 def _check(name: bytes, content: Content) -> None:
     if name_of(content) != name:
-        raise Mistaken(f"the received data does not match chunk {name.hex()}; retry the upload")
+        raise HashMismatch(f"the received data does not match chunk {name.hex()}; retry the upload")
 
 
 @contextmanager

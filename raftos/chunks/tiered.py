@@ -53,10 +53,10 @@ class TieredDisk(Disk):
                 if moves == self._moves[name[0]]:
                     raise
 
-    def look_again(self, name: bytes, buffer: memoryview) -> int:
+    def reread_damaged(self, name: bytes, buffer: memoryview) -> int:
         with suppress(Missing, Damaged, OSError):  # The other tier may have a second copy.
             return _fill(buffer, self.read(name, buffer))
-        return super().look_again(name, buffer) or read_aside(self.cold.aside, name, buffer)
+        return super().reread_damaged(name, buffer) or read_aside(self.cold.aside, name, buffer)
 
     def remove(self, names: Collection[bytes]) -> None:
         for name in names:
@@ -76,9 +76,9 @@ class TieredDisk(Disk):
     def damaged(self) -> set[bytes]:
         return super().damaged() | self.cold.damaged
 
-    def _replaced(self, names: Iterable[bytes]) -> None:
+    def _discard_damaged(self, names: Iterable[bytes]) -> None:
         names = list(names)
-        super()._replaced(names)
+        super()._discard_damaged(names)
         for name in names:
             self.cold.forget_damaged(name)
 

@@ -114,23 +114,23 @@ class Core:
         attempt_timeout_s: float | None = None,
     ) -> Value:
         failures = 0
-        while attempts.worth_an_attempt():
+        while attempts.has_time_left():
             endpoint = self._pool.pick()
             try:
                 remaining_s = attempts.deadline - time.monotonic()
                 timeout_s = min(remaining_s, attempt_timeout_s or self.attempt_timeout_s)
                 response = await attempt(endpoint, timeout_s)
             except RaftosError as error:
-                self._pool.learn(endpoint, error)
+                self._pool.record_outcome(endpoint, error)
                 if not error.retryable:
                     raise
-                attempts.failed(error)
+                attempts.record_failure(error)
             else:
-                self._pool.learn(endpoint, None)
+                self._pool.record_outcome(endpoint, None)
                 return response
             failures += 1
-            await self._pool.pause(failures)
-        raise attempts.verdict(f"within {self.timeout_s:g} s")
+            await self._pool.back_off(failures)
+        raise attempts.final_error(f"within {self.timeout_s:g} s")
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
         """Call an RPC on any member, with failover. Raises RaftosError."""
@@ -178,7 +178,7 @@ class Core:
 
     def _on_members(self, answering: str, members: list[str]) -> None:
         """Add the reported members to the pool, and save them in the context for later clients."""
-        self._pool.know_also(members)
+        self._pool.add_members(members)
         if tuple(members) != self._target.members or answering != self._target.endpoints[0]:
             self._update_context(lambda context: context.following(answering, members))
 

@@ -190,12 +190,12 @@ class EventSource(Generic[Value]):
     async def aclose(self) -> None:
         if self._stream is not None:
             await self._stream.close()
-            self._leave()
+            self._disconnect()
 
     def __del__(self) -> None:
         # The stream was abandoned, as by a `break`. This may run on a thread other than the loop's.
         if self._stream is not None:
-            self._stream.forget()
+            self._stream.abort_threadsafe()
 
     async def step(self) -> Sequence[News[Value]]:
         """Connect, or read from the stream once. Returns the resulting items, possibly none."""
@@ -245,19 +245,19 @@ class EventSource(Generic[Value]):
     async def _fail_over(self, error: RaftosError) -> list[News[Value]]:
         """Raise `error` if it is final; otherwise back off and prepare to try the next member."""
         interruption = Interruption(self.member, error)
-        self._leave()
+        self._disconnect()
         if self._endpoint is None or not self._is_retryable(error):
             raise error
         pool, search = self._core.open_pool(), self._begin_search(self._subscription.give_up_s)
-        pool.learn(self._endpoint, error)
-        search.failed(error)
+        pool.record_outcome(self._endpoint, error)
+        search.record_failure(error)
         self._failures += 1
         if self._failures == 1:
             return [interruption]
-        await pool.pause(self._failures, LONGEST_PAUSE_S)
+        await pool.back_off(self._failures, LONGEST_PAUSE_S)
         # Check after the backoff: an attempt with no time left would mask the real error.
-        if not search.worth_an_attempt():
-            raise search.verdict("in time")
+        if not search.has_time_left():
+            raise search.final_error("in time")
         return []
 
     def _is_retryable(self, error: RaftosError) -> bool:
@@ -268,7 +268,7 @@ class EventSource(Generic[Value]):
         is_ahead = isinstance(error, InvalidInput) and self._subscription.stale and self._position is not None
         return error.retryable or is_ahead
 
-    def _leave(self) -> None:
+    def _disconnect(self) -> None:
         if self._stream is not None:
             self._stream.abort()
         self._stream = self._bookmark = None

@@ -117,10 +117,10 @@ class Arrivals(Generic[Value]):
         while self._waiting:
             item = self._waiting.popleft()
             if isinstance(item, Bookmark):
-                self._move(item.position)
+                self._advance(item.position)
             elif not isinstance(item, Interruption):
                 if not self._shares_position_with_next(item):
-                    self._move(self._place(item))
+                    self._advance(self._place(item))
                 return item
         return None
 
@@ -129,9 +129,9 @@ class Arrivals(Generic[Value]):
         self._waiting.clear()
         for item in taken:
             if isinstance(item, Bookmark):
-                self._move(item.position)
+                self._advance(item.position)
             elif not isinstance(item, Interruption):
-                self._move(self._place(item))
+                self._advance(self._place(item))
         return taken
 
     def _shares_position_with_next(self, item: Value) -> bool:
@@ -140,7 +140,7 @@ class Arrivals(Generic[Value]):
             return False
         return self._place(following) == self._place(item)
 
-    def _move(self, position: int) -> None:
+    def _advance(self, position: int) -> None:
         # An edited message is delivered again, which must not move the position back.
         self._position = position if self._position is None else max(self._position, position)
 

@@ -81,7 +81,7 @@ class AsyncMembers:
         """
         # The member that serves the request may be the one removed, so learn the others first.
         others = [each.endpoint for each in (await self.show()).items if each.endpoint]
-        self._core.open_pool().know_also(others)
+        self._core.open_pool().add_members(others)
         while True:
             try:
                 return await self._core.ask(REMOVE, Remove(target, force))

@@ -143,7 +143,7 @@ async def _save_once(
         finally:
             await stream.close()
     except RaftosError as error:
-        pool.learn(endpoint, error)
+        pool.record_outcome(endpoint, error)
         raise
     return Saved(index, size_bytes, endpoint.address.url)
 

@@ -15,7 +15,7 @@ from raftos.errors import (
     StartupError,
 )
 
-FAREWELL_S = 1.0
+REMOVAL_GRACE_S = 1.0
 """How long a removed member stays connected, so that it learns of its removal."""
 
 log = structlog.get_logger("raftos.consensus")
@@ -51,7 +51,7 @@ class PeerAddresses:
             if before is None or before.peer(peer) is None:
                 transport.set_peer(peer, self._known.get(peer, address))
         for peer in configuration.removed:
-            asyncio.get_running_loop().call_later(FAREWELL_S, drop, peer)
+            asyncio.get_running_loop().call_later(REMOVAL_GRACE_S, drop, peer)
 
 
 def _addresses_in(configuration: Configuration) -> dict[str, str]:

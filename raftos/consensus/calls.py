@@ -70,7 +70,7 @@ class Calls:
                 call.set_exception(OutcomeUnknown("this member stopped; retry at another member"))
 
 
-def joined(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
+def merge_results(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
     """Concatenate the results of a split proposal.
 
     Raises NoQuorum if every part failed with it, and OutcomeUnknown after any other failure.

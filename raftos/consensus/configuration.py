@@ -132,7 +132,7 @@ class Remove(msgspec.Struct, frozen=True, array_like=True, tag="remove"):
 Change = Add | Promote | Remove
 
 
-def changed(current: Configuration, change: Change) -> Configuration:
+def apply_change(current: Configuration, change: Change) -> Configuration:
     """Return the configuration after `change`. Idempotent: a change that is already made has no effect.
 
     Raises NotFound, Conflict, InvalidInput or LimitReached.

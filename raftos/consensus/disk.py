@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 
 SMALL_BYTES = 32 * 1024
 QUICK_S = 0.001
-LONG_S = 0.05
+STALL_S = 0.05
 """A sync that takes at least this long replaces the moving average, which sends writes to the thread."""
 OUTLIER_S = 0.004
 """The cap on one sync's duration in the moving average, for syncs shorter than STALL_S."""
@@ -52,7 +52,7 @@ class Disk:
         else:
             self._jobs.put(lambda: self._on_thread(lambda: self._run_timed(write), done))
 
-    def run_apart(self, job: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
+    def run_in_background(self, job: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
         """Run a slow job, such as deleting files, on the thread after earlier writes. It is not timed."""
         self._jobs.put(lambda: self._on_thread(lambda: self._run_catching(job), done))
 
@@ -68,7 +68,7 @@ class Disk:
             return failure
         took_s = self._clock() - started
         self._typical_s = _DECAY * self._typical_s + (1 - _DECAY) * min(took_s, OUTLIER_S)
-        if took_s >= LONG_S:
+        if took_s >= STALL_S:
             self._typical_s = took_s
         return None
 
@@ -113,17 +113,19 @@ class Removals:
         is_running = bool(self._names)
         self._names += names
         if not is_running:
-            self.go_on()
+            self.resume()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Try to delete the remaining files. Call it once after each call of `failed`."""
         names = tuple(self._names)
         if names:
-            self._disk.run_apart(lambda: self._remove(names), lambda failure: self._on_done(names, failure))
+            self._disk.run_in_background(
+                lambda: self._remove(names), lambda failure: self._on_done(names, failure)
+            )
 
     def _on_done(self, names: Sequence[str], failure: Exception | None) -> None:
         if failure is None:
             del self._names[: len(names)]
-            self.go_on()
+            self.resume()
         else:
             self._failed(failure)

@@ -24,7 +24,7 @@ import structlog
 from raftos.config import Config
 from raftos.consensus.addresses import PeerAddresses
 from raftos.consensus.base import Expelled, Handler, Role, Status
-from raftos.consensus.calls import Calls, Handover, chunks, joined
+from raftos.consensus.calls import Calls, Handover, chunks, merge_results
 from raftos.consensus.configuration import Change, encode
 from raftos.consensus.disk import Disk, Removals
 from raftos.consensus.health import Reason, Troubles
@@ -35,7 +35,7 @@ from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Output, Timings
 from raftos.consensus.raft.messages import Answered, Asked, Malformed, Message, SnapshotPiece, SnapshotWanted
 from raftos.consensus.raft.replica import Replica
-from raftos.consensus.raft.replication import NOTICE_S
+from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S
 from raftos.consensus.saves import SaveSchedule
 from raftos.consensus.snapshots import Stored
 from raftos.consensus.snapshots.manager import HeldSnapshot, Policy, SnapshotManager
@@ -126,7 +126,7 @@ class Driver:
             random=random.Random(),  # noqa: S311 - election jitter needs no secure randomness
             timings=self._timings,
         )
-        self._replica.troubled(time.monotonic(), self._troubles.gravest)
+        self._replica.set_trouble(time.monotonic(), self._troubles.most_severe)
         self._transport = Transport(
             member_id=config.member_id,
             cluster_id=config.cluster_id,
@@ -141,7 +141,9 @@ class Driver:
             refused=self._refused,
             configured={voter.id: voter.peer_address for voter in config.voters},
         )
-        self._router = CallRouter(self._replica, self._calls, self._transport, self._kick, self._handle)
+        self._router = CallRouter(
+            self._replica, self._calls, self._transport, self._schedule_step, self._handle
+        )
         self._disk = Disk(self._loop.call_soon_threadsafe)
         self._removals = Removals(self._disk, self._journal.writer.remove, self._on_removal_failed)
         self._worker = Worker(self._fail)
@@ -183,11 +185,11 @@ class Driver:
             call = self._calls.new()
             self._replica.propose(now, call, chunk, deadline)
             calls.append(call)
-        self._kick()
+        self._schedule_step()
         if len(calls) == 1:
             only: list[bytes] = await calls[0]
             return only
-        return joined(await asyncio.gather(*calls, return_exceptions=True))
+        return merge_results(await asyncio.gather(*calls, return_exceptions=True))
 
     async def read_barrier(self, deadline: float) -> int:
         trouble = self._replica.core.trouble or self._snapshot_manager.trouble
@@ -195,7 +197,7 @@ class Driver:
             raise NotReady(f"this member cannot catch up: {trouble}; try another member")
         call = self._calls.new()
         self._replica.read_barrier(time.monotonic(), call, deadline)
-        self._kick()
+        self._schedule_step()
         index: int = await call
         return index
 
@@ -218,7 +220,7 @@ class Driver:
             else:
                 result.set_result(stored)
 
-        self._snapshot_manager.want(self._machine.applied_index, done)
+        self._snapshot_manager.request(self._machine.applied_index, done)
         try:
             async with asyncio.timeout_at(self._loop.time() + deadline - time.monotonic()):
                 stored = await result
@@ -246,7 +248,7 @@ class Driver:
     def distrust(self, sentence: str) -> None:
         if self._started:
             self._snapshot_manager.distrust(sentence)
-            self._trouble("distrust", sentence)
+            self._set_trouble("distrust", sentence)
         else:
             self._troubles.note("distrust", sentence)  # `start` passes it to the replica.
 
@@ -265,17 +267,17 @@ class Driver:
 
     def linked(self, peer: str, generation: int) -> None:
         self._replica.linked(time.monotonic(), peer, generation)
-        self._kick()
+        self._schedule_step()
 
     def unlinked(self, peer: str, generation: int) -> None:
         self._replica.unlinked(time.monotonic(), peer, generation)
-        self._kick()
+        self._schedule_step()
         self._loop.call_soon(self._schedule_tick)
 
-    def hearing(self, peer: str, generation: int) -> None:
+    def receiving(self, peer: str, generation: int) -> None:
         """Report that part of a large frame arrived from `peer`, which shows that it is alive."""
-        self._replica.hearing(time.monotonic(), peer, generation)
-        self._kick()
+        self._replica.receiving(time.monotonic(), peer, generation)
+        self._schedule_step()
 
     def moved(self, peer: str, address: str) -> None:
         """Record a peer's new address. The transport already dials it."""
@@ -288,13 +290,13 @@ class Driver:
             for frame in frames:
                 message = messages.decode(frame)
                 if isinstance(message, Asked):
-                    self._router.rpc.asked(peer, generation, message)
+                    self._router.rpc.handle_request(peer, generation, message)
                 elif isinstance(message, Answered):
-                    self._router.rpc.answered(message)
+                    self._router.rpc.handle_response(message)
                 elif isinstance(message, SnapshotWanted | SnapshotPiece):
                     self._snapshot_manager.received(peer, generation, message)
                 elif self._replica.received(now, peer, generation, message):
-                    self._kick()
+                    self._schedule_step()
         except Malformed:
             raise
         except Exception as failure:  # noqa: BLE001 - any bug must stop the member
@@ -304,16 +306,16 @@ class Driver:
         self._timer = None
         try:
             now = time.monotonic()
-            self._replica.see_clock(now, _wall_ms())
+            self._replica.set_wall_clock(now, _wall_ms())
             self._replica.tick(now)
             if self._saves.is_due(now):
-                self._trouble("save", self._machine.try_save())
+                self._set_trouble("save", self._machine.try_save())
             self._snapshot_manager.tick()
             if self._machine.sync_trouble and not self.failed.done():
                 self._fail(CannotApply(self._machine.sync_trouble))
         except Exception as failure:  # noqa: BLE001 - any bug must stop the member
             self._fail(failure)
-        self._kick()
+        self._schedule_step()
         self._schedule_tick()
 
     def _schedule_tick(self) -> None:
@@ -327,7 +329,7 @@ class Driver:
             self._timer.cancel()
         self._timer = self._loop.call_at(due, self._tick)
 
-    def _kick(self) -> None:
+    def _schedule_step(self) -> None:
         if not self._step_scheduled and not self._stopped:
             self._step_scheduled = True
             self._loop.call_soon(self._run)
@@ -343,7 +345,7 @@ class Driver:
             while output := self._replica.take():
                 self._process_output(output)
                 if time.monotonic() - started > _MAX_STEP_S:
-                    self._kick()
+                    self._schedule_step()
                     break
             self._write_and_acknowledge()
             if self._replica.core.configuration is not self._addresses.followed:
@@ -357,13 +359,13 @@ class Driver:
         self._schedule_commit_notice()
 
     def _schedule_commit_notice(self) -> None:
-        if self._replica.replication.has_news and not self._waking:
+        if self._replica.replication.has_unannounced_commit and not self._waking:
             self._waking = True
-            self._loop.call_later(NOTICE_S, self._wake)
+            self._loop.call_later(COMMIT_NOTICE_DELAY_S, self._wake)
 
     def _wake(self) -> None:
         self._waking = False
-        self._kick()
+        self._schedule_step()
 
     def _process_output(self, output: Output) -> None:
         self._send(output.frames)
@@ -419,7 +421,7 @@ class Driver:
     def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
         def concluded(value: Any) -> None:
             done(value)
-            self._kick()
+            self._schedule_step()
 
         self._worker.work(job, concluded)
 
@@ -428,18 +430,18 @@ class Driver:
 
     def _on_removal_failed(self, failure: Exception) -> None:
         if isinstance(failure, DiskFull) and not self._stopped:
-            self._loop.call_later(_RETRY_S, self._removals.go_on)
+            self._loop.call_later(_RETRY_S, self._removals.resume)
         elif not self._stopped:
             self._fail(failure)
 
-    def exchange(self, path: Path, stored: Stored) -> None:
+    def restore_state(self, path: Path, stored: Stored) -> None:
         """Replace the state with the one extracted from a snapshot, and reset the log to its index.
 
         Entries still waiting to be applied are dropped, because the snapshot includes them.
         """
         self._machine.replace(path)
         self._unapplied = []
-        self._trouble("apply", None)
+        self._set_trouble("apply", None)
         header = stored.header
         self._replica.install(
             time.monotonic(), header.index, header.term, header.configuration or None, self._machine.time_ms
@@ -487,27 +489,27 @@ class Driver:
         if self._stopped:
             return
         if isinstance(failure, DiskFull):
-            self._trouble("disk", str(failure))
+            self._set_trouble("disk", str(failure))
             self._loop.call_later(_RETRY_S, self._submit_write, write)
         elif failure is not None:
             self._fail(failure)
         else:
             self._writing = False
             self._journal.finish(write)
-            self._trouble("disk", None)
+            self._set_trouble("disk", None)
             if self._replica.synced(time.monotonic()) or not self._running:
-                self._kick()
+                self._schedule_step()
 
     def _apply(self) -> None:
         entries = self._unapplied
         try:
             results = self._machine.apply(entries)
         except CannotApply as error:
-            self._trouble("apply", str(error))
+            self._set_trouble("apply", str(error))
             self._loop.call_later(_RETRY_S, self._retry_apply)
             return
         self._unapplied = []
-        self._trouble("apply", None)
+        self._set_trouble("apply", None)
         now = time.monotonic()
         indexes = (index for index, _ in entries)
         self._replica.applied(now, list(zip(indexes, results, strict=True)), self._machine.time_ms)
@@ -521,13 +523,13 @@ class Driver:
                 self._apply()
             except Exception as failure:  # noqa: BLE001 - any bug must stop the member
                 self._fail(failure)
-            self._kick()
+            self._schedule_step()
 
-    def _trouble(self, reason: Reason, message: str | None) -> None:
+    def _set_trouble(self, reason: Reason, message: str | None) -> None:
         if self._troubles.note(reason, message):
-            log.error("member health changed", reason=self._troubles.gravest or "healthy again")
-            self._replica.troubled(time.monotonic(), self._troubles.gravest)
-            self._kick()
+            log.error("member health changed", reason=self._troubles.most_severe or "healthy again")
+            self._replica.set_trouble(time.monotonic(), self._troubles.most_severe)
+            self._schedule_step()
 
 
 def _wall_ms() -> int:

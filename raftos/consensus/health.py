@@ -29,16 +29,16 @@ class Troubles:
         return reason in self._messages
 
     @property
-    def gravest(self) -> str | None:
+    def most_severe(self) -> str | None:
         return next((self._messages[reason] for reason in BY_SEVERITY if reason in self._messages), None)
 
     def note(self, reason: Reason, message: str | None) -> bool:
         """Set or clear (None) the error message for `reason`. Returns whether `most_severe` changed."""
         if self._messages.get(reason) == message:
             return False
-        before = self.gravest
+        before = self.most_severe
         if message is None:
             del self._messages[reason]
         else:
             self._messages[reason] = message
-        return self.gravest != before
+        return self.most_severe != before

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Self
 
 from raftos.consensus.base import Handler, Role, Status
-from raftos.consensus.configuration import Add, Change, Configuration, Peer, Remove, Standing, changed
+from raftos.consensus.configuration import Add, Change, Configuration, Peer, Remove, Standing, apply_change
 from raftos.consensus.snapshots.format import Header, encoded
 from raftos.errors import Busy, Conflict, InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unreachable
 from raftos.state.command import encode_entry
@@ -62,7 +62,7 @@ class MemoryCluster:
 
     def change(self, change: Change, index: int) -> int:
         """Apply a membership change at `index`; return the configuration's index. See `Consensus.change`."""
-        after = changed(self.configuration, change)
+        after = apply_change(self.configuration, change)
         if after == self.configuration:
             return self.configuration_index
         if self.changing:
@@ -80,7 +80,7 @@ class MemoryCluster:
         self.configuration = Configuration(peers, self.configuration.removed)
 
     def _is_majority(self, voters: Sequence[str]) -> bool:
-        return 2 * sum(voter in voters for voter in self.heard()) > len(voters)
+        return 2 * sum(voter in voters for voter in self.reachable()) > len(voters)
 
     def cut(self, member_id: str) -> None:
         """Isolate a member. If it was the leader, the next reachable voter takes over."""
@@ -101,21 +101,21 @@ class MemoryCluster:
         for member in self.members.values():
             member.announce_role()
 
-    def heard(self) -> list[str]:
+    def reachable(self) -> list[str]:
         """Return the ids of the members that are neither isolated nor removed."""
         gone = {*self._cut, *self.configuration.removed}
         return [name for name in self.members if name not in gone]
 
     def electable(self) -> list[str]:
-        return [name for name in self.heard() if name in self.configuration.voters]
+        return [name for name in self.reachable() if name in self.configuration.voters]
 
     def has_quorum(self, member_id: str) -> bool:
-        return member_id in self.heard() and self._is_majority(self.configuration.voters)
+        return member_id in self.reachable() and self._is_majority(self.configuration.voters)
 
-    def agree(self, requests: Sequence[bytes], time_ms: int) -> list[bytes]:
+    def commit(self, requests: Sequence[bytes], time_ms: int) -> list[bytes]:
         """Append one entry, apply it on every reachable member, and return its results."""
         self.entries.append(encode_entry(time_ms, requests))
-        results = [self.members[name].apply(self.entries) for name in self.heard()]
+        results = [self.members[name].apply(self.entries) for name in self.reachable()]
         return results[0]
 
 
@@ -145,7 +145,7 @@ class MemoryConsensus:
         if self.trouble:
             raise NotReady(self.trouble)
         await self._delay(deadline)
-        results = self.cluster.agree(requests, self._stamp_ms())
+        results = self.cluster.commit(requests, self._stamp_ms())
         if self.cluster.outcome_unknown:
             raise OutcomeUnknown("the response was lost; retry with the same request_id")
         return results
@@ -163,7 +163,7 @@ class MemoryConsensus:
         target = target_id or next(iter(others), self.member_id)
         if target not in self.cluster.configuration.voters:
             raise InvalidInput(f"{target!r} is not a voter; `raftos node ls` lists the members")
-        if target not in self.cluster.heard():
+        if target not in self.cluster.reachable():
             raise Conflict(f"{target} is not connected; the leader is unchanged")
         self.cluster.elect(target)
         return target
@@ -183,7 +183,7 @@ class MemoryConsensus:
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:
         peer = self.cluster.members.get(member_id)
-        heard = self.cluster.heard()
+        heard = self.cluster.reachable()
         if peer is None or peer.handler is None or not {member_id, self.member_id} <= set(heard):
             await asyncio.sleep(0)
             raise Unreachable(f"member {member_id} is not responding")
@@ -203,7 +203,7 @@ class MemoryConsensus:
         """Mark the member as permanently unhealthy. If it leads, the next reachable member takes over."""
         self.trouble = sentence
         if self.role == Role.LEADER:
-            others = [name for name in self.cluster.heard() if name != self.member_id]
+            others = [name for name in self.cluster.reachable() if name != self.member_id]
             self.cluster.elect(next(iter(others), self.member_id))
 
     def watching(self, watching: bool) -> None:
@@ -214,7 +214,7 @@ class MemoryConsensus:
 
     def status(self) -> Status:
         applied = self.machine.applied_index
-        heard = self.cluster.heard()
+        heard = self.cluster.reachable()
         committed = self._first_index + len(self.cluster.entries)
         return Status(
             member_id=self.member_id,

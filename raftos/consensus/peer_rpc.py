@@ -32,7 +32,7 @@ class PeerRpc:
         self._answer = answer
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
-        self._open: dict[int, asyncio.Future[bytes]] = {}
+        self._pending: dict[int, asyncio.Future[bytes]] = {}
         self._handler_tasks: set[asyncio.Task[None]] = set()
 
     async def ask(
@@ -41,7 +41,7 @@ class PeerRpc:
         """Send a request and return the response. Raises Unreachable, or the error that the peer returned."""
         self._last_id += 1
         response: asyncio.Future[bytes] = self._loop.create_future()
-        self._open[self._last_id] = response
+        self._pending[self._last_id] = response
         request_id, frame = self._last_id, messages.encode(Asked(self._last_id, channel, body))
         try:
             if generation is None or not self._send(peer, generation, [frame]):
@@ -52,11 +52,11 @@ class PeerRpc:
         except TimeoutError:
             raise Unreachable(f"member {peer} did not respond within {timeout_s:.1f} s") from None
         finally:
-            del self._open[request_id]
+            del self._pending[request_id]
 
-    def answered(self, message: Answered) -> None:
+    def handle_response(self, message: Answered) -> None:
         """Complete the request that a response belongs to. Raises Malformed for an undecodable error."""
-        response: asyncio.Future[Any] | None = self._open.get(message.id)
+        response: asyncio.Future[Any] | None = self._pending.get(message.id)
         if response is None or response.done():
             return
         if message.error:
@@ -64,7 +64,7 @@ class PeerRpc:
         else:
             response.set_result(message.body)
 
-    def asked(self, peer: str, generation: int, message: Asked) -> None:
+    def handle_request(self, peer: str, generation: int, message: Asked) -> None:
         task = self._loop.create_task(self._reply(peer, generation, message))
         self._handler_tasks.add(task)
         task.add_done_callback(self._handler_tasks.discard)

@@ -30,7 +30,7 @@ from raftos.consensus.journal import DiskFull, FileStorage, Identity, Journal, J
 from raftos.consensus.journal.journal import SEGMENT_BYTES
 from raftos.consensus.journal.writer import GROWTH_BYTES
 from raftos.consensus.snapshots import CorruptSnapshot, SnapshotFailed, SnapshotStore, Stored
-from raftos.consensus.snapshots.manager import extract, refuse_unreadable
+from raftos.consensus.snapshots.manager import extract, require_readable
 from raftos.errors import UNDECODABLE, StartupError
 from raftos.state import db_files
 from raftos.state.machine import Machine
@@ -101,7 +101,7 @@ def open_member(
         log.error("a snapshot is damaged", name=name, reason=reason)
     newest = snapshots.newest
     if newest is not None and _is_ahead(journal, newest):
-        refuse_unreadable(newest)
+        require_readable(newest)
         _verify_snapshot(snapshots, newest)
         with _restoring():
             snapshots.sync_names()

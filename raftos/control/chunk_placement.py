@@ -45,7 +45,7 @@ from raftos.state.domains.files import (
 GRACE_MS = 10_000
 STARVED_MS = 2_000
 GIGABYTE = 10**9
-MOST_PLACED = 4 * MAX_PLACED
+MAX_REPLACED = 4 * MAX_PLACED
 """Maximum groups whose holders are replaced in one round."""
 MAX_MOVING = 64
 """Maximum groups being rebalanced at a time."""
@@ -115,9 +115,9 @@ def _plan_placement(situation: Situation) -> tuple[Place, ...]:
     known = {group.group: group for group in situation.groups}
     groups = [known.get(number) or _unplaced(number) for number in range(GROUPS)]
     round_ = _Round(situation)
-    items = list(islice(filter(None, map(round_.repaired, groups)), MOST_PLACED))
+    items = list(islice(filter(None, map(round_.repair, groups)), MAX_REPLACED))
     if not items:
-        items = list(round_.exchanged(groups))
+        items = list(round_.rebalance(groups))
     return tuple(Place(tuple(items[at : at + MAX_PLACED])) for at in range(0, len(items), MAX_PLACED))
 
 
@@ -181,7 +181,7 @@ class _Round:
             )
         )
 
-    def repaired(self, group: GroupHolders) -> Placing | None:
+    def repair(self, group: GroupHolders) -> Placing | None:
         """Replace a group's failed, leaving or full holders; None if no change is needed."""
         staying = [member for member in group.holders if self._can_stay(member)]
         ranked = sorted(self._ranks[group.group], key=self._situation.full.__contains__)
@@ -218,7 +218,7 @@ class _Round:
         store = self._stores.get(member)
         return store is not None and not store.leaving and member not in self._silent
 
-    def exchanged(self, groups: Sequence[GroupHolders]) -> Iterator[Placing]:
+    def rebalance(self, groups: Sequence[GroupHolders]) -> Iterator[Placing]:
         """Yield changes that move groups towards their top-ranked members, a limited number at a time."""
         situation = self._situation
         moving = sum(map(self._is_moving, groups))

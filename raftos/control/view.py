@@ -71,7 +71,7 @@ class LastHeard:
         return None if heard_s is None else int((now_s - heard_s) * 1000)
 
 
-class Places:
+class PlacementGroupCache:
     """A cache of the placement groups, which rereads only those that have changed."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ async def gather(
     down_after_ms: int,
     removed: Iterable[str] = (),
     configuration: Iterable[str] = (),
-    places: Places | None = None,
+    places: PlacementGroupCache | None = None,
     reports: Mapping[str, StoreReport] | None = None,
 ) -> View:
     """Build the view at cluster time `now_ms`. `query` and `due` read local state, and raise RaftosError.

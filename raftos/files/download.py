@@ -24,7 +24,7 @@ from raftos.files.store import Store
 from raftos.rpc.chunks import LOST, RESTORE_HINT
 from raftos.state.domains import files
 
-MOST_AHEAD = 4
+MAX_READ_AHEAD = 4
 
 Read = Callable[[int, bytes, memoryview], Awaitable[Content]]
 
@@ -139,13 +139,13 @@ class Download:
         """Chunks after `_ahead` that were looked up and have no buffer."""
 
     async def begin(self) -> None:
-        if await self._read_ahead(MOST_AHEAD):
+        if await self._read_ahead(MAX_READ_AHEAD):
             await self._ahead[0].task
 
     async def run(self, sink: Sink) -> None:
         """Send the whole range to `sink`. Raises Unavailable if a chunk cannot be read."""
         sender = Sender(self._store, sink, on_slow=self.close)
-        while await self._read_ahead(1 if sender.is_slow else MOST_AHEAD):
+        while await self._read_ahead(1 if sender.is_slow else MAX_READ_AHEAD):
             await self._ahead[0].task
             with closing(self._ahead.popleft().loan) as loan:
                 await sender.send(loan)

@@ -77,7 +77,7 @@ class Fsck:
                 found += [name for name in page if name not in here]
             if found:
                 lacking.append(verbs.Lack(group, found))
-        self._repair.look_through([each.group for each in lacking])
+        self._repair.check_all([each.group for each in lacking])
         return verbs.Inspected(lacking, self._store.disk.damage_count(), self._store.is_cold_offline)
 
     async def check(self, _request: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:

@@ -39,9 +39,9 @@ from raftos.files.store import Store
 from raftos.state.domains import files
 
 RESTORE_GRACE_S = 7 * 24 * 3600.0
-TOGETHER = files.MAX_CHUNKS
-AGAIN_S = 2.0
-LIST_S = 3600.0
+BATCH_CHUNKS = files.MAX_CHUNKS
+RETRY_S = 2.0
+SCAN_INTERVAL_S = 3600.0
 PARTS = 256
 
 _log = structlog.get_logger(__name__)
@@ -141,11 +141,11 @@ class GarbageCollector:
             try:
                 # Keep them until deleted: during the grace period no scan would requeue them.
                 while self._purged:
-                    names = list(islice(self._purged, TOGETHER))
+                    names = list(islice(self._purged, BATCH_CHUNKS))
                     await self.collect(names)
                     self._purged.difference_update(names)
                 while self._released and time.time() >= self._spared_until_s:
-                    names = [self._released.pop() for _ in range(min(TOGETHER, len(self._released)))]
+                    names = [self._released.pop() for _ in range(min(BATCH_CHUNKS, len(self._released)))]
                     await self.collect(names)
                 for group in list(self._former) if time.time() >= self._spared_until_s else ():
                     if await self._vacate(group):
@@ -155,7 +155,7 @@ class GarbageCollector:
             except Exception:  # noqa: BLE001 - the hourly disk scan finds the chunks again
                 _log.exception("garbage collection failed unexpectedly")
             if self._former or self._purged:
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(RETRY_S)
 
     async def _vacate(self, group: int) -> bool:
         """Delete this disk's chunks of a group that has moved; return whether none remain."""
@@ -207,7 +207,7 @@ class GarbageCollector:
         """Scan the whole disk once an hour, and queue the chunks that this member does not need."""
         while True:
             for part in range(PARTS):
-                await asyncio.sleep(LIST_S / PARTS)
+                await asyncio.sleep(SCAN_INTERVAL_S / PARTS)
                 try:
                     await self._release_unneeded(await self._store.names(part))
                 except RaftosError as error:
@@ -217,8 +217,8 @@ class GarbageCollector:
 
     async def _release_unneeded(self, names: list[bytes]) -> None:
         table = await self._groups.table()
-        for start in range(0, len(names), TOGETHER):
-            batch = names[start : start + TOGETHER]
+        for start in range(0, len(names), BATCH_CHUNKS):
+            batch = names[start : start + BATCH_CHUNKS]
             response = await self._groups.ask(files.Needed(b"".join(batch)))
             ours = {
                 chunk.hash

@@ -27,7 +27,7 @@ from raftos.state.domains.files.replication import pending_chunks
 from raftos.state.events import EventBatch
 from raftos.state.limits import check_number
 
-PATIENCE_S = 10.0
+TIMEOUT_S = 10.0
 PLACEMENT_WAIT_S = 5.0
 
 EVENT_PAGE_BYTES = 256 * 1024
@@ -48,7 +48,7 @@ class Groups:
         self._changes = 0
         self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
         self.on_event: Listener = lambda _event: None
-        self.on_leap: Callable[[], None] = lambda: None
+        self.on_events_missed: Callable[[], None] = lambda: None
         member.machine.on_events(self._on_events)
         member.machine.on_replaced(self._on_state_replaced)
 
@@ -73,7 +73,7 @@ class Groups:
 
         Raises NoQuorum, and the errors of `of`.
         """
-        await self._member.consensus.read_barrier(time.monotonic() + PATIENCE_S)
+        await self._member.consensus.read_barrier(time.monotonic() + TIMEOUT_S)
         return await self.of(number)
 
     async def placed(self) -> dict[int, files.GroupHolders]:
@@ -82,13 +82,13 @@ class Groups:
         while len(table := await self.table()) < files.GROUPS:
             if time.monotonic() > until:
                 raise NotReady("the cluster is still assigning file replicas; try again in a moment")
-            self._forget()
+            self._invalidate()
             await asyncio.sleep(0.05)
         return table
 
     async def ask(self, query: Query, *, fresh: bool = False) -> Any:
         """Run a query on this member's state, linearizably if `fresh`. Raises RaftosError."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         consistency = "linearizable" if fresh else "stale"
         [result] = await self._member.query(MEMBER, [query], consistency, deadline)  # type: ignore[arg-type]
         if isinstance(result, RaftosError):
@@ -151,14 +151,14 @@ class Groups:
                 continue
             for _, event in _decode(each.body):
                 if event["type"] == "files.placed":
-                    self._forget()
+                    self._invalidate()
                 self.on_event(event)
 
     def _on_state_replaced(self) -> None:
-        self._forget()
-        self.on_leap()
+        self._invalidate()
+        self.on_events_missed()
 
-    def _forget(self) -> None:
+    def _invalidate(self) -> None:
         self._table = None
         self._changes += 1
 

@@ -74,7 +74,7 @@ class Files:
         make_folder(folder)
         self.store = Store(folder, floor_bytes, ColdTier(folder, member.config.cold_dir, protect_cold))
         tiered = self.store.tiered
-        self._tiers = TierWorker(tiered, member.config.cold_after_s, self._mend) if tiered else None
+        self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
         spared_s = spared_until(
             folder / "owner.json", member.config.cluster_id, own_id, is_empty=self.store.disk.is_empty()
         )
@@ -111,11 +111,11 @@ class Files:
 
     def start(self) -> None:
         self.groups.on_event = self._on_event
-        self.groups.on_leap = self._on_events_missed
-        self.store.on_damage = self._mend
+        self.groups.on_events_missed = self._on_events_missed
+        self.store.on_damage = self._on_damage
         self._member.writes.settle = PreCommitRepair(
             self._member, self.store, self.quorum_writer, self.downloads, self.peers
-        ).settle
+        ).ensure_replicas
         self.downloads.on_loss = self._on_chunk_missing
         self._member.report_store = self._report
         self.repair.start()
@@ -130,7 +130,7 @@ class Files:
             asyncio.create_task(self._salvage.run(), name="salvage small chunks"),
         ]
         for name in self.store.disk.damaged():
-            self._mend(name)
+            self._on_damage(name)
         if self._unfilled.exists():
             self.not_ready = "this member is still fetching its file replicas"
             self._tasks.append(asyncio.create_task(self._wait_for_replicas(), name="fill disk"))
@@ -153,7 +153,7 @@ class Files:
     def _on_event(self, event: dict[str, Any]) -> None:
         match event["type"]:
             case "files.stored":
-                self.repair.look_at(event["groups"])
+                self.repair.check_new(event["groups"])
             case "files.released":
                 self.gc.release(event["hashes"])
             case "files.purged":
@@ -165,18 +165,18 @@ class Files:
         """Recheck everything after a snapshot has replaced the state, as events were skipped."""
         self._placed.set()
         self.gc.resume_purges()
-        self.repair.look_through(self.repair.held)
+        self.repair.check_all(self.repair.held)
 
     def _recheck(self) -> None:
         """Recheck all replicas after the cold disk went offline or came back."""
-        self.repair.look_through(self.repair.held)
+        self.repair.check_all(self.repair.held)
         for name in self.store.disk.damaged():
-            self._mend(name)
+            self._on_damage(name)
 
     def _on_chunk_missing(self, group: int) -> None:
-        self.repair.look_through([group])
+        self.repair.check_all([group])
 
-    def _mend(self, name: bytes) -> None:
+    def _on_damage(self, name: bytes) -> None:
         """Start repairing a chunk whose replica was found damaged."""
         task = asyncio.get_running_loop().create_task(self._repair_damaged(name))
         self._tasks.append(task)
@@ -185,11 +185,11 @@ class Files:
     async def _repair_damaged(self, name: bytes) -> None:
         _log.error("a chunk on this disk is damaged", chunk=name.hex())
         with suppress(RaftosError):
-            await self.store.look_again(name)  # This may be the only replica.
+            await self.store.restore_if_intact(name)  # This may be the only replica.
         with suppress(RaftosError):
             needed = await self.groups.ask(files.Needed(name))
             ours = {chunk.group for chunk in needed.items}.intersection(self.repair.held)
-            self.repair.look_through(ours)
+            self.repair.check_all(ours)
             if not ours:  # Let garbage collection delete the damaged file.
                 self.gc.release([name])
 
@@ -246,7 +246,7 @@ class Files:
             held = {group.group for group in groups if self.peers.own_id in group.holders}
             if not groups or (
                 self.peers.own_id in enrolled
-                and held <= self.repair.looked_through
+                and held <= self.repair.checked
                 and all(len(enrolled.intersection(g.holders)) >= min(g.copies, len(enrolled)) for g in groups)
             ):
                 self._unfilled.unlink(missing_ok=True)
@@ -329,7 +329,7 @@ class Files:
                 with suppress(Missing, Damaged):
                     found.append(bytes(self.store.peek(name) or await self.store.read(name, buffer)))
                 # Always send the first chunk: the requester sized the batch by claims, which may be wrong.
-                if sum(map(len, found)) > verbs.MAX_TOGETHER_BYTES and len(found) > 1:
+                if sum(map(len, found)) > verbs.MAX_BATCH_BYTES and len(found) > 1:
                     found.pop()
                     break
         return verbs.Contained(found)

@@ -23,7 +23,7 @@ from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read
 from raftos.state.domains import members
 
-PATIENCE_S = 10.0
+TRANSFER_TIMEOUT_S = 10.0
 """How long a peer may be silent during a chunk transfer before it times out."""
 CLIENT_READ = "raftos-client-read"
 """Marks a read that counts for tiering. A header, because older members reject unknown parameters."""
@@ -63,9 +63,9 @@ class Peers:
             return await self._store.on_disk(names)
         request = verbs.AskStore(list(names), with_leaving=True)
         try:
-            return set((await self._ask(member, verbs.HAS, request, PATIENCE_S)).hashes)
+            return set((await self._ask(member, verbs.HAS, request, TRANSFER_TIMEOUT_S)).hashes)
         except InvalidInput:  # Version 0.1.0 lacks the field; no version can be dropped while it is a member.
-            return await self.has(member, names, PATIENCE_S)
+            return await self.has(member, names, TRANSFER_TIMEOUT_S)
 
     async def keep(self, member: str, name: bytes, buffer: memoryview, size_bytes: int) -> None:
         """Durably store on a member the chunk at the start of a buffer.
@@ -79,7 +79,7 @@ class Peers:
         with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             body = buffer[:size_bytes]
-            async with pool.exchange(pool.pick(), "PUT", path, body, patience_s=PATIENCE_S) as reply:
+            async with pool.exchange(pool.pick(), "PUT", path, body, patience_s=TRANSFER_TIMEOUT_S) as reply:
                 await reply.answer()
 
     async def keep_small(self, member: str, chunks: Sequence[Chunk]) -> None:
@@ -88,7 +88,7 @@ class Peers:
             await self._store.keep_small(chunks)
             return
         contents = [bytes(content) for _, content in chunks]
-        await self._ask(member, verbs.KEEP, verbs.Keep(contents), PATIENCE_S)
+        await self._ask(member, verbs.KEEP, verbs.Keep(contents), TRANSFER_TIMEOUT_S)
 
     async def read(
         self, member: str, name: bytes, buffer: memoryview, *, for_client: bool = False
@@ -101,7 +101,7 @@ class Peers:
             path = f"/v1/stores/{name.hex()}"
             headers = f"{CLIENT_READ}: 1\r\n" if for_client else ""
             async with pool.exchange(
-                pool.pick(), "GET", path, headers=headers, patience_s=PATIENCE_S
+                pool.pick(), "GET", path, headers=headers, patience_s=TRANSFER_TIMEOUT_S
             ) as reply:
                 content = buffer[: await reply.fill(buffer)]
         if await self._store.name_of(content) != name:
@@ -110,7 +110,7 @@ class Peers:
 
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
         """Read those of these small chunks that a member has, as many as fit in one response."""
-        response = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), PATIENCE_S)
+        response = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), TRANSFER_TIMEOUT_S)
         requested = set(names)
         return [(name, each) for each in response.contents if (name := name_of(each)) in requested]
 

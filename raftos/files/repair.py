@@ -31,19 +31,19 @@ from raftos.files.download import Downloads
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
 from raftos.files.store import Store
-from raftos.rpc.chunks import MAX_TOGETHER_BYTES
+from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.state.domains import files, members
 
 PAGE = 400
 WORKERS = 2
 REST_S = 0.1
 """The pause after a pass over a group, so that a stream of small uploads is fetched in batches."""
-FEW = 8
+PREFILTER_ABOVE = 8
 """When more groups than this are due, the empty ones are first filtered out with a single query."""
 FETCHES = 3
 """Chunks that a worker fetches at the same time."""
 REPAIR_BYTES_PER_S = 120 * 1024 * 1024
-AGAIN_S = 1.0
+RETRY_S = 1.0
 """The initial delay before a group with missing chunks is checked again."""
 MAX_RETRY_S = 60.0
 """The longest retry delay; the delay doubles while a group makes no progress."""
@@ -93,7 +93,7 @@ class RepairWorker:
         """The number of chunks missing from this disk, by group. An unchecked group counts as 1."""
         self.sizes: dict[int, int] = {}
         """The total bytes of each group that this member holds."""
-        self.looked_through: set[int] = set()
+        self.checked: set[int] = set()
         """The groups that have had a complete pass since this member became their holder."""
         self.misses_small_chunks = False
         """Whether a small chunk was missing that this disk probably had; the salvage worker resets it."""
@@ -129,23 +129,23 @@ class RepairWorker:
         for group in self._positions.keys() - held:
             for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
                 known.pop(group, None)
-            self.looked_through.discard(group)
-        self.look_through(list(self._backoffs))  # A member that joined may have brought what is missing.
+            self.checked.discard(group)
+        self.check_all(list(self._backoffs))  # A member that joined may have brought what is missing.
         for group in self._due:  # Delays `node remove`: that member may have the only copy of a new chunk.
             self._unchecked.add(group)
             self.lacking.setdefault(group, 1)
-        self.look_through([group for group in held if group not in self._positions])
+        self.check_all([group for group in held if group not in self._positions])
 
-    def look_through(self, groups: Collection[int]) -> None:
+    def check_all(self, groups: Collection[int]) -> None:
         """Schedule a check of these groups from the beginning."""
         for group in groups:
             self._positions[group] = Position()  # A new object, so that a pass in progress sees the reset.
             self.lacking.setdefault(group, 1)
             if group in self._backoffs:
                 self._backoffs[group] = self._backoffs[group]._replace(retry_s=0.0)
-        self.look_at(groups)
+        self.check_new(groups)
 
-    def look_at(self, groups: Collection[int]) -> None:
+    def check_new(self, groups: Collection[int]) -> None:
         """Schedule a check for new chunks in those of these groups that this member holds."""
         self._check_requests += 1
         for group in groups:
@@ -156,7 +156,7 @@ class RepairWorker:
     async def _compare(self) -> None:
         while True:
             await asyncio.sleep(COMPARE_S)
-            self.look_through(self.held)
+            self.check_all(self.held)
 
     async def _scrub(self) -> None:
         """Read and verify every chunk periodically, to detect silent corruption."""
@@ -195,14 +195,14 @@ class RepairWorker:
 
     def _retry_later(self, group: int) -> None:
         if group in self._positions:
-            self._due[group] = time.monotonic() + AGAIN_S
+            self._due[group] = time.monotonic() + RETRY_S
 
     async def _next(self) -> int:
         """Wait for a group to be due, and return the one with the fewest live holders."""
         while True:
             now = time.monotonic()
             due = [group for group, from_s in self._due.items() if from_s <= now and group not in self._busy]
-            if len(due) > FEW:
+            if len(due) > PREFILTER_ABOVE:
                 due = await self._with_chunks(due)
             if due:
                 group = due[0] if len(due) == 1 else await self._most_endangered(due)
@@ -213,7 +213,7 @@ class RepairWorker:
                 continue
             self._change.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(AGAIN_S if self._due else None):
+                async with asyncio.timeout(RETRY_S if self._due else None):
                     await self._change.wait()
 
     async def _with_chunks(self, due: Sequence[int]) -> list[int]:
@@ -226,7 +226,7 @@ class RepairWorker:
                     self._due.pop(group, None)
                     self.lacking.pop(group, None)
                     self._backoffs.pop(group, None)
-                    self.looked_through.add(group)
+                    self.checked.add(group)
         return [group for group in due if group in used]
 
     async def _most_endangered(self, due: Sequence[int]) -> int:
@@ -262,7 +262,7 @@ class RepairWorker:
         if group not in self._positions:
             return
         self.sizes[group] = size_bytes
-        self.looked_through.add(group)
+        self.checked.add(group)
         if lacking:
             self.lacking[group] = len(lacking)
             self._back_off(group, frozenset(lacking), was_retried=not deferred)
@@ -277,7 +277,7 @@ class RepairWorker:
         if new := names - known:
             _log.warning("chunks could not be fetched", group=group, count=len(new), first=min(new).hex())
         if new or was_retried:
-            delay_s = min(2 * delay_s, MAX_RETRY_S) if names == known else AGAIN_S
+            delay_s = min(2 * delay_s, MAX_RETRY_S) if names == known else RETRY_S
             retry_s = time.monotonic() + delay_s
         self._backoffs[group] = _Backoff(names, delay_s, retry_s)
         self._due.setdefault(group, retry_s)  # A pass that was requested meanwhile is not delayed.
@@ -292,7 +292,7 @@ class RepairWorker:
             self.lacking.setdefault(group, len(missing))
         small = [chunk for chunk in missing if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in missing if chunk.size_bytes >= SMALL_BYTES]
-        if small and is_repair and (self.sizes.get(group) or group not in self.looked_through):
+        if small and is_repair and (self.sizes.get(group) or group not in self.checked):
             self.misses_small_chunks = True  # They are not the first chunks of a group that was empty.
         lacking = await self._fetch_small(group, small)
         self.misses_small_chunks |= bool(lacking)
@@ -355,7 +355,7 @@ def _next_batch(missing: dict[bytes, int]) -> list[bytes]:
     size_bytes = 0
     for name, length in missing.items():
         size_bytes += length
-        if size_bytes > MAX_TOGETHER_BYTES or len(found) == files.MAX_CHUNKS:
+        if size_bytes > MAX_BATCH_BYTES or len(found) == files.MAX_CHUNKS:
             break
         found.append(name)
     return found

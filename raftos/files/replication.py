@@ -147,7 +147,7 @@ async def _cancel_and_wait(tasks: Collection[asyncio.Future[Any]]) -> None:
 # the chunk is copied again before the commit (see `python -m tests.simulation.chunks --without again`). A
 # commit with a chunk that no member has is rejected here, because the replicated state cannot see disks.
 
-AT_ONCE = 3
+MAX_CONCURRENT_COPIES = 3
 MAX_RESUMABLE = 256
 
 
@@ -163,7 +163,7 @@ class PreCommitRepair:
         self._quorum_writer = quorum_writer
         self._downloads = downloads
 
-    async def settle(self, commit: Command, batch: Sequence[Write], deadline: float) -> None:
+    async def ensure_replicas(self, commit: Command, batch: Sequence[Write], deadline: float) -> None:
         """Ensure that an upload's chunks have enough replicas. Raises RaftosError; progress is retained."""
         assert isinstance(commit, files.Commit | files.CommitMany | files.Part)
         upload = commit.upload
@@ -245,7 +245,7 @@ class PreCommitRepair:
                 await self._copy(group, sorted(lacking))
 
     async def _copy(self, group: int, names: Sequence[bytes]) -> None:
-        slots = asyncio.Semaphore(AT_ONCE)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_COPIES)
 
         async def copy(name: bytes) -> None:
             # Use the clients' pool, as uploads do; with the members' pool two members could deadlock.

@@ -46,7 +46,7 @@ class SalvageWorker:
     async def step(self) -> None:
         if self._small.damaged_files != self._known:
             self._known = self._small.damaged_files
-            self._repair.look_through(self._repair.held)
+            self._repair.check_all(self._repair.held)
         while await self._store.run(self._small.maintain, self._store.disk.free_bytes()):
             pass
         if self._repair.misses_small_chunks and self._is_due("integrity"):

@@ -41,7 +41,7 @@ Small chunks are normally read on the event loop, which is cheaper. The disk cou
 reads took beyond PEEK_S each adds up to PEEK_DEBT_S. The pause is at least ten times that sum.
 """
 
-Given = TypeVarTuple("Given")
+Args = TypeVarTuple("Args")
 Value = TypeVar("Value")
 
 
@@ -67,7 +67,7 @@ class Spool:
     async def read_into(self, buffer: memoryview) -> None:
         _require_whole(await self._run(os.preadv, self._descriptor, [buffer], 0), self.size_bytes)
 
-    async def _run(self, job: Callable[[*Given], Value], *args: *Given) -> Value:
+    async def _run(self, job: Callable[[*Args], Value], *args: *Args) -> Value:
         with _disk_errors():
             return await _run_to_completion(self._store.run(job, *args))
 
@@ -181,10 +181,10 @@ class Store:
             self.on_client_read(name)
         return content
 
-    async def look_again(self, name: bytes) -> None:
+    async def restore_if_intact(self, name: bytes) -> None:
         """Restore a replica that was set aside if it now verifies; the read error may have been transient."""
         async with self.to_members.buffer() as buffer:
-            if size_bytes := await _run_to_completion(self.run(self.disk.look_again, name, buffer)):
+            if size_bytes := await _run_to_completion(self.run(self.disk.reread_damaged, name, buffer)):
                 await self.keep(name, buffer, size_bytes, is_verified=True)
 
     @contextmanager
@@ -237,7 +237,7 @@ class Store:
             self._unmarked.clear()
             await self._unmarked.wait()
 
-    def run(self, job: Callable[[*Given], Value], *args: *Given) -> asyncio.Future[Value]:
+    def run(self, job: Callable[[*Args], Value], *args: *Args) -> asyncio.Future[Value]:
         if self.is_closed:
             raise NotReady("this member is stopping; retry at another one")
         return asyncio.get_running_loop().run_in_executor(self._threads, job, *args)

@@ -40,11 +40,11 @@ from raftos.rpc.chunks import check_room
 from raftos.state.command import Command, Ok, decode_result, new_request_id
 from raftos.state.domains import files
 
-PATIENCE_S = 30.0
+COMMIT_TIMEOUT_S = 30.0
 """How long an upload's command is retried while there is no leader or its outcome is unknown."""
-MOST_UNDER_WAY = 6
+MAX_CHUNKS_IN_FLIGHT = 6
 """Maximum chunks of one upload that are being stored concurrently."""
-TOGETHER = 4
+CLAIM_BATCH = 4
 """Maximum chunks per claim. Claims are batched because each must be committed."""
 CLAIM_WAIT_S = 0.1
 """How long a claim waits for the next chunk to join its batch, if a buffer is free."""
@@ -223,7 +223,7 @@ class Uploads:
         """Commit a command, retrying under one request id until its outcome is known."""
         if isinstance(command, files.ClaimMany):
             who = MEMBER  # This member computed the hashes; a restricted caller may not claim any.
-        until = time.monotonic() + PATIENCE_S
+        until = time.monotonic() + COMMIT_TIMEOUT_S
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
         while True:
             timeout_s = self._member.config.request_timeout_ms / 1000
@@ -255,7 +255,7 @@ class Uploads:
 
     async def _abandon(self, upload: bytes) -> None:
         """Release an upload's claims. If that fails, they expire later."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + COMMIT_TIMEOUT_S
         await self._member.submit(MEMBER, [(None, files.Abandon(upload))], deadline)
 
     async def close(self) -> None:
@@ -295,7 +295,7 @@ class _Upload:
         self._names: list[bytes] = []
         """The claimed chunks of the current segment."""
         self._segment = 0
-        self._read: list[_Chunk] = []
+        self._unclaimed: list[_Chunk] = []
         """The chunks that have been read but not yet claimed."""
         self._storing: set[asyncio.Task[None]] = set()
         self.size_bytes = self.sent_bytes = 0
@@ -305,14 +305,14 @@ class _Upload:
         receiver = Receiver(self._uploads.store, fill)
         try:
             while await self._read_chunk(receiver):
-                if len(self._read) in {TOGETHER, files.MAX_CHUNKS - len(self._names)}:
+                if len(self._unclaimed) in {CLAIM_BATCH, files.MAX_CHUNKS - len(self._names)}:
                     await self._store()
-            if self._read or not self.size_bytes:
+            if self._unclaimed or not self.size_bytes:
                 await self._store()
             while self._storing:
                 await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
         finally:
-            for chunk in self._read:
+            for chunk in self._unclaimed:
                 chunk.loan.close()
             for task in self._storing:
                 abandon(task)
@@ -330,16 +330,16 @@ class _Upload:
         An upload waits for a buffer only while it holds no unclaimed chunks, so uploads cannot deadlock.
         """
         loan = Loan(self._uploads.store.from_clients)
-        if self._read and not loan.take_spare():
+        if self._unclaimed and not loan.take_spare():
             await self._store()
         receiving = asyncio.create_task(receiver.receive(loan))
         try:
-            if self._read and not (await asyncio.wait([receiving], timeout=CLAIM_WAIT_S))[0]:
+            if self._unclaimed and not (await asyncio.wait([receiving], timeout=CLAIM_WAIT_S))[0]:
                 await self._store()
             if size_bytes := await receiving:
                 name = await self._uploads.store.run(self._digest, loan.buffer[:size_bytes])
                 self.size_bytes += size_bytes
-                self._read.append(_Chunk(name, loan, size_bytes))
+                self._unclaimed.append(_Chunk(name, loan, size_bytes))
             else:
                 loan.close()
         except BaseException:
@@ -359,15 +359,15 @@ class _Upload:
             while self._storing:
                 await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
             self._names, self._segment = [], self._segment + 1
-        while len(self._storing) + len(self._read) > MOST_UNDER_WAY:
+        while len(self._storing) + len(self._unclaimed) > MAX_CHUNKS_IN_FLIGHT:
             await self._wait_for_writes(asyncio.FIRST_COMPLETED)
         sent = len(self._names)
-        self._names.extend(chunk.name for chunk in self._read)
-        last_bytes = self._read[-1].size_bytes if self._read else 0
+        self._names.extend(chunk.name for chunk in self._unclaimed)
+        last_bytes = self._unclaimed[-1].size_bytes if self._unclaimed else 0
         held = max(0, len(self._names) - 1) * CHUNK_BYTES + last_bytes
         claim = files.Claim(self.id, self._segment, self._group, tuple(self._names), held, sent)
         claimed = await self._uploads.submit(MEMBER, claim, files.Claimed)
-        read, self._read = self._read, []
+        read, self._unclaimed = self._unclaimed, []
         for chunk, group in zip(read, claimed.groups[len(self._names) - len(read) :], strict=True):
             task = asyncio.create_task(self._keep(group, chunk))
             self._storing.add(task)

@@ -140,8 +140,8 @@ class Member:
             beacons.ASK: self.beacons.receive,
             load_history.ASK: self.load_history.receive,
             agent_relay.ASK: self.agent_relay.receive,
-            agent_relay.NEWS: self.agent_relay.receive_updates,
-            agent_calls.ERRAND: self.agent_caller.receive,
+            agent_relay.UPDATES_PREFIX: self.agent_relay.receive_updates,
+            agent_calls.CALL_PREFIX: self.agent_caller.receive,
         }
 
     async def query(
@@ -211,7 +211,7 @@ class Member:
             lost=self.lost,
             wall_ms=wall_ms(),
             stamps=list(self.machine.stamps),
-            lagging=dict(self.monitor.heard.lagging),
+            lagging=dict(self.monitor.lag_tracker.lagging),
             store=self.report_store(),
             restore_problem=self.restore_problem(),
             machines=self.agent_relay.machines(),

@@ -27,7 +27,7 @@ from raftos.member.policy.secrets import check_spec
 from raftos.member.reads import StateReads
 from raftos.member.requests.admission import Admission, in_order
 from raftos.member.requests.feature_gate import not_enabled
-from raftos.member.requests.proposer import Outcome, Proposer, Settle, Write, unsettled
+from raftos.member.requests.proposer import Outcome, Proposer, Settle, Write, settle_uploads
 from raftos.member.roster import Roster
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
@@ -88,7 +88,7 @@ class WritePath:
             rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected
             batch.refused = rejected
         if batch.uploads and self.settle:
-            rejected |= await unsettled(self.settle, batch.uploads, writes, deadline)
+            rejected |= await settle_uploads(self.settle, batch.uploads, writes, deadline)
         accepted = batch.accepted()
         outcomes = in_order(rejected, await self._proposer.propose(accepted, deadline) if accepted else [])
         for index in sorted({*others, *rejected}):

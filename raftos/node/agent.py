@@ -28,10 +28,10 @@ from raftos.common.durable import make_folder
 from raftos.config import AgentConfig, save
 from raftos.config.env import apply_overrides
 from raftos.errors import RaftosError, StartupError
-from raftos.node.local_agent import SYNC_S, load_of, settings_of
+from raftos.node.local_agent import HEARTBEAT_TIMEOUT_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus
 
-LOOK_S = 30.0
+REFRESH_MEMBERS_S = 30.0
 """How often the agent refreshes its list of members."""
 
 _log = structlog.get_logger(__name__)
@@ -45,14 +45,14 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     # Shuffle the endpoints, so that agents spread over the members.
     endpoints = tuple(random.sample(config.endpoints, len(config.endpoints)))
     access = Target(endpoints, config.token, authority=config.authority)
-    core = Core(access, timeout_s=SYNC_S, attempt_timeout_s=SYNC_S)
+    core = Core(access, timeout_s=HEARTBEAT_TIMEOUT_S, attempt_timeout_s=HEARTBEAT_TIMEOUT_S)
     data, probe = Path(config.data_dir), LoadSampler()
     lock = _lock(data)
     settings = settings_of(apply_overrides(config), data, "", access)
     agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
     router = NodeRouter(config.name, agent, core, access)
     calls = CallHandler(router.served, access)
-    agent.heartbeats.on_errands = calls.take
+    agent.heartbeats.on_calls = calls.take
     probe.count_tasks = lambda: agent.running
     work = [
         asyncio.create_task(agent.run(), name="agent"),
@@ -105,10 +105,10 @@ async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
                 node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint
             } or known
             if found != known or core.trust.authority != config.authority:
-                core.open_pool().know(sorted(found))
+                core.open_pool().set_members(sorted(found))
                 known = found
                 config = msgspec.structs.replace(
                     config, endpoints=tuple(sorted(found)), authority=core.trust.authority
                 )
                 save(file, config)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(REFRESH_MEMBERS_S)

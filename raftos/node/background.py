@@ -34,7 +34,7 @@ from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
 from raftos.control import job_expiry
 from raftos.control.loop import ControlLoop
-from raftos.control.view import LastHeard, Places, View, gather
+from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
 from raftos.errors import Conflict, Expired, RaftosError, Unavailable
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.auth.audit import Audit
@@ -81,7 +81,7 @@ class Background:
         self._renew = renew
         self._probe = probe
         self._heard = LastHeard()
-        self._places = Places()
+        self._places = PlacementGroupCache()
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
         self._checkpointed_index = member.machine.applied_index
@@ -105,7 +105,9 @@ class Background:
             asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
         ]
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
-        self._tasks.append(asyncio.create_task(_every(AUDIT_SUMMARY_S, self._audit.sum_up), name="refusals"))
+        self._tasks.append(
+            asyncio.create_task(_every(AUDIT_SUMMARY_S, self._audit.record_rejections), name="refusals")
+        )
         if self._renew is not None:
             self._tasks.append(asyncio.create_task(_every(RENEW_S, self._renew_certificate), name="renew"))
         if len(self._member.credentials.secrets) > 1:
@@ -122,7 +124,7 @@ class Background:
 
     def _follow_role(self, role: Role, _term: int) -> None:
         self._heard.forget()
-        self._member.monitor.heard.forget()
+        self._member.monitor.lag_tracker.forget()
         self._control.on_role(leading=role == Role.LEADER)
 
     async def _register(self) -> None:
@@ -196,7 +198,7 @@ class Background:
             leading_ms=leading_ms,
             down_after_ms=self._member.config.down_after_ms,
             removed=self._member.consensus.status().removed,
-            configuration=self._member.monitor.everyone(),
+            configuration=self._member.monitor.member_ids(),
             places=self._places,
             reports=self._member.monitor.stores(),
         )

@@ -56,7 +56,7 @@ async def served(
     )
     server = Server(gateway, listener, context)
     server.start()
-    chores = asyncio.create_task(_do_chores(member, gateway), name="etcd")
+    chores = asyncio.create_task(_maintain(member, gateway), name="etcd")
     try:
         yield
     finally:
@@ -64,7 +64,7 @@ async def served(
         await server.close()
 
 
-async def _do_chores(member: Member, gateway: Gateway) -> None:
+async def _maintain(member: Member, gateway: Gateway) -> None:
     past: deque[tuple[float, int]] = deque()
     """Samples of (time, revision), oldest first."""
     while True:

@@ -24,7 +24,7 @@ from raftos.agent.agent import Agent
 from raftos.agent.containers import ContainerEngine
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
-from raftos.agent.router import NodeRouter, RunErrand
+from raftos.agent.router import CallAgent, NodeRouter
 from raftos.agent.settings import Settings
 from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
@@ -38,7 +38,7 @@ from raftos.state.domains.agents import CONTAINERS, ENCRYPTED, ENFORCES, ISOLATE
 UNPRIVILEGED = "nobody"
 MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
 MAX_PROCESSES = 2**22
-SYNC_S = 3.5
+HEARTBEAT_TIMEOUT_S = 3.5
 """The timeout of one heartbeat, including failover to other members."""
 
 
@@ -49,15 +49,15 @@ class LocalAgent:
     """
 
     def __init__(
-        self, config: Config, data: Path, access: Target, probe: LoadSampler, errand: RunErrand
+        self, config: Config, data: Path, access: Target, probe: LoadSampler, errand: CallAgent
     ) -> None:
         endpoint = access.endpoints[0]
         others = tuple(voter.endpoint for voter in config.voters if voter.id != config.member_id)
         self._takes_tasks = config.tasks
         self._core = Core(
             msgspec.structs.replace(access, endpoints=(endpoint, *others)),
-            timeout_s=SYNC_S,
-            attempt_timeout_s=SYNC_S,
+            timeout_s=HEARTBEAT_TIMEOUT_S,
+            attempt_timeout_s=HEARTBEAT_TIMEOUT_S,
         )
         # The lease renewer tries the other members first, because it runs while this one is down.
         renewer_access = msgspec.structs.replace(access, endpoints=(*others, endpoint))

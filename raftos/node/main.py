@@ -174,7 +174,9 @@ async def run(
         async with running(config, secrets, directory, listener, begun, key, folder) as driver:
             gc.freeze()  # Startup objects are permanent, so exclude them from Python's GC.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
-            belonging = asyncio.create_task(_record_membership(driver, folder.belongs)) if folder else None
+            belonging = (
+                asyncio.create_task(_record_membership(driver, folder.record_incarnation)) if folder else None
+            )
             try:
                 await _wait_for_stop(stop, driver.failed)
             except Expelled as removed:

@@ -43,7 +43,7 @@ from raftos.consensus.startup import first_configuration
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.state.adoption import adopt
-from raftos.state.snapshot import copied, refuse_unfit
+from raftos.state.snapshot import copied, require_usable
 
 WORDS = ("snapshot", "recover")
 """The offline subcommands of `python -m raftos`; any other arguments run a daemon."""
@@ -232,7 +232,7 @@ def _convert_snapshot(file: Path, config: Config, work: Path, *, paused: bool) -
         use_rollback_journal(target)
     with closing(sqlite3.connect(state)) as db:
         require_restorable(db, decoder.header)
-    refuse_unfit(state, decoder.header.cluster_id)
+    require_usable(state, decoder.header.cluster_id)
     adopt(state, config.cluster_id, paused=paused)
     header = msgspec.structs.replace(
         decoder.header,

@@ -30,7 +30,7 @@ from raftos.rpc.cluster import Tiers
 from raftos.state.command import described
 from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_CHUNKS, Policies
 
-MAX_TOGETHER_BYTES = 3 * 1024 * 1024
+MAX_BATCH_BYTES = 3 * 1024 * 1024
 """Maximum total size of the small chunks in one request."""
 PATIENCE_S = 10.0
 WARM_S = 60.0
@@ -71,9 +71,9 @@ def check_contents(contents: list[bytes]) -> None:
     """Validate a batch of small chunks. Raises InvalidInput, TooLarge."""
     if len(contents) > MAX_CHUNKS or not all(contents):
         raise InvalidInput(f"give up to {MAX_CHUNKS} chunks, none of them empty")
-    if sum(map(len, contents)) > MAX_TOGETHER_BYTES:
+    if sum(map(len, contents)) > MAX_BATCH_BYTES:
         raise TooLarge(
-            f"chunks sent together are limited to {MAX_TOGETHER_BYTES} bytes; send larger ones individually"
+            f"chunks sent together are limited to {MAX_BATCH_BYTES} bytes; send larger ones individually"
         )
 
 

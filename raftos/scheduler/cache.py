@@ -37,7 +37,7 @@ from raftos.state.events import EventBatch
 
 WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
 FAILED_STARTS = 3
-REST_MS = 60_000
+NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
 """Load is rounded down to tenths, so that a node's rank does not change with every heartbeat."""
@@ -95,7 +95,7 @@ class Node(msgspec.Struct):
         return max(shares, default=0.0)
 
 
-LineKey = tuple[int, frozenset[tuple[str, int]], frozenset[tuple[str, str]], int, int]
+DemandKey = tuple[int, frozenset[tuple[str, int]], frozenset[tuple[str, str]], int, int]
 
 
 class Queue(msgspec.Struct):
@@ -103,7 +103,7 @@ class Queue(msgspec.Struct):
 
     number: int
     demand: Demand
-    line: LineKey
+    line: DemandKey
     since_ms: int
     waits: bool
     """Whether the submission is held, because it waits for other submissions or is being cancelled."""
@@ -115,7 +115,7 @@ class Queue(msgspec.Struct):
     blocked: str = ""
     """Why the submission's secrets cannot be delivered now; empty if they can."""
 
-    def most(self) -> int:
+    def placeable(self) -> int:
         """How many of the submission's tasks may be placed now."""
         if self.waits or self.blocked:
             return 0
@@ -126,7 +126,7 @@ class Queue(msgspec.Struct):
 class DemandQueue(msgspec.Struct):
     """Submissions with the same demand. `order` is a heap of their ids, from which removal is lazy."""
 
-    key: LineKey
+    key: DemandKey
     members: set[int] = set()
     order: list[int] = []
     known: set[int] = set()
@@ -166,7 +166,7 @@ class SchedulerCache:
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
         self.queues: dict[int, Queue] = {}
-        self.lines: dict[LineKey, DemandQueue] = {}
+        self.demand_queues: dict[DemandKey, DemandQueue] = {}
         self.places: dict[int, TaskLocation] = {}
         self.ahead: set[int] = set()
         """Tasks that are assigned to a node but not yet allowed to start."""
@@ -216,10 +216,10 @@ class SchedulerCache:
             else:
                 self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state))
         for agent in agents:
-            self.know(agent)
+            self.update_agent(agent)
         self._rank_used()
 
-    def know(self, agent: Agent) -> None:
+    def update_agent(self, agent: Agent) -> None:
         """Add or update a node from its agent's record."""
         node = self._node(agent.name)
         if node.agent is not None:
@@ -385,10 +385,10 @@ class SchedulerCache:
 
     def _sync_demand_queue(self, queue: Queue) -> None:
         """Keep the submission in its demand queue exactly while it has tasks that may be placed."""
-        demand_queue = self.lines.get(queue.line)
-        if queue.most() > 0:
+        demand_queue = self.demand_queues.get(queue.line)
+        if queue.placeable() > 0:
             if demand_queue is None:
-                demand_queue = self.lines[queue.line] = DemandQueue(queue.line)
+                demand_queue = self.demand_queues[queue.line] = DemandQueue(queue.line)
             demand_queue.add(queue.number)
         elif demand_queue is not None:
             self._leave_demand_queue(demand_queue, queue.number)
@@ -396,7 +396,7 @@ class SchedulerCache:
     def _leave_demand_queue(self, demand_queue: DemandQueue, number: int) -> None:
         demand_queue.discard(number)
         if not demand_queue.members:
-            del self.lines[demand_queue.key]
+            del self.demand_queues[demand_queue.key]
 
     def _wait(self, task: int, not_before_ms: int, now_ms: int) -> None:
         queue = self.queues[task >> NUMBER_BITS]
@@ -452,7 +452,7 @@ class SchedulerCache:
         self.unchecked.discard(number)
         self.unexplained.discard(number)
         queue = self.queues.pop(number, None)
-        if queue is not None and (demand_queue := self.lines.get(queue.line)) is not None:
+        if queue is not None and (demand_queue := self.demand_queues.get(queue.line)) is not None:
             self._leave_demand_queue(demand_queue, number)
 
     # Nodes
@@ -480,18 +480,18 @@ class SchedulerCache:
         node = self._node(name)
         node.failed_starts = node.failed_starts + 1 if failed else 0
         if node.failed_starts >= FAILED_STARTS:
-            node.rests_until_ms = now_ms + REST_MS
+            node.rests_until_ms = now_ms + NODE_BACKOFF_MS
 
     def failing(self, now_ms: int) -> dict[str, str]:
         """The nodes in backoff after failed starts, by name, each with the reason."""
         return {node.name: node.obstacle for node in self.nodes.values() if node.rests_until_ms > now_ms}
 
     @property
-    def has_news(self) -> bool:
+    def has_updates(self) -> bool:
         """Whether any node has updates to be sent."""
         return bool(self._updates)
 
-    def take_news(self) -> list[tuple[str, list[tuple[int, int]]]]:
+    def take_updates(self) -> list[tuple[str, list[tuple[int, int]]]]:
         """Return and clear the nodes that have updates, each with the attempts newly allowed to start."""
         updates, self._updates = self._updates, {}
         return list(updates.items())
@@ -504,7 +504,7 @@ class SchedulerCache:
             node.load = step
             self.rank(node)
 
-    def took(self, task: int, wall_ms: float) -> None:
+    def record_duration(self, task: int, wall_ms: float) -> None:
         """Update a submission's duration estimate. It rises immediately and falls gradually."""
         queue = self.queues.get(task >> NUMBER_BITS)
         if queue is not None:

@@ -118,7 +118,7 @@ class HeartbeatTracker:
         commands: list[Command] = []
         endings: list[Ending] = []
         starts: list[Starting] = []
-        listened_s = self._listen(now_s)
+        listened_s = self._advance_clock(now_s)
         for sync in heartbeats:
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
@@ -137,7 +137,9 @@ class HeartbeatTracker:
             self.cache.report(name, max(cpu, sync.load.memory))
             endings += [self._excuse_node_fault(_ending(name, ended)) for ended in sync.ends]
             for ended in sync.ends:
-                self.cache.took(task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS)
+                self.cache.record_duration(
+                    task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS
+                )
                 if not ended.started and ended.reason:
                     self.cache.nodes[name].obstacle = ended.reason
             starts += [
@@ -263,10 +265,10 @@ class HeartbeatTracker:
         last = self._last_heartbeats.get(node.agent.id) if node and node.agent else None
         return (self._clock_s - (last.at_s if last else 0.0)) * 1000
 
-    def news(self) -> dict[str, list[tuple[str, Told]]]:
+    def take_updates(self) -> dict[str, list[tuple[str, Told]]]:
         """Take the updates for long-polling agents, as (agent id, response) lists by relaying member."""
         by_member: dict[str, list[tuple[str, Told]]] = {}
-        for name, started in self.cache.take_news():
+        for name, started in self.cache.take_updates():
             node = self.cache.nodes[name]
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             if node.agent is None or last is None or not last.waits:
@@ -349,7 +351,7 @@ class HeartbeatTracker:
         """Return the commands that mark nodes down or alive, and declare silent nodes' attempts lost."""
         commands: list[Command] = []
         self._given_up = {key for key in self._given_up if self._is_open(key)}
-        listened_s = self._listen(now_s)
+        listened_s = self._advance_clock(now_s)
         for name, node in self.cache.nodes.items():
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             silent_ms = self.silent_ms(name)
@@ -378,7 +380,7 @@ class HeartbeatTracker:
             if (listened_s - since_s) * 1000 >= self._lost_after_ms(key.task, self.cache.places[key.task]):
                 self._given_up.add(key)
 
-    def _listen(self, now_s: float) -> float:
+    def _advance_clock(self, now_s: float) -> float:
         """Advance and return the clock that measures agent silence, skipping the leader's own stalls."""
         self._clock_s += min(now_s - self._last_s, MAX_TICK_GAP_S)
         self._last_s = now_s

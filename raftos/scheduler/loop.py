@@ -164,7 +164,7 @@ class SchedulerTerm:
         if self._cache.has_ended:
             self._cache.has_ended = False
             self._wake_upkeep()
-        if self._cache.has_news:
+        if self._cache.has_updates:
             self._notify_soon()
 
     def _follow_one(self, batch: events.EventBatch) -> None:
@@ -174,7 +174,7 @@ class SchedulerTerm:
         names = self._cache.follow(batch)
         for name in dict.fromkeys(names):
             agent = self._member.read_now(lambda db, name=name: found(db, name))  # type: ignore[misc]
-            self._cache.forget(name) if agent is None else self._cache.know(agent)
+            self._cache.forget(name) if agent is None else self._cache.update_agent(agent)
         while self._cache.cancelled:
             number = self._cache.cancelled.pop()
             if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
@@ -200,10 +200,10 @@ class SchedulerTerm:
         changes = self._cache.changes
         is_periodic_round = now_s - self._explained_s >= EXPLAIN_S
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        if self._cache.lines and not is_paused:
+        if self._cache.demand_queues and not is_paused:
             self._place(now_ms)
         # While tasks are pending there is seldom anything to steal, so check only periodically.
-        if is_periodic_round or (changes != self._planned and not self._cache.lines):
+        if is_periodic_round or (changes != self._planned and not self._cache.demand_queues):
             stolen = stealing.plan(self._cache, now_ms)
             commands += [tasks.Recall(self._term, tuple(stolen))] if stolen else []
         explained: list[tuple[int, str]] = []
@@ -231,7 +231,7 @@ class SchedulerTerm:
 
     def _on_placed(self, task: asyncio.Task[bool]) -> None:
         del self._placing[task]
-        if not task.cancelled() and self._cache.lines:  # Back off briefly after a failure.
+        if not task.cancelled() and self._cache.demand_queues:  # Back off briefly after a failure.
             asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)
 
     def _forget_commands(self) -> list[Command]:
@@ -330,20 +330,20 @@ class SchedulerTerm:
 
     def _on_notified(self, task: asyncio.Task[None]) -> None:
         self._notifying.discard(task)
-        if self._cache.has_news:
+        if self._cache.has_updates:
             self._notify_soon()
 
     async def _notify(self) -> None:
         if self._agents is None:
             return
         own_id = self._member.config.member_id
-        updates = self._agents.news()
+        updates = self._agents.take_updates()
         self._member.agent_relay.notify(updates.pop(own_id, []))
         sent = [self._send(member_id, items) for member_id, items in updates.items()]
         await asyncio.gather(*sent)
 
     async def _send(self, member_id: str, updates: list[tuple[str, Told]]) -> None:
-        body = b"%b %b" % (agent_relay.NEWS, _encode(updates))
+        body = b"%b %b" % (agent_relay.UPDATES_PREFIX, _encode(updates))
         try:
             await self._member.consensus.ask(member_id, body, NOTIFY_TIMEOUT_S)
         except RaftosError as error:

@@ -107,7 +107,9 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
     )
     # Only tasks that more capacity would start: not those held by dependencies, backoff or `parallel`.
     ready = Counter(task >> NUMBER_BITS for task in cache.ahead)
-    ready.update({number: count for number, queue in cache.queues.items() if (count := queue.most()) > 0})
+    ready.update(
+        {number: count for number, queue in cache.queues.items() if (count := queue.placeable()) > 0}
+    )
     needed = dict.fromkeys(STANDARD_RESOURCES, 0)
     for number, count in ready.items():
         if "node" in cache.queues[number].demand.where:  # A new node would not start it.

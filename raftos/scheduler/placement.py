@@ -27,7 +27,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from itertools import chain, groupby, islice
 
-from raftos.scheduler.cache import LineKey, Node, Queue, Ranked, SchedulerCache
+from raftos.scheduler.cache import DemandKey, Node, Queue, Ranked, SchedulerCache
 from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand, amount_of
 
 MAX_PLACED = 1_000
@@ -38,15 +38,15 @@ MAX_RESERVED = 2
 """Maximum submissions for which nodes are reserved in one round."""
 AHEAD_MS = 300
 """How much work, in milliseconds of short tasks, is queued on a node in advance."""
-MOST_AHEAD = 64
+MAX_AHEAD = 64
 """The limit on tasks queued in advance, as a multiple of the node's capacity."""
-MOST_HELD = 4_000
+MAX_TASKS_PER_NODE = 4_000
 """Maximum tasks per node, however small, because every heartbeat lists them all (`MAX_HELD`)."""
 WAITS = ""
 """Returned instead of a node name when the task fits only on a node that it should avoid."""
 EXPLAIN_AFTER_MS = 1_000
 MAX_EXPLAINED = 100
-MOST_NAMED = 5
+MAX_NAMED = 5
 
 
 def plan(
@@ -56,23 +56,23 @@ def plan(
 
     `under_way` lists the assignments of earlier rounds that are not known to be committed yet.
     """
-    if not cache.lines:
+    if not cache.demand_queues:
         return []
     round_ = _Round(cache, now_ms, under_way)
     short: list[tuple[Queue, int]] = []
     while most > 0 and (queue := round_.next_queue()) is not None:
-        count = round_.wanted(queue, most)
+        count = round_.count_to_place(queue, most)
         placed, is_short = round_.place(queue, count)
         most -= placed
         if not is_short:
-            round_.line_up(queue.line)
+            round_.advance_queue(queue.line)
         else:
             short.append((queue, placed))
             if now_ms - queue.since_ms >= RESERVE_AFTER_MS:
                 round_.reserve(queue.demand)
     for queue, placed in short:
         if most > 0 and not queue.demand.together:
-            most -= round_.place_ahead(queue, placed, min(round_.most(queue) - placed, most))
+            most -= round_.place_ahead(queue, placed, min(round_.placeable(queue) - placed, most))
     return round_.assignments()
 
 
@@ -80,7 +80,7 @@ def _times_ahead(queue: Queue) -> int:
     """The multiple of a node's capacity to queue in advance. Above 1, the tasks are granted in advance."""
     if queue.usual_ms is None or queue.demand.ports:
         return 1
-    return max(1, min(MOST_AHEAD, int(AHEAD_MS / max(queue.usual_ms, 1))))
+    return max(1, min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms, 1))))
 
 
 def matches(node: Node, demand: Demand) -> bool:
@@ -103,7 +103,7 @@ def can_take(node: Node, demand: Demand) -> bool:
 def room_of(node: Node, demand: Demand) -> int:
     """How many tasks with this demand the node could run if it were idle."""
     shares = (node.capacity.get(name, 0) // amount for name, amount in demand.needs.items() if amount)
-    return min((*shares, MOST_HELD))
+    return min((*shares, MAX_TASKS_PER_NODE))
 
 
 class _Round:
@@ -120,10 +120,10 @@ class _Round:
         self._reserved: set[str] = set()
         self._reservations = 0
         self._placed: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
-        self._orders = {key: demand_queue.oldest_first() for key, demand_queue in cache.lines.items()}
+        self._orders = {key: demand_queue.oldest_first() for key, demand_queue in cache.demand_queues.items()}
         self._heads: list[tuple[int, int]] = []
         takers = sum(node.alive and not node.draining for node in cache.nodes.values()) or 1
-        numbers = chain.from_iterable(demand_queue.members for demand_queue in cache.lines.values())
+        numbers = chain.from_iterable(demand_queue.members for demand_queue in cache.demand_queues.values())
         waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MAX_PLACED))
         self._even_share = (waiting + len(cache.places)) // takers
         """The number of tasks per node if all were spread evenly."""
@@ -135,11 +135,11 @@ class _Round:
                     self._in_flight[queue.number].add(task)
                     self._use(given.node, queue.demand, 1)
         for key in self._orders:
-            self.line_up(key)
+            self.advance_queue(key)
 
     # Choosing the next submission
 
-    def line_up(self, key: LineKey) -> None:
+    def advance_queue(self, key: DemandKey) -> None:
         """Make a demand queue's next submission a candidate. Not called if the previous one did not fit."""
         if (number := next(self._orders[key], None)) is not None:
             queue = self._cache.queues[number]
@@ -152,13 +152,13 @@ class _Round:
         _, number = heapq.heappop(self._heads)
         return self._cache.queues[number]
 
-    def most(self, queue: Queue) -> int:
+    def placeable(self, queue: Queue) -> int:
         """How many tasks of a submission may be placed in this round."""
-        return max(0, queue.most() - len(self._in_flight.get(queue.number, ())))
+        return max(0, queue.placeable() - len(self._in_flight.get(queue.number, ())))
 
-    def wanted(self, queue: Queue, limit: int) -> int:
+    def count_to_place(self, queue: Queue, limit: int) -> int:
         """How many tasks of a submission to place: at most `limit`, and only whole groups."""
-        count = min(self.most(queue), limit)
+        count = min(self.placeable(queue), limit)
         return sum(map(len, self._groups(queue, count))) if (queue.demand.together or 1) > 1 else count
 
     def _groups(self, queue: Queue, count: int) -> Iterable[list[int]]:
@@ -221,7 +221,7 @@ class _Round:
         return min((*shares, self._places_left(name)))
 
     def _places_left(self, name: str) -> int:
-        return MOST_HELD - len(self._cache.nodes[name].tasks) - self._given[name]
+        return MAX_TASKS_PER_NODE - len(self._cache.nodes[name].tasks) - self._given[name]
 
     def place_ahead(self, queue: Queue, placed: int, count: int) -> int:
         """Queue up to `count` tasks on full nodes, skipping the first `placed`; return how many."""
@@ -368,7 +368,7 @@ def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> li
     """
     changed = (cache.queues[number] for number in cache.unexplained)
     found = [(queue.number, queue.blocked) for queue in changed if not queue.waits]
-    for demand_queue in islice(cache.lines.values(), MAX_EXPLAINED):
+    for demand_queue in islice(cache.demand_queues.values(), MAX_EXPLAINED):
         reason = common
         for number in islice(demand_queue.members, MAX_EXPLAINED):
             queue = cache.queues[number]
@@ -394,9 +394,9 @@ def obstacle(cache: SchedulerCache, demand: Demand) -> str:
     current = [node for node in matching if node.level >= demand.level]
     if outdated and sum(room_of(node, demand) for node in current) < (demand.together or 1):
         names = sorted(node.name for node in outdated)
-        more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
         return (
-            f"a node with feature level {demand.level}; upgrade {', '.join(names[:MOST_NAMED])}{more} "
+            f"a node with feature level {demand.level}; upgrade {', '.join(names[:MAX_NAMED])}{more} "
             "(an upgraded node gains the level once it is idle)"
         )
     if room := sum(room_of(node, demand) for node in matching):

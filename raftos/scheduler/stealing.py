@@ -16,7 +16,7 @@ from __future__ import annotations
 import heapq
 
 from raftos.scheduler.cache import Node, SchedulerCache
-from raftos.scheduler.placement import MOST_HELD, can_take, fits, matches
+from raftos.scheduler.placement import MAX_TASKS_PER_NODE, can_take, fits, matches
 from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS
 
 Attempt = tuple[int, int]
@@ -54,9 +54,11 @@ def _steal_queued(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
         for node in cache.nodes.values()
         if node.alive and not node.draining and node.rests_until_ms <= now_ms
         and min(node.free.values(), default=0) >= 0 and node.used(node.free) < 1
-        and len(node.tasks) < MOST_HELD
+        and len(node.tasks) < MAX_TASKS_PER_NODE
     ]  # fmt: skip
-    waiting = [cache.queues[next(iter(demand_queue.members))].demand for demand_queue in cache.lines.values()]
+    waiting = [
+        cache.queues[next(iter(demand_queue.members))].demand for demand_queue in cache.demand_queues.values()
+    ]
     idle = [node for node in idle if not any(can_take(node, demand) for demand in waiting)]
     free = {node.name: node.free.copy() for node in idle}
     recalled: list[Attempt] = []

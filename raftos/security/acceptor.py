@@ -130,7 +130,7 @@ class Acceptor:
         except TimeoutError:
             reason = "the handshake timed out"
         except ssl.SSLError as error:
-            reason = tls.why(error)
+            reason = tls.failure_reason(error)
         except OSError:
             reason = "it closed the connection before the handshake"
         if reason:

@@ -73,10 +73,10 @@ class Authority:
         identifier = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
         # Chains are built by issuer name, so each secret's CA needs a distinct name.
         self._name = f"raftos {base32(identifier.digest)[:16]}"
-        self.pem = _pem(self.vouch_for(self, authorities_below=1))
+        self.pem = _pem(self.cross_sign(self, authorities_below=1))
         """The CA's self-signed certificate, for clients to trust. It is public."""
 
-    def vouch_for(self, other: Authority, authorities_below: int = 0) -> x509.Certificate:
+    def cross_sign(self, other: Authority, authorities_below: int = 0) -> x509.Certificate:
         """Return a CA certificate for `other`, signed by this CA."""
         key = other._key.public_key()
         unsigned = (
@@ -184,7 +184,7 @@ class Certificates:
         first, *others = self._authorities
         key = ec.generate_private_key(ec.SECP256R1())
         chain = [first.sign(key.public_key(), self._names, self._clock())]
-        chain += [other.vouch_for(first) for other in others]
+        chain += [other.cross_sign(first) for other in others]
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
         for context in (self.api, *self.links):
             load_chain(context, private + "".join(map(_pem, chain)))

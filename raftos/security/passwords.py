@@ -24,7 +24,7 @@ def hashed(password: str) -> str:
     return _hasher().hash(password)
 
 
-def is_right(password: str, hash_: str | None) -> bool:
+def verify(password: str, hash_: str | None) -> bool:
     """Whether the password matches the hash. Takes equally long without a hash, to hide unknown users."""
     from argon2.exceptions import Argon2Error, InvalidHashError
 

@@ -42,7 +42,7 @@ def trusting(authority_pem: str) -> ssl.SSLContext:
     return _trust(context, authority_pem)
 
 
-def believing_anybody() -> ssl.SSLContext:
+def unverified() -> ssl.SSLContext:
     """Return a client context without verification. Use it only to fetch a CA certificate, never for
     secrets.
     """
@@ -75,7 +75,7 @@ def _trust(context: ssl.SSLContext, authority_pem: str) -> ssl.SSLContext:
     return context
 
 
-def why(error: ssl.SSLError) -> str:
+def failure_reason(error: ssl.SSLError) -> str:
     """Return a short, stable description of a TLS failure, in which "it" is the remote side."""
     reason = error.reason or "the connection was interrupted"
     return _FAILURE_REASONS.get(reason, f"TLS failed: {reason.lower().replace('_', ' ')}")

@@ -44,7 +44,7 @@ from raftos.state.dedup import DedupTable, join_results
 from raftos.state.domain import Apply, Context, Domain, decoder_of
 from raftos.state.events import EventBatch
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.storage import CannotApply, is_own_trouble
+from raftos.state.storage import CannotApply, is_local_error
 from raftos.state.tally import CLUSTER_LEVEL, STATE_BYTES, Tallies
 
 HASH_BYTES = 16
@@ -135,7 +135,7 @@ class ApplyBatch:
         self._context = Context(db, noted, tallies, start.time_ms, start.revision + 1, contents)
         self._index = start.applied_index
         self._hash = start.state_hash
-        self.told: list[EventBatch] = []
+        self.event_batches: list[EventBatch] = []
         """The events to send to watchers once the batch has succeeded."""
         self.stamps: list[Stamp] = []
         """The state hashes to record once the batch has succeeded."""
@@ -165,7 +165,7 @@ class ApplyBatch:
 
     def _apply_payload(self, payload: bytes) -> list[bytes]:
         context = self._context
-        time_ms, wall_ms, requests = _read(self._index, payload)
+        time_ms, wall_ms, requests = _parse_entry(self._index, payload)
         if not time_ms or context.counts.get(recovery.RESTORED):
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
@@ -184,7 +184,7 @@ class ApplyBatch:
                 context.revision - 1, time_ms, body, context.wall_of(time_ms), tuple(context.contents or ())
             )
             events.append(self._db, batch)
-            self.told.append(batch)
+            self.event_batches.append(batch)
             if context.contents:
                 context.contents.clear()
         self._update_hash(ids, encoded_results, body)
@@ -215,19 +215,19 @@ class ApplyBatch:
             else:
                 result = self._result_without_executing(request_id, body, new_checksums, results)
             encoded_results.append(result)
-        return encoded_results, self._dedup.remember(self._index, time_ms, new_checksums, results)
+        return encoded_results, self._dedup.store(self._index, time_ms, new_checksums, results)
 
     def _result_without_executing(
         self, request_id: bytes, body: msgspec.Raw, new_checksums: dict[bytes, int], results: list[bytes]
     ) -> bytes:
         """Return the rejection of an invalid request id, or the stored result of a retried request."""
-        refusal = self._dedup.refusal(request_id, self._context.time_ms)
+        refusal = self._dedup.check_id(request_id, self._context.time_ms)
         if refusal is not None:
             return encode_result(refusal)
         if request_id in new_checksums:
             checksum, result = new_checksums[request_id], results[list(new_checksums).index(request_id)]
         else:
-            checksum, result = self._dedup.recall(request_id)
+            checksum, result = self._dedup.lookup(request_id)
         return result if crc32(body) == checksum else _ID_CONFLICT
 
     def _execute(self, command: Command) -> bytes:
@@ -281,7 +281,7 @@ class ApplyBatch:
             answer = self._execute(command)
             _encode(context.events[events_before:])
         except Exception as error:  # Any bug in domain code; errors local to this member are re-raised.
-            if isinstance(error, CannotApply) or is_own_trouble(error):
+            if isinstance(error, CannotApply) or is_local_error(error):
                 raise
             self._db.execute("ROLLBACK TO command")
             del context.events[events_before:]
@@ -332,7 +332,7 @@ def _not_enabled(kind: type[Command]) -> Rejected:
     )
 
 
-def _read(index: int, payload: bytes) -> tuple[int, int, Requests]:
+def _parse_entry(index: int, payload: bytes) -> tuple[int, int, Requests]:
     try:
         if payload[0] == first_release.ENTRY_MARK:
             version, time_ms, requests = first_release.decode_entry(payload)

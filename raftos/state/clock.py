@@ -29,7 +29,7 @@ DIFFERENCE_MS = 200
 """The smallest change of the clock offset that is recorded; less is treated as drift."""
 LAST_DATE_MS = 253_402_300_799_999
 """The latest wall-clock time that is accepted: the end of the year 9999."""
-MOST_NOTED = 1_000
+MAX_OFFSETS = 1_000
 """The number of clock offset changes retained; older times are shown as cluster time."""
 
 _RECORD_OFFSET = "INSERT OR REPLACE INTO clock VALUES (?, ?)"
@@ -54,7 +54,7 @@ def note(db: sqlite3.Connection, counts: MutableMapping[str, int], time_ms: int,
     if abs(ahead_ms - counts[CLOCK_AHEAD]) >= DIFFERENCE_MS and 0 <= wall_ms <= LAST_DATE_MS:
         counts[CLOCK_AHEAD] = ahead_ms
         db.execute(_RECORD_OFFSET, (time_ms, ahead_ms))
-        db.execute(_TRIM_OFFSETS, (MOST_NOTED,))
+        db.execute(_TRIM_OFFSETS, (MAX_OFFSETS,))
 
 
 def wall_of(time_ms: str) -> str:

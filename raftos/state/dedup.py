@@ -42,8 +42,8 @@ CREATE TABLE IF NOT EXISTS requests (
 ) STRICT;
 """
 
-REFUSED_AFTER_MS = 600_000
-FORGOTTEN_AFTER_MS = 660_000
+REJECT_AFTER_MS = 600_000
+EVICT_AFTER_MS = 660_000
 AHEAD_MS = 60_000
 MAX_REQUESTS = 250_000
 SWEEP_INDEXES = 64
@@ -105,12 +105,12 @@ class DedupTable:
 
     def window(self, time_ms: int) -> tuple[bytes, bytes]:
         """Advance the horizon; return the lowest and highest acceptable request id, compared as bytes."""
-        self.horizon_ms = max(self.horizon_ms, time_ms - REFUSED_AFTER_MS)
+        self.horizon_ms = max(self.horizon_ms, time_ms - REJECT_AFTER_MS)
         lowest = self.horizon_ms.to_bytes(6, "big")
         highest = (time_ms + AHEAD_MS).to_bytes(6, "big") + b"\xff" * (REQUEST_ID_BYTES - 6)
         return lowest, highest
 
-    def refusal(self, request_id: bytes, time_ms: int) -> Rejected | None:
+    def check_id(self, request_id: bytes, time_ms: int) -> Rejected | None:
         """Return the rejection of a request id that is malformed, too old or too far ahead; else None."""
         if len(request_id) != REQUEST_ID_BYTES:
             return Rejected(
@@ -135,7 +135,7 @@ class DedupTable:
     def __contains__(self, request_id: bytes) -> bool:
         return request_id in self.known
 
-    def recall(self, request_id: bytes) -> tuple[int, bytes]:
+    def lookup(self, request_id: bytes) -> tuple[int, bytes]:
         """Read the body checksum and the stored result of a known request id from the database."""
         anchor = self.known[request_id]
         for ids, results in self._db.execute(_FIND, (anchor, anchor + _ANCHOR_INDEXES - 1, request_id)):
@@ -146,9 +146,7 @@ class DedupTable:
             f"the request ids of log index {anchor} are damaged; rejoin this member under a new id"
         )
 
-    def remember(
-        self, index: int, time_ms: int, checksums: dict[bytes, int], results: Sequence[bytes]
-    ) -> bytes:
+    def store(self, index: int, time_ms: int, checksums: dict[bytes, int], results: Sequence[bytes]) -> bytes:
         """Store the new requests of the entry at `index`: their checksums by id, and their results in order.
 
         Returns the stored blob of ids and checksums, which is empty if there are no requests.
@@ -165,9 +163,9 @@ class DedupTable:
     def sweep(self, index: int, time_ms: int) -> None:
         """Evict a bounded number of requests: expired ones every 64th index, excess ones immediately."""
         if self._count > self._max_requests or index % SWEEP_INDEXES == 0:
-            self._forget(time_ms)
+            self._evict(time_ms)
 
-    def _forget(self, time_ms: int) -> None:
+    def _evict(self, time_ms: int) -> None:
         # Evict to slightly below the limit, so that the next entries need no sweep.
         over_limit = self._count > self._max_requests
         target_count = self._max_requests - self._max_requests // 256 if over_limit else self._count
@@ -180,7 +178,7 @@ class DedupTable:
             too_many = self._count > target_count and (
                 newest_ms < time_ms or self._count > 2 * self._max_requests
             )
-            if not too_many and row_time_ms >= time_ms - FORGOTTEN_AFTER_MS:
+            if not too_many and row_time_ms >= time_ms - EVICT_AFTER_MS:
                 break
             last = index
             self._count -= len(ids)

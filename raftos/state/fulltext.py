@@ -22,7 +22,7 @@ from contextlib import closing
 from typing import Any
 
 from raftos.state.domain import Context
-from raftos.state.search_query import SearchQuery, understood
+from raftos.state.search_query import SearchQuery, parse_search
 
 STEP_TEXTS = 500
 STEP_BYTES = 256 * 1024
@@ -118,7 +118,7 @@ class FullText:
 
     def find(self, db: sqlite3.Connection, text: str, part: int | list[int] | None, limit: int) -> list[int]:
         """The ids of the texts that match, the newest first. Raises InvalidInput, TooLarge."""
-        query = understood(text, part)
+        query = parse_search(text, part)
         found = self._scan_newest(db, query, part if isinstance(part, int) else None, limit)
         if len(found) < limit:
             # A text that was indexed after the tail was scanned is found twice; the set removes duplicates.

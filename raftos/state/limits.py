@@ -15,7 +15,7 @@ from raftos.state.compat.messages import reworded
 
 MAX_INTEGER = 2**53 - 1
 """The largest integer that every JSON parser represents exactly."""
-LEAST_COLUMN, MOST_COLUMN = -(2**63), 2**63 - 1
+LEAST_COLUMN, MAX_COLUMN = -(2**63), 2**63 - 1
 """The range of a SQLite integer column."""
 
 _CONTROL_CHARACTERS = re.compile("[\x00-\x1f\x7f-\x9f]")
@@ -69,7 +69,7 @@ def check_integers(request: msgspec.Struct) -> None:
     for name in request.__struct_fields__:
         value = getattr(request, name)
         if type(value) is int:
-            check_number(name, value, LEAST_COLUMN, MOST_COLUMN)
+            check_number(name, value, LEAST_COLUMN, MAX_COLUMN)
 
 
 def check_count(what: str, count: int, least: int, most: int) -> None:

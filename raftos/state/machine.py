@@ -118,7 +118,7 @@ class Machine:
 
     def _load(self, path: Path) -> None:
         """Load the in-memory state from the open database. Raises StartupError."""
-        with storage.startup_sentences(path):
+        with storage.as_startup_errors(path):
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._writer = StateWriter(
                 self._db, self._commands, declared, self._max_requests, self._note_error
@@ -289,7 +289,7 @@ class Machine:
         )
         self._stamps.extend(batch.stamps)
         self.faults += batch.faults
-        return results, batch.told
+        return results, batch.event_batches
 
     def save(self) -> None:
         """Commit the applied entries, on the thread that calls `apply`. Raises CannotApply; may be
@@ -415,14 +415,14 @@ class Machine:
         or feature level, or is not newer. Any later error, which may also be a StartupError, leaves the
         machine closed: the process must exit, and opens one of the two states when it restarts.
         """
-        self._switch_to(incoming, snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index))
+        self._switch_to(incoming, snapshot.require_usable(incoming, self._cluster_id, self.applied_index))
         self._view_request, self._held_results = None, []
         for listener in self._replaced_listeners:
             listener()
 
     def replace_by_copy(self, copy: Path) -> None:
         """Switch to a synced copy of the applied state. Fails as `replace` does; see `sync_trouble`."""
-        stamps, found = self._stamps, snapshot.refuse_unfit(copy, self._cluster_id, self.applied_index - 1)
+        stamps, found = self._stamps, snapshot.require_usable(copy, self._cluster_id, self.applied_index - 1)
         try:
             self._switch_to(copy, found)
         except Exception as error:

@@ -28,7 +28,7 @@ from raftos.state.tally import enabled_level
 Seen = TypeVar("Seen")
 
 STEPS_PER_TICK = 10_000
-MOST_TICKS = 1_000
+MAX_TICKS = 1_000
 """The budget of one query, in ticks: ten million SQLite steps, or about one second."""
 
 
@@ -36,9 +36,9 @@ class Reader:
     """Answers queries from one member's state. Made by `Machine.reader`."""
 
     def __init__(self, place: Place, domains: Sequence[Domain]) -> None:
-        self._ask: dict[type, Ask] = {}
+        self._query_functions: dict[type, Ask] = {}
         for domain in domains:
-            self._ask.update(domain.queries)
+            self._query_functions.update(domain.queries)
         self._due: list[tuple[int, Due]] = [(domain.since, domain.due) for domain in domains if domain.due]
         self._contents: dict[str, ContentOf] = {}
         for domain in domains:
@@ -62,9 +62,9 @@ class Reader:
             query.validate()
             self._reopen_if_replaced()
             if guard is None:
-                return self._ask[kind](self._db, query)
+                return self._query_functions[kind](self._db, query)
             with nullcontext() if self._db.in_transaction else self.together():
-                return guard(self._db, self._ask[kind])
+                return guard(self._db, self._query_functions[kind])
         except sqlite3.Error as error:
             raise self._query_error(query, error) from error
         except OverflowError as error:
@@ -161,7 +161,7 @@ class Reader:
 
     def _query_error(self, query: Query, error: sqlite3.Error) -> RaftosError:
         tag = type(query).__struct_config__.tag
-        if self._ticks > MOST_TICKS:
+        if self._ticks > MAX_TICKS:
             return InvalidInput(f"{tag} searches too many rows; narrow the query")
         return self._unreadable(error)
 
@@ -172,7 +172,7 @@ class Reader:
 
     def _tick(self) -> bool:
         self._ticks += 1
-        return self._ticks > MOST_TICKS
+        return self._ticks > MAX_TICKS
 
     def close(self) -> None:
         self._db.close()

@@ -27,7 +27,7 @@ def find_fault(db: sqlite3.Connection, expected: Stamp) -> str | None:
     try:
         return find_damage(db) or _find_misfit(db, expected)
     except sqlite3.Error as error:
-        if storage.is_own_trouble(error) and not storage.is_damage(error):
+        if storage.is_local_error(error) and not storage.is_damage(error):
             raise
         return str(error)
     except UNDECODABLE as error:

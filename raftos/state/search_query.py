@@ -45,7 +45,7 @@ class _Term(NamedTuple):
         return f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
 
 
-def understood(text: str, part: int | list[int] | None = None) -> SearchQuery:
+def parse_search(text: str, part: int | list[int] | None = None) -> SearchQuery:
     """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge."""
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:

@@ -146,7 +146,7 @@ def _write(path: Path, pieces: Iterable[bytes]) -> None:
         os.fsync(file.fileno())
 
 
-def refuse_unfit(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
+def require_usable(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
     """Return the position of a state file that a member is about to use. Raises StartupError if it is
     unfit.
     """

@@ -84,7 +84,7 @@ class CannotApply(Exception):
     """This member cannot apply an entry now. It keeps the entry and retries later."""
 
 
-def is_own_trouble(error: BaseException) -> bool:
+def is_local_error(error: BaseException) -> bool:
     """Whether an error is local to this member (disk, memory, lock), so that others may not see it."""
     if isinstance(error, sqlite3.Error):
         # Errors raised by the binding itself (a wrong number of parameters) carry no code.
@@ -150,7 +150,7 @@ def connect_reader(path: Path) -> sqlite3.Connection:
 
 
 @contextmanager
-def startup_sentences(path: Path) -> Iterator[None]:
+def as_startup_errors(path: Path) -> Iterator[None]:
     """Convert errors on a state file to StartupError, or to StateIncomplete if a snapshot can repair it."""
     try:
         yield
@@ -178,7 +178,7 @@ def open_state(
 ) -> sqlite3.Connection:
     """Open or create the state of `cluster_id`. Raises StartupError; another cluster's file is untouched."""
     migrations.check_sequence()
-    with startup_sentences(directory):
+    with as_startup_errors(directory):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = db_files.current_file(directory)
         found = stored_format(directory, cluster_id)
@@ -188,7 +188,7 @@ def open_state(
 
 def stored_format(directory: Path, cluster_id: str) -> int:
     """The format of a state, without changing it. Raises StartupError if this member must not open it."""
-    with startup_sentences(directory):
+    with as_startup_errors(directory):
         if not directory.is_dir() or not (path := db_files.current_file(directory)).exists():
             return levels.BASE_FORMAT
         _drop_cached_wal(path)
@@ -204,7 +204,7 @@ def open_file(
     """
     migration = migrations.FROM_FIRST_RELEASE if found == levels.OLDEST_FORMAT else ""
     external = " ".join(upgrades.get(number, "") for number in range(found, levels.BASE_FORMAT))
-    with startup_sentences(path):
+    with as_startup_errors(path):
         db = connect(path)
         try:
             db.executescript(f"BEGIN IMMEDIATE; {migration} {SCHEMA} {schema} {external} COMMIT;")

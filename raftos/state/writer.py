@@ -16,7 +16,7 @@ import msgspec
 from raftos.state.apply_batch import ApplyBatch, CommandTable, Position
 from raftos.state.dedup import DedupTable
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.storage import CannotApply, is_damage, is_own_trouble
+from raftos.state.storage import CannotApply, is_damage, is_local_error
 from raftos.state.tally import Tallies, Tally
 
 MAX_UNSAVED_BYTES = 4 << 20
@@ -182,7 +182,7 @@ class StateWriter:
             self.tallies.restore(self._applied_tallies)
         with suppress(sqlite3.Error):  # The next use tries again, and reports the error.
             self._end_transaction()
-        if is_own_trouble(error):
+        if is_local_error(error):
             self._on_error(error)
             outlook = "its state is damaged" if is_damage(error) else "it retries until its disk is writable"
             raise CannotApply(

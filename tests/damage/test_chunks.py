@@ -12,13 +12,13 @@ from raftos.errors import RaftosError, Unavailable
 from tests.cluster.harness.contents import folder_of, wait_clean
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.damage.mutations import CASES, damage
-from tests.unit.chunks.test_disk import keep, made, make_released_layout, read
+from tests.unit.chunks.test_disk import keep, make_released_layout, random_bytes, read
 from tests.unit.chunks.test_small import maintain, opened
 
-SMALL = [made(40 + 13 * seed**2, seed) for seed in range(60)] + [
+SMALL = [random_bytes(40 + 13 * seed**2, seed) for seed in range(60)] + [
     b"text %d " % n * 90 * n for n in range(1, 21)
 ]
-LARGE = [made(200_000), b"text " * 50_000]
+LARGE = [random_bytes(200_000), b"text " * 50_000]
 SEEDS = [range(8), pytest.param(range(8, CASES), marks=[pytest.mark.nightly, pytest.mark.timeout(900)])]
 
 
@@ -128,7 +128,10 @@ def unreadable(fs, contents):
 def run_round(cluster, fs, seeds):
     victim = cluster.members[0]
     cases = {
-        seed: [made(300_000, seed), *(made(size, 1000 * seed + size) for size in (99, 700, 3000, 20_001))]
+        seed: [
+            random_bytes(300_000, seed),
+            *(random_bytes(size, 1000 * seed + size) for size in (99, 700, 3000, 20_001)),
+        ]
         for seed in seeds
     }
     contents = {f"/d/{seed}/{n}": each for seed, case in cases.items() for n, each in enumerate(case)}

@@ -42,7 +42,7 @@ PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 ROOT = Path(__file__).parents[2]
 RAFTOS = Path(sys.executable).parent / "raftos"
 UNSHARE = ("unshare", "-m") if os.geteuid() == 0 else ("unshare", "-Urm")
-_UNVERIFIED_TLS = tls.believing_anybody()
+_UNVERIFIED_TLS = tls.unverified()
 """A TLS context that verifies no certificate, like a kubelet's probes."""
 _NAMES = 'mount --bind "$0" /etc/hosts'
 

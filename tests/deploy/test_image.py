@@ -11,7 +11,7 @@ from tests.deploy.containers import IMAGE, Engine, engine
 from tests.deploy.manifests import DEPLOY, KUBERNETES, base, container, named, parsed
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
-MOST_BYTES = 150_000_000
+MAX_IMAGE_BYTES = 150_000_000
 COMPOSE = ("-f", str(DEPLOY / "compose.yaml"))
 CONFIG = "/var/lib/raftos/member/member.json"
 NETWORK = "deploy_default"
@@ -52,7 +52,7 @@ def test_image_is_small_and_does_not_run_as_root(containers: Engine) -> None:
     """The limit is on the compressed size, and the image's user must match the manifests."""
     target = containers.folder / "pushed"
     containers.run("buildah", "push", IMAGE, f"dir:{target}")
-    assert sum(file.stat().st_size for file in target.iterdir()) < MOST_BYTES
+    assert sum(file.stat().st_size for file in target.iterdir()) < MAX_IMAGE_BYTES
     [described] = json.loads(containers.podman("image", "inspect", IMAGE))
     pod = named(base(), "StatefulSet", "raftos")["spec"]["template"]["spec"]["securityContext"]
     assert described["Config"]["User"] == f"{pod['runAsUser']}:{pod['runAsGroup']}"

@@ -31,13 +31,13 @@ MEMBERS = "app.kubernetes.io/component=member"
 READY = "kubectl rollout status --timeout=120s statefulset raftos"
 
 
-def said(text: str) -> str:
+def documented_block(text: str) -> str:
     """Return the only shell block of the operations pages that contains this text."""
     (found,) = (block.text for page in PAGES for block in blocks(page, "sh") if text in block.text)
     return found
 
 
-ALIAS = said("alias raftos='kubectl").splitlines()[0]
+ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
 
 
 @pytest.fixture(scope="module")
@@ -102,7 +102,7 @@ def follow(
     cluster: Kubernetes, text: str | None, more: str = "", *, without: str = "", stdin: str = ""
 ) -> str:
     """Run the documented shell block that contains `text`, then `more`, with the `raftos` alias set."""
-    lines = said(text).splitlines() if text else []
+    lines = documented_block(text).splitlines() if text else []
     kept = "\n".join(line for line in lines if not without or not line.startswith(without))
     return cluster.run(f"{ALIAS}\n{kept}\n{more}", cluster.folder, stdin=stdin)
 
@@ -143,7 +143,7 @@ def test_secret_rotation_fails_no_writes(cluster: Kubernetes, writers: Writers) 
 
 def from_workstation(cluster: Kubernetes, commands: str) -> str:
     """Run commands with the locally installed raftos, through a forwarded port."""
-    forward, login, _ = said("kubectl port-forward").splitlines()
+    forward, login, _ = documented_block("kubectl port-forward").splitlines()
     lines = (
         f"export PATH={Path(sys.executable).parent}:$PATH RAFTOS_HOME={cluster.folder}/workstation",
         forward.replace("&", "> forward.log 2>&1 &"),
@@ -175,8 +175,10 @@ def test_chart_upgrade_keeps_members_that_share_a_node(empty: Kubernetes) -> Non
 def test_chart_serves_tls_and_restores_a_backup(empty: Kubernetes) -> None:
     values = f"{SMALL},etcd.enabled=true,backup.enabled=true,backup.existingClaim=backups"
     values += ",extraEnv[0].name=RAFTOS_NAMES,extraEnv[0].value=raftos.example"
-    follow(empty, None, f"{said('helm install').strip()} --set '{values}'\n{READY}")
-    assert "requiredDuring" in follow(empty, None, said("helm upgrade").strip() + " --dry-run=server")
+    follow(empty, None, f"{documented_block('helm install').strip()} --set '{values}'\n{READY}")
+    assert "requiredDuring" in follow(
+        empty, None, documented_block("helm upgrade").strip() + " --dry-run=server"
+    )
     check_certificates(empty)
     check_backup_and_restore(empty)
     check_backup_job(empty)
@@ -215,16 +217,23 @@ def check_backup_job(cluster: Kubernetes) -> None:
 def check_backup_and_restore(cluster: Kubernetes) -> None:
     follow(cluster, None, "raftos kv put greeting hello")
     follow(cluster, None, "head -c 9000000 /dev/urandom > data.bin\nraftos fs put - /data.bin < data.bin")
-    from_workstation(cluster, said("command raftos backup create") + "\n" + said("--state-file"))
-    opened = said("kubectl cp backup.snapshot")
+    from_workstation(
+        cluster, documented_block("command raftos backup create") + "\n" + documented_block("--state-file")
+    )
+    opened = documented_block("kubectl cp backup.snapshot")
     stopped = opened.splitlines()[0]
     follow(cluster, None, f"{stopped}\nkubectl delete pvc -l app.kubernetes.io/name=raftos")
     follow(cluster, None, f"kubectl scale statefulset raftos --replicas=3\n{READY}")
     assert cluster.tried(f"{ALIAS}\nraftos kv get greeting").returncode != 0
     for number in range(3):
-        follow(cluster, None, opened.replace("raftos-0", f"raftos-{number}"), stdin=said("member.begun"))
+        follow(
+            cluster,
+            None,
+            opened.replace("raftos-0", f"raftos-{number}"),
+            stdin=documented_block("member.begun"),
+        )
         opened = opened[opened.index("until") :]
     follow(cluster, '"command": null', READY)
-    from_workstation(cluster, said("--contents-only && rm"))
+    from_workstation(cluster, documented_block("--contents-only && rm"))
     assert follow(cluster, None, "raftos kv get greeting") == "hello\n"
     follow(cluster, None, "raftos fs fsck\nraftos fs cat /data.bin | cmp - data.bin")

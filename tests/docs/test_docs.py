@@ -164,8 +164,10 @@ def test_continuous_integration_runs_the_test_command_of_the_readme() -> None:
 
 
 def test_console_comparison_ignores_only_numbers_and_order() -> None:
-    assert console.alike("n1  leader 4\nn2 follower 4\n") == console.alike("n1 follower 17\nn3 leader  17\n")
-    assert console.alike("n1 leader") != console.alike("n1 follower")
+    assert console.normalize("n1  leader 4\nn2 follower 4\n") == console.normalize(
+        "n1 follower 17\nn3 leader  17\n"
+    )
+    assert console.normalize("n1 leader") != console.normalize("n1 follower")
 
 
 @pytest.fixture
@@ -183,7 +185,7 @@ def test_console_examples_match_real_output(page: Path, home: Path) -> None:
     for played in console.play(page, home):
         transcript = f"{played.block}: $ {played.step.command}\n{played.output}"
         assert played.code == 0, transcript
-        assert console.alike(played.output) == console.alike(played.step.shown), transcript
+        assert console.normalize(played.output) == console.normalize(played.step.shown), transcript
 
 
 @pytest.mark.nightly

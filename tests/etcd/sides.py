@@ -17,7 +17,7 @@ from typing import Any
 
 from tests.cluster.harness.daemons import wait_until
 
-OWN = {"cluster_id", "member_id", "raft_term", "TTL"}
+IGNORED_FIELDS = {"cluster_id", "member_id", "raft_term", "TTL"}
 REVISIONS = {"revision", "mod_revision", "create_revision", "compact_revision"}
 
 
@@ -85,7 +85,7 @@ class Side:
                 return {
                     name: int(each) - self._zero if name in REVISIONS else self._relative(each)
                     for name, each in value.items()
-                    if name not in OWN
+                    if name not in IGNORED_FIELDS
                 }
             case list():
                 return [self._relative(each) for each in value]

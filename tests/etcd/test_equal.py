@@ -200,7 +200,7 @@ def test_several_messages_in_one_body_get_the_same_responses(sides: tuple[Side, 
     assert answers(ours) == answers(peer)
 
 
-def drawn(random: Random, run: str) -> Request:
+def random_request(random: Random, run: str) -> Request:
     """Generate a random request on a few keys, some of which are not valid UTF-8."""
 
     def name() -> bytes:
@@ -261,7 +261,7 @@ def test_random_requests_get_the_same_responses(sides: tuple[Side, Side]) -> Non
     seed = int(os.environ.get("RAFTOS_ETCD_SEED", secrets.randbelow(2**32)))
     random, run = Random(seed), f"drawn-{time.time_ns()}"
     for number in range(REQUESTS):
-        path, body = drawn(random, run)
+        path, body = random_request(random, run)
         expected, given = peer.call(path, body), ours.call(path, body)
         assert given == expected, f"RAFTOS_ETCD_SEED={seed}, request {number}: {path} {json.dumps(body)}"
     last = text(f"{run}~")

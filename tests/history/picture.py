@@ -16,7 +16,7 @@ from typing import Any
 from tests.history.linearizability import Call, Verdict
 from tests.history.operations import NEVER, Cell, Read, Window, Write
 
-MOST_CALLS = 120
+MAX_CALLS = 120
 LISTED = 14
 MAX_STATES = 3
 LEFT, TOP, LANE, BAR = 110, 90, 34, 22
@@ -97,7 +97,7 @@ def _place(operation: Operation) -> tuple[str, float, str]:
 def _around(operations: Sequence[Operation], blamed: Call[Operation] | None) -> list[Operation]:
     end = max((each.invoked for each in operations), default=0.0) if blamed is None else blamed.returned
     earlier = sorted((each for each in operations if each.invoked <= end), key=lambda each: each.invoked)
-    return earlier[-MOST_CALLS:]
+    return earlier[-MAX_CALLS:]
 
 
 def _scale(shown: Sequence[Operation]) -> _Scale:

@@ -6,7 +6,7 @@ from xml.etree import ElementTree as ET
 
 from tests.history.made import overlapping
 from tests.history.operations import ABSENT, Read, Window
-from tests.history.picture import MOST_CALLS, draw
+from tests.history.picture import MAX_CALLS, draw
 from tests.history.registers import judge_group
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -36,4 +36,4 @@ def test_picture_shows_clients_faults_and_the_blamed_call() -> None:
 
 def test_long_history_shows_only_its_last_calls() -> None:
     root = ET.fromstring(broken_picture(5_000))  # noqa: S314 - the test generated this XML
-    assert len(list(root.iter(f"{SVG}g"))) == MOST_CALLS
+    assert len(list(root.iter(f"{SVG}g"))) == MAX_CALLS

@@ -187,7 +187,7 @@ PARTITIONS: dict[str, Fault[NetworkArena]] = {
 
 LOST = ("leader killed", "follower killed", "leader paused", "follower paused")
 """The process faults that affect one member, so that five keep a quorum with one more partitioned."""
-AT_ONCE: dict[str, Fault[NetworkArena]] = {
+COMBINED_FAULTS: dict[str, Fault[NetworkArena]] = {
     f"{process} and {network}": together(PROCESS_FAULTS[process], fault)
     for process in LOST
     for network, fault in PARTITIONS.items()
@@ -219,8 +219,8 @@ def test_random_partitions(networked: NetworkCluster, seed: int) -> None:
 @pytest.mark.parametrize("networked", [5], indirect=True)
 def test_partitions_while_one_of_five_is_lost(networked: NetworkCluster) -> None:
     """A majority keeps serving with two simultaneous faults."""
-    chosen = random.Random(5).sample(sorted(AT_ONCE), PAIRS)
-    run(networked, 5, None, {name: AT_ONCE[name] for name in chosen})
+    chosen = random.Random(5).sample(sorted(COMBINED_FAULTS), PAIRS)
+    run(networked, 5, None, {name: COMBINED_FAULTS[name] for name in chosen})
 
 
 def arrives(network: NetworkCluster, sender: Member, receiver: Member) -> bool:

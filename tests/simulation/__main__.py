@@ -123,7 +123,7 @@ def _search(seeds: list[int], settings: Settings, arguments: argparse.Namespace,
             summary.add(outcome)
         if time.monotonic() - began > arguments.seconds:
             break
-    for line in summary.sentences():
+    for line in summary.lines():
         print(line)
     print(
         f"{summary.seeds} seeds in {time.monotonic() - began:.0f} s: "

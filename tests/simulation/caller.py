@@ -11,7 +11,7 @@ from tests.simulation.lives import CLUSTER_EPOCH_MS
 from tests.simulation.world import World
 
 ATTEMPT_S = 1.0
-PATIENCE_S = 6.0
+RETRY_FOR_S = 6.0
 
 
 class Caller:
@@ -68,7 +68,7 @@ class Caller:
             if not is_open:
                 return
             is_open = False
-            if asked.ended is None and world.now - asked.began < PATIENCE_S and not self.stopped:
+            if asked.ended is None and world.now - asked.began < RETRY_FOR_S and not self.stopped:
                 others = [name for name in world.names if name != member]
                 if not world.care.same_request_id:
                     asked.id = self.request_id()

@@ -109,7 +109,7 @@ class Care:
     claim: bool = True
 
 
-def foreseen(journal: Journal, machine: Machine) -> list[EventBatch]:
+def uncommitted_events(journal: Journal, machine: Machine) -> list[EventBatch]:
     """The events that a faulty member would send for its next, uncommitted entry."""
     if journal.last_index <= machine.applied_index:
         return []

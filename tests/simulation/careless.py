@@ -66,7 +66,7 @@ def _append_with_unsynced_commit(replication: Replication, start: int) -> tuple[
 
 
 _append = Replication._append
-_offered, _install, _configure = FollowerRole.offered, Journal.install, Engine.configure
+_offered, _install, _configure = FollowerRole.handle_snapshot_offer, Journal.install, Engine.configure
 _take_configuration = Core._configure
 
 _REPLACED: dict[str, tuple[Any, str, Callable[..., Any]]] = {

@@ -83,7 +83,7 @@ class Disks:
             node.trouble.pop(where, None)
         if bool(node.trouble) != before:
             self._time.note("trouble", node.name, *node.trouble)
-            node.replica.troubled(self._time.now, next(iter(node.trouble.values()), None))
+            node.replica.set_trouble(self._time.now, next(iter(node.trouble.values()), None))
             node.kick()
 
     # Power failures and process kills.

@@ -214,7 +214,7 @@ class MemberFaults(Faults):
 class MembershipFaults(Faults):
     """Members that are added, promoted and removed, concurrently with the other faults."""
 
-    MOST = 7
+    MAX_NODES = 7
     """Maximum nodes in a run, including removed ones."""
 
     def all(self) -> dict[str, Fault]:
@@ -223,7 +223,7 @@ class MembershipFaults(Faults):
     def _add(self) -> bool:
         """Start a new node and retry adding it until that succeeds, even across leader changes."""
         world = self.world
-        if len(world.nodes) >= self.MOST or world.leader() is None:
+        if len(world.nodes) >= self.MAX_NODES or world.leader() is None:
             return False
         name = world.new_machine()
         standing = self.random.choice((Standing.JOINING, Standing.JOINING, Standing.LEARNER))

@@ -22,21 +22,23 @@ from tests.simulation.history import Violation
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
-class Wish(NamedTuple):
+class WatchFilter(NamedTuple):
     """A watcher's filter: as sent to a member, and as an independent predicate for checking."""
 
     filter: sse.Filter
     wants: Callable[[Event], bool]
 
 
-WISHES: tuple[Wish, ...] = (
-    Wish(sse.Filter(), lambda _: True),
-    Wish(sse.Filter(sse.topics_of("kv")), lambda event: event.type in {"kv.written", "kv.deleted"}),
-    Wish(sse.Filter(sse.topics_of("chat")), lambda event: event.type.startswith("chat.")),
-    Wish(sse.Filter(subject="lounge"), lambda event: event.fields.get("room") == "lounge"),
-    Wish(sse.Filter(prefix="key"), lambda event: event.fields.get("key", "").startswith("key")),
-    Wish(sse.Filter(prefix="fenced/"), lambda event: event.fields.get("key", "").startswith("fenced/")),
-    Wish(
+WATCH_FILTERS: tuple[WatchFilter, ...] = (
+    WatchFilter(sse.Filter(), lambda _: True),
+    WatchFilter(sse.Filter(sse.topics_of("kv")), lambda event: event.type in {"kv.written", "kv.deleted"}),
+    WatchFilter(sse.Filter(sse.topics_of("chat")), lambda event: event.type.startswith("chat.")),
+    WatchFilter(sse.Filter(subject="lounge"), lambda event: event.fields.get("room") == "lounge"),
+    WatchFilter(sse.Filter(prefix="key"), lambda event: event.fields.get("key", "").startswith("key")),
+    WatchFilter(
+        sse.Filter(prefix="fenced/"), lambda event: event.fields.get("key", "").startswith("fenced/")
+    ),
+    WatchFilter(
         sse.Filter(sse.topics_of("kv.deleted"), subject="hold/a"),
         lambda event: event.type == "kv.deleted" and event.fields["key"] == "hold/a",
     ),
@@ -52,7 +54,7 @@ class Ledger:
         self.events: list[Event] = []
         self._revisions: list[int] = []
 
-    def told(self, member: str, batches: Sequence[EventBatch]) -> None:
+    def record(self, member: str, batches: Sequence[EventBatch]) -> None:
         """Record the events that a member has applied and saved, or check them against the earlier record."""
         for entry in batches:
             first = self.entries.setdefault(entry.last_revision, entry)
@@ -76,7 +78,7 @@ class Ledger:
         """The events of one revision."""
         return self.events[self.place_after(revision - 1) : self.place_after(revision)]
 
-    def next_wanted(self, wish: Wish, place: int) -> int:
+    def next_matching(self, wish: WatchFilter, place: int) -> int:
         """The index of the first matching event from `place` on; the length of `events` if there is none."""
         while place < len(self.events) and not wish.wants(self.events[place]):
             place += 1
@@ -85,7 +87,7 @@ class Ledger:
     def check_rendering(self) -> None:
         """Check that each filter renders exactly its events, with an id on the last of each revision."""
         batches = list(self.entries.values())
-        for wish in WISHES:
+        for wish in WATCH_FILTERS:
             matching = [event for event in self.events if wish.wants(event)]
             last = {event.revision: at for at, event in enumerate(matching)}
             ids = [

@@ -142,7 +142,7 @@ class Lives:
         except StartupError as error:
             raise Violation(f"{node.name} cannot start: {error}") from error
         node.machine = opened.machine
-        node.machine.on_events(lambda batches: self._turns.told(node, batches))
+        node.machine.on_events(lambda batches: self._turns.publish_events(node, batches))
         node.machine.on_replaced(lambda: _cut_streams(node))
         node.machine.write_behind = True
         self._saves[node.name] = SaveSchedule(node.machine)
@@ -163,7 +163,7 @@ class Lives:
             self.retire(node.name)
             return
         if not self._care.lets_lead and self._time.random.random() < CAMPAIGN_PROBABILITY:
-            node.replica.elections._ask(transfer=True)
+            node.replica.elections._start_pre_vote(transfer=True)
         node.kick()
 
     def crash(self, name: str) -> None:

@@ -37,7 +37,7 @@ from tests.simulation.planning import Planning, forward_s
 from tests.simulation.world import World
 
 SINGLETON = "single"
-SYNC_S = 0.2
+HEARTBEAT_S = 0.2
 ANSWER_S = 0.6
 LONGEST_S = 4.0
 LAST_SUBMIT_S = 16.0
@@ -61,7 +61,7 @@ class Process(msgspec.Struct):
 class Machine:
     """A simulated node, with a model of its agent and supervisor."""
 
-    def __init__(self, fleet: Yard, name: str, random: Random) -> None:
+    def __init__(self, fleet: Fleet, name: str, random: Random) -> None:
         self.name = name
         self._fleet = fleet
         self._world = fleet.world
@@ -83,7 +83,7 @@ class Machine:
     # Heartbeats
 
     def go(self) -> None:
-        self._world.after(SYNC_S * self._random.uniform(0.5, 1.5), self.go)
+        self._world.after(HEARTBEAT_S * self._random.uniform(0.5, 1.5), self.go)
         self._enforce_leases()
         if self.is_up and not self.is_paused:
             self._send_heartbeat()
@@ -225,7 +225,7 @@ class Machine:
 
     # Faults
 
-    def suffer(self) -> str:
+    def inject_fault(self) -> str:
         """Inject one random fault, schedule its recovery, and return its name."""
         fault = self._random.choice(("cut off", "cut off", "killed", "crashed", "paused"))
         after_s = self._random.choice((0.2, 1.0, 2.5, 4.0))
@@ -252,7 +252,7 @@ def _unknown(task: str, attempt: int) -> Assigned:
     return Assigned(task=task, attempt=attempt, token=0, spec=Spec(()))
 
 
-class Yard(Caller):
+class Fleet(Caller):
     """All simulated task nodes, and the check that no task runs twice among them."""
 
     def __init__(self, world: World, count: int, *, services: bool = False) -> None:
@@ -271,7 +271,7 @@ class Yard(Caller):
     def go(self) -> None:
         """Inject a fault into a random node, and schedule the next one."""
         if not self.stopped:
-            self.faults[self.random.choice(self.machines).suffer()] += 1
+            self.faults[self.random.choice(self.machines).inject_fault()] += 1
             self.world.after(self.random.expovariate(1 / self.pace_s), self.go)
 
     def start(self) -> None:
@@ -355,7 +355,7 @@ def all_ended(node: Node) -> bool:
     return all(node.reader.query(tasks.Show(tasks.name_of(each.id))).service for each in opened)
 
 
-def check_tasks(fleet: Yard, submitters: list[Submitter], ledger: Ledger, node: Node) -> None:
+def check_tasks(fleet: Fleet, submitters: list[Submitter], ledger: Ledger, node: Node) -> None:
     """Raise Violation if a task was lost, ended twice, or has a result that no attempt produced."""
     for submitter in submitters:
         for name in submitter.taken:
@@ -374,7 +374,7 @@ def check_tasks(fleet: Yard, submitters: list[Submitter], ledger: Ledger, node: 
             over -= set(event.fields["tasks"])
 
 
-def _check_result(fleet: Yard, node: Node, task: tasks.Task) -> None:
+def _check_result(fleet: Fleet, node: Node, task: tasks.Task) -> None:
     detail = node.reader.query(tasks.Show(task.id))
     if detail.state == "succeeded" and (task.id, detail.result) not in fleet.succeeded:
         raise Violation(f"task {task.id} succeeded with {detail.result}, which no attempt has said")

@@ -25,7 +25,7 @@ from tests.simulation.history import Violation
 from tests.simulation.storage import SimulatedStorage
 from tests.simulation.timeline import Timeline
 
-GATHER_S = 0.0005
+BATCH_DELAY_S = 0.0005
 """The longest time that an input waits to be batched with others into one turn."""
 
 
@@ -121,7 +121,7 @@ class Node:
         """Schedule a turn to process the pending inputs, unless one is scheduled."""
         if not self.kicked:
             self.kicked = True
-            self.later(GATHER_S * self._time.random.random(), self.turn)
+            self.later(BATCH_DELAY_S * self._time.random.random(), self.turn)
 
     def fail(self, reason: str) -> None:
         """Stop processing immediately, because continuing could lose data, and exit shortly after."""

@@ -27,7 +27,7 @@ from tests.simulation.caller import ATTEMPT_S, Caller, call, confirm
 from tests.simulation.node import Node
 from tests.simulation.world import World
 
-LOOK_S = 0.02
+POLL_S = 0.02
 ROUND_S = 0.1
 PROPOSED_S = 6.0
 """The timeout of a proposal, during which it may be forwarded from one leader to the next."""
@@ -40,13 +40,13 @@ class Planning(Caller):
     """The schedulers of all members."""
 
     def __init__(self, world: World) -> None:
-        super().__init__(world, "planning", pace_s=LOOK_S)
+        super().__init__(world, "planning", pace_s=POLL_S)
         self._leading: dict[str, Leading] = {}
 
     def go(self) -> None:
         for node in self.world.nodes.values():
             node.on(node.incarnation, partial(self._follow_role, node))
-        self.world.after(LOOK_S, self.go)
+        self.world.after(POLL_S, self.go)
 
     def _follow_role(self, node: Node) -> None:
         core, known = node.replica.core, self._leading.get(node.name)
@@ -127,7 +127,7 @@ class Leading:
         for each in batches:
             for name in self._cache.follow(each):
                 _, agent = self._node.reader.at_once(lambda db, name=name: found(db, name))  # type: ignore[misc]
-                self._cache.forget(name) if agent is None else self._cache.know(agent)
+                self._cache.forget(name) if agent is None else self._cache.update_agent(agent)
 
     def _round(self, tracker: HeartbeatTracker) -> None:
         """Run a planning round, and schedule the next once its commands have a result."""

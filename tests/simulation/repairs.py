@@ -36,7 +36,7 @@ REPAIRS = (
         1,
         "an acknowledgement moves the send position back: what is under way is sent again",
         "keep_next_index",
-        (_UNIT + "test_engine.py::test_a_calm_cluster_under_load_sends_no_entry_twice",),
+        (_UNIT + "test_engine.py::test_healthy_cluster_under_load_sends_no_entry_twice",),
     ),
     Repair(
         2,
@@ -44,7 +44,7 @@ REPAIRS = (
         "trim_held",
         (
             _UNIT + "test_guard.py::"
-            "test_what_is_admitted_never_truncates_a_matching_entry_and_never_acknowledges_more_than_was_sent",
+            "test_admitted_append_keeps_matching_entries_and_acknowledges_only_those_sent",
         ),
     ),
     Repair(
@@ -52,10 +52,9 @@ REPAIRS = (
         "an acknowledgement of an earlier term counts in this one",
         "match_term",
         (
-            _UNIT + "test_guard.py::"
-            "test_an_acknowledgement_counts_in_its_own_term_and_for_entries_the_leader_has",
+            _UNIT + "test_guard.py::test_acknowledgement_counts_only_in_the_current_term_and_within_the_log",
             _UNIT + "test_replica.py::"
-            "test_a_message_of_an_older_link_and_an_answer_of_a_stranger_are_dropped",
+            "test_messages_from_old_links_and_responses_from_non_members_are_dropped",
         ),
     ),
     Repair(
@@ -63,7 +62,7 @@ REPAIRS = (
         "nothing is synced before it is acknowledged or voted for",
         "durable_first",
         (
-            _UNIT + "test_replica.py::test_a_follower_acknowledges_only_what_is_on_its_disk",
+            _UNIT + "test_replica.py::test_follower_acknowledges_only_durable_entries",
             _UNIT + "test_elections.py::test_a_vote_is_sent_only_when_it_is_durable",
         ),
     ),
@@ -80,26 +79,22 @@ REPAIRS = (
         6,
         "a member that was away deposes a healthy leader, term after term",
         "pre_vote",
-        (
-            _UNIT + "test_elections.py::"
-            "test_a_member_that_was_away_for_long_neither_raised_its_term_nor_deposes_anyone",
-        ),
+        (_UNIT + "test_elections.py::test_partitioned_member_does_not_raise_its_term_or_depose_the_leader",),
     ),
     Repair(
         7,
         "a leader that is cut off answers reads from the past for 30 s",
         "read_match_term",
         (
-            _UNIT + "test_elections.py::test_a_leader_without_a_majority_steps_down_and_its_term_stays",
-            _UNIT + "test_barriers.py::"
-            "test_a_deposed_leader_does_not_answer_by_confirmations_of_another_term",
+            _UNIT + "test_elections.py::test_leader_without_quorum_steps_down_in_the_same_term",
+            _UNIT + "test_barriers.py::test_deposed_leader_is_not_confirmed_by_another_term",
         ),
     ),
     Repair(
         8,
         "what raises while it is applied is tried again for ever",
         None,
-        ("unit/state/test_faults.py::test_a_bug_fails_one_command_and_no_other",),
+        ("unit/state/test_faults.py::test_bug_fails_only_its_own_command",),
     ),
     Repair(
         9,
@@ -111,14 +106,14 @@ REPAIRS = (
         10,
         "a snapshot that could not be loaded counts as loaded",
         "loads_snapshots",
-        ("unit/state/test_replacing.py::test_an_unfit_state_is_refused_and_nothing_changes",),
+        ("unit/state/test_replacing.py::test_unfit_state_is_rejected_and_nothing_changes",),
     ),
     Repair(
         11,
         "bytes that come from the network are unpickled",
         None,
         (
-            _UNIT + "test_engine.py::test_what_pysyncobj_calls_pickle_takes_no_pickle_apart",
+            _UNIT + "test_engine.py::test_replacement_codec_does_not_unpickle",
             _UNIT + "test_messages.py::test_a_real_pickle_is_refused",
             "architecture/test_architecture.py::test_nothing_imports_pickle",
         ),
@@ -128,10 +123,9 @@ REPAIRS = (
         "the members in a snapshot silently take the place of those that were configured",
         None,
         (
-            _UNIT + "test_follower.py::"
-            "test_an_installed_snapshot_survives_a_restart_with_term_vote_and_configuration",
-            _UNIT + "test_startup.py::test_a_sole_voter_keeps_its_log_and_remembers_whom_it_dropped",
-            _UNIT + "test_driver.py::test_members_that_a_snapshot_brings_are_logged_and_shown",
+            _UNIT + "test_follower.py::test_installed_snapshot_and_its_configuration_survive_a_restart",
+            _UNIT + "test_startup.py::test_quorum_recovery_keeps_the_log_and_removes_the_other_members",
+            _UNIT + "test_driver.py::test_configuration_from_a_snapshot_is_logged_and_in_status",
         ),
     ),
     Repair(
@@ -139,8 +133,8 @@ REPAIRS = (
         "a member is its host and port, and another one when these change",
         None,
         (
-            _UNIT + "test_transport_moves.py::test_a_member_that_came_back_elsewhere_is_found",
-            "cluster/test_membership.py::test_addresses_may_change_over_a_restart_of_all",
+            _UNIT + "test_transport_moves.py::test_member_that_restarted_at_a_new_address_is_reconnected",
+            "cluster/consensus/test_membership.py::test_cluster_restarts_on_different_ports",
         ),
     ),
     Repair(
@@ -148,10 +142,8 @@ REPAIRS = (
         "a command that a follower forwards can vanish, answered neither way",
         None,
         (
-            _UNIT + "test_proposals.py::"
-            "test_what_was_forwarded_to_a_lost_leader_is_sent_to_the_next_and_is_answered",
-            _UNIT + "test_proposals.py::"
-            "test_at_its_deadline_a_call_that_was_sent_is_unknown_and_one_that_was_not_is_refused",
+            _UNIT + "test_proposals.py::test_forwarded_write_is_retried_after_leader_change",
+            _UNIT + "test_proposals.py::test_timeout_is_outcome_unknown_if_sent_and_no_quorum_otherwise",
         ),
     ),
     Repair(
@@ -164,7 +156,7 @@ REPAIRS = (
         16,
         "a start wipes the journal unless its first entries are exactly the snapshot's",
         "trusts_journal",
-        (_UNIT + "test_startup.py::test_a_snapshot_of_what_the_journal_has_changes_nothing",),
+        (_UNIT + "test_startup.py::test_snapshot_that_matches_the_log_changes_nothing",),
     ),
     Repair(
         17,
@@ -177,21 +169,21 @@ REPAIRS = (
         "while a snapshot is made the leader spins and sends empty messages",
         None,
         (
-            _UNIT + "test_follower.py::test_an_offer_is_repeated_while_the_leader_is_heard_all_the_time",
-            _UNIT + "test_follower.py::test_no_entry_is_sent_to_who_waits_for_a_snapshot",
+            _UNIT + "test_follower.py::test_snapshot_offer_is_repeated_without_an_election",
+            _UNIT + "test_follower.py::test_no_entries_are_sent_to_a_follower_that_needs_a_snapshot",
         ),
     ),
     Repair(
         19,
         "an entry a little smaller than a batch is cut wrongly, and never arrives",
         None,
-        (_UNIT + "test_engine.py::test_entries_of_the_greatest_size_are_agreed_and_replaced",),
+        (_UNIT + "test_engine.py::test_entries_of_maximum_size_are_committed_and_overwritten",),
     ),
     Repair(
         20,
         "a message of somebody who is no member any more fails in every turn",
         "members_only",
-        (_UNIT + "test_membership.py::test_acknowledgements_of_a_removed_member_count_no_more",),
+        (_UNIT + "test_membership.py::test_acknowledgements_of_a_removed_member_do_not_count",),
     ),
     Repair(
         21,
@@ -203,7 +195,7 @@ REPAIRS = (
         22,
         "after a start the first members vote, until the log has been applied",
         "derives_members",
-        (_UNIT + "test_membership.py::test_the_configuration_in_force_survives_a_restart",),
+        (_UNIT + "test_membership.py::test_current_configuration_survives_a_restart",),
     ),
     Repair(
         23,
@@ -215,7 +207,7 @@ REPAIRS = (
         24,
         "a learner counts in the majority",
         "learners_apart",
-        (_UNIT + "test_membership.py::test_a_learner_counts_in_no_majority",),
+        (_UNIT + "test_membership.py::test_learner_does_not_count_towards_the_quorum",),
     ),
     Repair(
         25,
@@ -227,22 +219,22 @@ REPAIRS = (
         26,
         "leadership is not handed over while a single write is under way",
         None,
-        (_UNIT + "test_replica.py::test_a_transfer_makes_the_target_lead_and_loses_no_write",),
+        (_UNIT + "test_replica.py::test_transfer_makes_the_target_leader_and_loses_no_write",),
     ),
     Repair(
         27,
         "a leader counts itself before its own disk has the entry",
         "tells_synced",
         (
-            _UNIT + "test_replica.py::test_a_leader_counts_itself_only_as_far_as_its_own_disk",
-            _UNIT + "test_membership.py::test_learners_are_told_only_what_a_lone_voter_has_on_its_disk",
+            _UNIT + "test_replica.py::test_leader_counts_itself_only_for_durable_entries",
+            _UNIT + "test_membership.py::test_sole_voter_announces_only_durable_commits",
         ),
     ),
     Repair(
         28,
         "sets of nodes iterate in the order of string hashes: a seed is not one run",
         None,
-        (_UNIT + "test_simulation.py::test_a_seed_has_one_trace_whoever_runs_it_and_how",),
+        (_UNIT + "test_simulation.py::test_seed_produces_the_same_trace_in_any_process",),
     ),
 )
 

@@ -17,7 +17,7 @@ from tests.simulation.replay import Done, Replay
 
 
 @dataclass
-class Said:
+class ModelMessage:
     """One message. Its text is empty once it is redacted."""
 
     post: Post
@@ -32,15 +32,15 @@ class Room:
     """A room with all messages it ever had; those before `first` are trimmed."""
 
     create: Create
-    said: list[Said] = field(default_factory=list)
+    said: list[ModelMessage] = field(default_factory=list)
     first: int = 1
     archived: bool = False
     read: dict[str, int] = field(default_factory=dict)
 
-    def message(self, sequence: int) -> Said | None:
+    def message(self, sequence: int) -> ModelMessage | None:
         return self.said[sequence - 1] if self.first <= sequence <= len(self.said) else None
 
-    def is_wanted(self, sequence: int, now_ms: int) -> bool:
+    def is_retained(self, sequence: int, now_ms: int) -> bool:
         keep_messages, keep_ms = self.create.keep_messages, self.create.keep_ms
         too_many = keep_messages is not None and len(self.said) - sequence >= keep_messages
         too_old = keep_ms is not None and self.said[sequence - 1].sent_ms <= now_ms - keep_ms
@@ -96,7 +96,7 @@ class Rooms:
             return "conflict"
         if (post.reply_to or 0) > len(room.said):
             return "not_found"
-        room.said.append(Said(post, done.time_ms, done.wall_ms, post.text))
+        room.said.append(ModelMessage(post, done.time_ms, done.wall_ms, post.text))
         return {"room": post.room, "sequence": len(room.said), "revision": done.revision}
 
     def _edit(self, edit: Edit, done: Done) -> Outcome:
@@ -130,7 +130,7 @@ class Rooms:
     def _trim(self, trim: Trim, done: Done) -> Outcome:
         room, before = self.rooms[trim.room], self.rooms[trim.room].first
         while room.first < min(trim.before_sequence, len(room.said) + 1):
-            if room.is_wanted(room.first, done.time_ms):
+            if room.is_retained(room.first, done.time_ms):
                 break
             room.first += 1
         if room.first == before:

@@ -25,9 +25,9 @@ from tests.simulation.careless import careless_consensus
 from tests.simulation.chats import OPENED, Chatter
 from tests.simulation.history import Violation
 from tests.simulation.leases import Leaser, check_leases
-from tests.simulation.ledger import WISHES
+from tests.simulation.ledger import WATCH_FILTERS
 from tests.simulation.locks import Locker, check_locks
-from tests.simulation.machines import Submitter, Yard, all_ended, check_tasks
+from tests.simulation.machines import Fleet, Submitter, all_ended, check_tasks
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.node import Node
 from tests.simulation.plan import Plan, drawn
@@ -160,14 +160,14 @@ class Users:
         leasers = [Leaser(world, f"e{number}", pace_s=0.3 * plan.pace) for number in range(plan.leasers)]
         self.callers: list[Caller] = [*clients, *lockers, *chatters, *leasers]
         self.upkeep = Upkeep(world)
-        self.yard = Yard(world, plan.machines, services=plan.services) if plan.machines else None
+        self.yard = Fleet(world, plan.machines, services=plan.services) if plan.machines else None
         self.submitters = [Submitter(world, f"s{number}") for number in range(2 if plan.machines else 0)]
         self.callers += self.submitters + ([Deployer(world)] if plan.machines and plan.services else [])
         self.watchers = [
             Watcher(
                 world,
                 f"w{number}",
-                world.random.choice(WISHES),
+                world.random.choice(WATCH_FILTERS),
                 since=world.random.choice((0, 0, None, -20)),
                 stale=number % 2 == 1,
                 rest_s=world.random.choice((0.05, 0.05, 1.0)),

@@ -97,7 +97,7 @@ def _snapshot(world: World, name: str) -> Stored:
     """Have a member take a snapshot of its applied state, and return it."""
     made: list[Stored] = []
     node = world.nodes[name]
-    node.shelf.keeper.want(node.machine.applied_index, made.append)  # type: ignore[arg-type]
+    node.shelf.keeper.request(node.machine.applied_index, made.append)  # type: ignore[arg-type]
     world.run_until(lambda: bool(made), 5, "a snapshot")
     return made[0]
 
@@ -146,7 +146,7 @@ def _copy_snapshot(world: World, sender: str, receiver: str, stored: Stored) -> 
     snapshot_manager = world.nodes[receiver].shelf.keeper
     incoming = snapshot_manager._snapshots.incoming(stored.name, len(file))
     incoming.write(0, file)
-    snapshot_manager._arrived(incoming.complete())
+    snapshot_manager._on_downloaded(incoming.complete())
     world.run(0.5)
 
 

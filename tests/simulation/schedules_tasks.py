@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftos.state.domains.tasks import Spec, Submit
-from tests.simulation.machines import Submitter, Yard
+from tests.simulation.machines import Fleet, Submitter
 from tests.simulation.planning import DOWN_AFTER_MS
 from tests.simulation.steps import Schedule, isolate
 from tests.simulation.workload import Client
@@ -12,9 +12,9 @@ from tests.simulation.world import World
 TWICE = r"task .* has 2 live attempts"
 
 
-def _start_fleet(world: World) -> Yard:
+def _start_fleet(world: World) -> Fleet:
     """Start two task nodes, of which the second is still partitioned and so not registered."""
-    fleet = Yard(world, 2)
+    fleet = Fleet(world, 2)
     fleet.lasts_s = 60.0
     fleet.planning.go()
     for machine in fleet.machines:

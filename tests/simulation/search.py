@@ -122,7 +122,7 @@ class Summary:
         self._faults.update(report.faults)
         self._digest.update(report.fingerprint.encode())
 
-    def sentences(self) -> Iterator[str]:
+    def lines(self) -> Iterator[str]:
         """Yield the summary's lines: fault counts, operation counts, speed and the trace hash."""
         for name, count in self._faults.most_common():
             yield f"{count:8} {name}"

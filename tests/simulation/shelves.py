@@ -114,7 +114,7 @@ class Shelf:
         except JournalFailed:
             self._node.fail("failed sync")
 
-    def exchange(self, path: Path, stored: Stored) -> None:
+    def restore_state(self, path: Path, stored: Stored) -> None:
         node, header = self._node, stored.header
         self._time.note("install", node.name, header.index)
         self._time.happened["snapshots installed"] += 1

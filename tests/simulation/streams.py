@@ -15,7 +15,7 @@ from raftos.api.routes.watch import WatchOptions, compacted, start_of
 from raftos.errors import NotReady, RaftosError
 from raftos.state.events import EventBatch
 from tests.simulation.caller import confirm
-from tests.simulation.care import foreseen
+from tests.simulation.care import uncommitted_events
 from tests.simulation.world import World
 
 TICK_S = 0.25
@@ -133,7 +133,7 @@ class Stream:
             self._end(NotReady("no leader is known"))
         elif self._live:
             if not self._world.care.agreed_first:
-                self._pending += foreseen(self._node.journal, self._node.machine)
+                self._pending += uncommitted_events(self._node.journal, self._node.machine)
             if self._world.care.bookmarks_last:
                 self._flush()
             self._send_bookmark()

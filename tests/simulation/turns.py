@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from raftos.consensus.raft.core import Output
-from raftos.consensus.raft.replication import NOTICE_S
+from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S
 from raftos.state.events import EventBatch
 from tests.simulation.disks import RETRY_S, Disks
 from tests.simulation.history import History
@@ -52,9 +52,9 @@ class Turns:
         node.running = False
         if node.replica.core.is_leader:
             self._history.leads(node.name, node.replica.core.term)
-        if node.replica.replication.has_news and not node.waking:
+        if node.replica.replication.has_unannounced_commit and not node.waking:
             node.waking = True
-            node.later(NOTICE_S, lambda: self._wake(node))
+            node.later(COMMIT_NOTICE_DELAY_S, lambda: self._wake(node))
         node.miss_no_step()
 
     def _step(self, node: Node) -> None:
@@ -111,8 +111,8 @@ class Turns:
         self._apply_stuck(node)
         node.kick()
 
-    def told(self, node: Node, batches: Sequence[EventBatch]) -> None:
+    def publish_events(self, node: Node, batches: Sequence[EventBatch]) -> None:
         """Pass a member's applied events to the ledger and to its open streams."""
-        self._ledger.told(node.name, batches)
+        self._ledger.record(node.name, batches)
         for stream in node.streams:
             stream.tell(batches)

@@ -16,7 +16,7 @@ from raftos.client.following import Bookmark
 from raftos.errors import Compacted, InvalidInput, RaftosError
 from tests.simulation.caller import ATTEMPT_S
 from tests.simulation.history import Violation
-from tests.simulation.ledger import Wish
+from tests.simulation.ledger import WatchFilter
 from tests.simulation.streams import Stream
 from tests.simulation.world import World
 
@@ -31,7 +31,7 @@ class Watcher:
         self,
         world: World,
         name: str,
-        wish: Wish,
+        wish: WatchFilter,
         *,
         since: int | None,
         stale: bool = False,
@@ -55,7 +55,7 @@ class Watcher:
     def is_complete(self) -> bool:
         """Whether the watcher has received every matching event so far."""
         ledger = self.world.ledger
-        return self._place is not None and ledger.next_wanted(self.wish, self._place) == len(ledger.events)
+        return self._place is not None and ledger.next_matching(self.wish, self._place) == len(ledger.events)
 
     @property
     def _known(self) -> int | None:
@@ -159,7 +159,7 @@ class Watcher:
         if self._place is None:
             known = self._known
             self._place = ledger.place_after(revision - 1 if known is None else known)
-        self._place = ledger.next_wanted(self.wish, self._place)
+        self._place = ledger.next_matching(self.wish, self._place)
         return self._place
 
     def _check_event(self, event: Event) -> None:

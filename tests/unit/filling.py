@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def hardly_any_room(size_bytes: int = 0) -> Iterator[None]:
+def full_disk(size_bytes: int = 0) -> Iterator[None]:
     """Limit file sizes to `size_bytes` within the block, so that writes fail as on a full disk."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))

@@ -8,7 +8,7 @@ import pytest
 
 from raftos.config import Config
 from raftos.member.health import alarms
-from raftos.member.health.alarms import NAMES, RULES, AlarmInputs, Heard, raised
+from raftos.member.health.alarms import NAMES, RULES, AlarmInputs, LagTracker, raised
 from raftos.member.health.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Tiers
@@ -36,7 +36,7 @@ VOTERS = ("m1", "m2", "m3")
 READINGS = {voter: Reading(report({9: A})) for voter in VOTERS}
 
 
-def picture(**overrides: Any) -> AlarmInputs:
+def alarm_inputs(**overrides: Any) -> AlarmInputs:
     """Return the alarm inputs of a healthy three-member cluster, with the given fields overridden."""
     usual: dict[str, Any] = {
         "config": CONFIG,
@@ -50,12 +50,12 @@ def picture(**overrides: Any) -> AlarmInputs:
     return AlarmInputs(**usual | overrides)
 
 
-def says(**fields: Any) -> dict[str, Reading]:
+def m3_reports(**fields: Any) -> dict[str, Reading]:
     """Return readings in which m3's report has these fields, and the other members are healthy."""
     return {**READINGS, "m3": Reading(report({9: A}, **fields))}
 
 
-def ticks(ahead_ms: int, doubt_ms: int = 10, leader_ms: int = 0) -> dict[str, Reading]:
+def clock_readings(ahead_ms: int, doubt_ms: int = 10, leader_ms: int = 0) -> dict[str, Reading]:
     """Return readings in which m3's clock is `ahead_ms` ahead of the clock of the leader, m1."""
     usual = report({9: A})
     return {
@@ -75,20 +75,20 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"tallies": {STATE_BYTES: 900}}, [("SPACE_LOW", None)]),
     ({"tallies": {STATE_BYTES: 999}}, [("SPACE_LOW", None)]),
     ({"tallies": {STATE_BYTES: 1000}}, [("NOSPACE", None)]),
-    ({"readings": says(lost="it differs")}, [("CORRUPT", "n3")]),
-    ({"readings": says(lost="it differs", trouble="it differs")}, [("CORRUPT", "n3")]),
+    ({"readings": m3_reports(lost="it differs")}, [("CORRUPT", "n3")]),
+    ({"readings": m3_reports(lost="it differs", trouble="it differs")}, [("CORRUPT", "n3")]),
     ({"judgement": Judgement({"m2": Verdict(64, A)}, {})}, [("CORRUPT", "n2")]),
     ({"judgement": Judgement({}, {"m2": 64, "m1": 64})}, [("CORRUPT", None)]),
-    ({"readings": says(trouble="journal: No space left on device")}, [("DISK_FULL", "n3")]),
-    ({"readings": says(trouble="cannot apply: database or disk is full")}, [("DISK_FULL", "n3")]),
-    ({"readings": says(trouble="cannot apply: disk I/O error")}, [("TROUBLE", "n3")]),
+    ({"readings": m3_reports(trouble="journal: No space left on device")}, [("DISK_FULL", "n3")]),
+    ({"readings": m3_reports(trouble="cannot apply: database or disk is full")}, [("DISK_FULL", "n3")]),
+    ({"readings": m3_reports(trouble="cannot apply: disk I/O error")}, [("TROUBLE", "n3")]),
     ({"lagging": {"m3": 101}}, [("LAGGING", "n3")]),
-    ({"readings": ticks(1_020)}, []),
-    ({"readings": ticks(1_021)}, [("CLOCK_SKEW", "n3")]),
-    ({"readings": ticks(-1_021)}, [("CLOCK_SKEW", "n3")]),
-    ({"readings": ticks(1_500, doubt_ms=260)}, []),
-    ({"readings": ticks(0, leader_ms=9_000)}, [("CLOCK_SKEW", "n2")]),
-    ({"readings": ticks(9_000), "clock": "gone"}, []),
+    ({"readings": clock_readings(1_020)}, []),
+    ({"readings": clock_readings(1_021)}, [("CLOCK_SKEW", "n3")]),
+    ({"readings": clock_readings(-1_021)}, [("CLOCK_SKEW", "n3")]),
+    ({"readings": clock_readings(1_500, doubt_ms=260)}, []),
+    ({"readings": clock_readings(0, leader_ms=9_000)}, [("CLOCK_SKEW", "n2")]),
+    ({"readings": clock_readings(9_000), "clock": "gone"}, []),
     ({"readings": without("m3")}, [("NO_SPARE", None)]),
     ({"readings": without("m3"), "down": ["m3"]}, [("NO_SPARE", None), ("DOWN", "n3")]),
     ({"down": ["m3"]}, []),
@@ -98,40 +98,44 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"voters": ("m1", "m2"), "readings": without("m2", "m3")}, [("NO_QUORUM", None)]),
     ({"voters": (*VOTERS, "m4", "m5")}, [("NO_SPARE", None)]),
     ({"voters": (*VOTERS, "m4"), "readings": READINGS}, [("NO_SPARE", None)]),
-    ({"readings": says(store=StoreReport(capacity_bytes=GIB, free_bytes=CHUNK_BYTES))}, []),
+    ({"readings": m3_reports(store=StoreReport(capacity_bytes=GIB, free_bytes=CHUNK_BYTES))}, []),
     (
-        {"readings": says(store=StoreReport(capacity_bytes=GIB, free_bytes=CHUNK_BYTES - 1))},
+        {"readings": m3_reports(store=StoreReport(capacity_bytes=GIB, free_bytes=CHUNK_BYTES - 1))},
         [("STORE_FULL", "n3")],
     ),
-    ({"readings": says(disk=DiskSpace(10 * GIB, 3 * GIB, GIB, 0, 0))}, []),
-    ({"readings": says(disk=DiskSpace(10 * GIB, 2 * GIB, GIB, 0, 0))}, [("DISK_LOW", "n3")]),
-    ({"readings": says(disk=DiskSpace(10 * GIB, GIB - 1, GIB, 0, 0))}, [("DISK_FULL", "n3")]),
+    ({"readings": m3_reports(disk=DiskSpace(10 * GIB, 3 * GIB, GIB, 0, 0))}, []),
+    ({"readings": m3_reports(disk=DiskSpace(10 * GIB, 2 * GIB, GIB, 0, 0))}, [("DISK_LOW", "n3")]),
+    ({"readings": m3_reports(disk=DiskSpace(10 * GIB, GIB - 1, GIB, 0, 0))}, [("DISK_FULL", "n3")]),
     (
         {
-            "readings": says(
+            "readings": m3_reports(
                 disk=DiskSpace(10 * GIB, 3 * GIB, GIB, 0, 0),
                 store=StoreReport(capacity_bytes=10 * GIB, free_bytes=GIB),
             )
         },
         [("DISK_LOW", "n3")],
     ),
-    ({"readings": says(scan_problem="cannot replay its journal; check the disk")}, [("TROUBLE", "n3")]),
-    ({"readings": says(store=StoreReport(capacity_bytes=9))}, [("STORE_FULL", "n3")]),
-    ({"readings": says(store=StoreReport(tiers=Tiers(1, 2, 3)))}, []),
+    ({"readings": m3_reports(scan_problem="cannot replay its journal; check the disk")}, [("TROUBLE", "n3")]),
+    ({"readings": m3_reports(store=StoreReport(capacity_bytes=9))}, [("STORE_FULL", "n3")]),
+    ({"readings": m3_reports(store=StoreReport(tiers=Tiers(1, 2, 3)))}, []),
     (
-        {"readings": says(store=StoreReport(tiers=Tiers(1, 2, 0, "the cold disk is full; enlarge it")))},
+        {
+            "readings": m3_reports(
+                store=StoreReport(tiers=Tiers(1, 2, 0, "the cold disk is full; enlarge it"))
+            )
+        },
         [("COLD_TIER", "n3")],
     ),
-    ({"readings": says(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
+    ({"readings": m3_reports(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
     (
-        {"readings": says(machines=Machines(alarms=(Alarm("SUSPENDED", "its owner was removed"),)))},
+        {"readings": m3_reports(machines=Machines(alarms=(Alarm("SUSPENDED", "its owner was removed"),)))},
         [("SUSPENDED", None)],
     ),
     ({"limits": {STATE_BYTES: 2**40, "tasks.scheduling": 0}}, [("SUSPENDED", None)]),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
-    ({"readings": says(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),
-    ({"readings": says(store=StoreReport(lacking={2: 5}, lacking_ms=9_999))}, []),
-    ({"readings": says(store=StoreReport(lacking={2: 5}, lacking_ms=10_000))}, [("FEW_COPIES", "n3")]),
+    ({"readings": m3_reports(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),
+    ({"readings": m3_reports(store=StoreReport(lacking={2: 5}, lacking_ms=9_999))}, []),
+    ({"readings": m3_reports(store=StoreReport(lacking={2: 5}, lacking_ms=10_000))}, [("FEW_COPIES", "n3")]),
 ]
 
 
@@ -139,7 +143,7 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
 def test_inputs_raise_the_expected_alarms(
     seen: dict[str, Any], expected: list[tuple[str, str | None]]
 ) -> None:
-    found = raised(picture(**seen))
+    found = raised(alarm_inputs(**seen))
     assert [(each.alarm, each.node or None) for each in found] == expected
     assert all(len(each.message) > 20 or each.alarm == "CORRUPT" for each in found)
 
@@ -152,14 +156,14 @@ def test_table_covers_every_alarm() -> None:
 
 
 def test_corrupt_alarm_names_all_suspects() -> None:
-    [alarm] = raised(picture(judgement=Judgement({}, {"m2": 64, "m1": 64})))
+    [alarm] = raised(alarm_inputs(judgement=Judgement({}, {"m2": 64, "m1": 64})))
     assert "n1 and n2" in alarm.message
     assert "no state has a majority" in alarm.message
 
 
 def test_lagging_is_raised_after_a_delay_and_cleared_immediately() -> None:
     """An unresponsive member stays lagging, but a removed one does not."""
-    tracker, member_ids = Heard(CONFIG), set(VOTERS)
+    tracker, member_ids = LagTracker(CONFIG), set(VOTERS)
 
     def at(now_s: float, applied: int | None) -> dict[str, int]:
         readings = {"m1": Reading(report({1_000: A}))}

@@ -114,7 +114,7 @@ def test_announcements_are_batched_into_one_message_per_peer(tmp_path: Path) -> 
 def test_large_batches_are_split_into_several_messages(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
-        for number in range(2 * beacons.MAX_TOLD + 1):
+        for number in range(2 * beacons.MAX_PER_MESSAGE + 1):
             world.m1.announce("t", f"n{number}", "", 5_000)
         await soon(lambda: world.states()[1:] == world.states()[:1] * 2)
         assert world.messages == 2 * 3

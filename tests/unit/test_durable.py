@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftos.common.durable import DRAFT, write_file
-from tests.unit.filling import hardly_any_room
+from tests.unit.filling import full_disk
 
 
 def test_file_is_synced_before_the_rename_and_the_directory_after(
@@ -32,7 +32,7 @@ def test_file_is_synced_before_the_rename_and_the_directory_after(
 def test_full_disk_keeps_the_old_file_and_leaves_no_temp_file(tmp_path: Path) -> None:
     file = tmp_path / "file.json"
     write_file(file, b"before")
-    with hardly_any_room(), pytest.raises(OSError, match="too large"):
+    with full_disk(), pytest.raises(OSError, match="too large"):
         write_file(file, b"after")
     assert (file.read_bytes(), list(tmp_path.iterdir())) == (b"before", [file])
 

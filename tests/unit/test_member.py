@@ -39,7 +39,7 @@ from raftos.state.command import (
     encode_result,
     new_request_id,
 )
-from raftos.state.dedup import REFUSED_AFTER_MS
+from raftos.state.dedup import REJECT_AFTER_MS
 from raftos.state.domains import kv, members
 from tests.unit.api.harness import Api, run
 
@@ -244,7 +244,7 @@ def test_removed_member_raises_no_lagging_alarm(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.member.monitor.receive()
-        api.member.monitor.heard.lagging["id-n3"] = 1_000_000
+        api.member.monitor.lag_tracker.lagging["id-n3"] = 1_000_000
         for member in api.members.values():
             assert [alarm.alarm for alarm in (await member.status()).alarms] == ["LAGGING"]
         assert [alarm.alarm for alarm in api.member.alarms()] == ["LAGGING"]
@@ -263,7 +263,7 @@ def diverge(api: Api, name: str) -> None:
     """Apply a different entry on one member than the others have at the same index."""
     api.cluster.cut(f"id-{name}")
     now_ms = api.consensus.cluster_time_ms()
-    api.cluster.agree([encode_request(new_request_id(now_ms), kv.Put("a", b"right"))], now_ms)
+    api.cluster.commit([encode_request(new_request_id(now_ms), kv.Put("a", b"right"))], now_ms)
     machine = api.machines[name]
     wrong = encode_entry(now_ms, [encode_request(new_request_id(now_ms), kv.Put("a", b"wrong"))])
     machine.apply([(machine.applied_index + 1, wrong)])
@@ -357,7 +357,7 @@ def test_members_at_different_indexes_are_compared_at_a_common_one(tmp_path: Pat
 
 # Stale cluster time, after the log has been idle.
 
-BEHIND_MS = REFUSED_AFTER_MS + 60_000
+BEHIND_MS = REJECT_AFTER_MS + 60_000
 
 
 def test_member_with_stale_cluster_time_can_register(tmp_path: Path) -> None:
@@ -378,10 +378,10 @@ def test_member_with_stale_cluster_time_can_register(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("behind_ms", "delay_s", "taken"),
     [
-        (REFUSED_AFTER_MS + 60_000, 0.0, True),
-        (REFUSED_AFTER_MS + 60_000, 0.4, True),
-        (REFUSED_AFTER_MS - 60_000, 0.0, True),
-        (REFUSED_AFTER_MS - 200, 0.4, False),
+        (REJECT_AFTER_MS + 60_000, 0.0, True),
+        (REJECT_AFTER_MS + 60_000, 0.4, True),
+        (REJECT_AFTER_MS - 60_000, 0.0, True),
+        (REJECT_AFTER_MS - 200, 0.4, False),
     ],
 )
 def test_id_that_expired_in_flight_is_not_replaced(

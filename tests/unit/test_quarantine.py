@@ -12,8 +12,8 @@ from raftos.member.health.quarantine import FILE_NAME, Quarantine
 def test_first_corruption_reason_survives_a_restart(tmp_path: Path) -> None:
     trust = Quarantine(tmp_path)
     assert trust.lost is None
-    trust.lose("it differs at entry 64")
-    trust.lose("something else")
+    trust.mark_corrupt("it differs at entry 64")
+    trust.mark_corrupt("something else")
     for found in (trust, Quarantine(tmp_path)):
         assert found.lost is not None
         assert "it differs at entry 64" in found.lost
@@ -31,7 +31,7 @@ def test_half_written_marker_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "corrupt.json.new").write_bytes(b'{"rea')
     trust = Quarantine(tmp_path)
     assert trust.lost is None
-    trust.lose("it differs")
+    trust.mark_corrupt("it differs")
     assert "it differs" in (Quarantine(tmp_path).lost or "")
 
 
@@ -39,17 +39,17 @@ def test_failed_marker_write_is_retried(tmp_path: Path) -> None:
     """Until then, the verdict holds in memory."""
     folder = tmp_path / "data"
     trust = Quarantine(folder)
-    trust.lose("it differs")
+    trust.mark_corrupt("it differs")
     assert trust.lost is not None
-    trust.keep()
+    trust.persist()
     assert Quarantine(folder).lost is None
     folder.mkdir()
-    trust.keep()
+    trust.persist()
     assert "it differs" in (Quarantine(folder).lost or "")
 
 
 def test_marker_is_only_in_memory_without_a_directory() -> None:
     trust = Quarantine()
-    trust.lose("it differs")
-    trust.keep()
+    trust.mark_corrupt("it differs")
+    trust.persist()
     assert trust.lost is not None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Page, Route
 
 NODES, SILENT = 100, 3
-MOST_BYTES = 100_000
+MAX_HISTORY_BYTES = 100_000
 SHOWN_S, HOVER_MS, BUSY_MS = 2.0, 100.0, 1_000.0
 WRITE_S = 10
 
@@ -94,7 +94,7 @@ def with_many_nodes(page: Page, home: Path, count: int) -> Iterator[tuple[str, f
     def history(route: Route) -> None:
         answer = route.fetch()
         if "since_ms=" in route.request.url or "status" not in given:
-            given.setdefault("status", fake_status(asked(home), count))
+            given.setdefault("status", fake_status(fetch_status(home), count))
         known = answer.json()
         body = history_of(given["status"], known["times"][-1] if known["times"] else 10**12)
         given["bytes"] = len(gzip.compress(json.dumps(body, separators=(",", ":")).encode(), 6))
@@ -102,7 +102,7 @@ def with_many_nodes(page: Page, home: Path, count: int) -> Iterator[tuple[str, f
 
     page.route("**/v1/status", status)
     page.route("**/v1/history*", history)
-    address = said("raftos dashboard --print", home)
+    address = run_command("raftos dashboard --print", home)
     began_s = time.monotonic()
     page.goto(address)
     page.locator(".lanes li").nth(count - 1).wait_for()
@@ -111,15 +111,15 @@ def with_many_nodes(page: Page, home: Path, count: int) -> Iterator[tuple[str, f
     yield "those in trouble that are not shown first", float(first != "node-000"), 0, ""
     page.wait_for_timeout(2_500)
     yield "pointing at a moment answers after", page.evaluate(_HOVER), HOVER_MS, "ms"
-    yield "their history has", given["bytes"], MOST_BYTES, "bytes"
+    yield "their history has", given["bytes"], MAX_HISTORY_BYTES, "bytes"
     page.unroute_all(behavior="ignoreErrors")
 
 
 def under_writes(page: Page, home: Path) -> Iterator[tuple[str, float, float, str]]:
-    page.goto(said("raftos dashboard --print", home))
+    page.goto(run_command("raftos dashboard --print", home))
     page.get_by_role("heading", name="Activity").wait_for()
     page.evaluate(_BUSY)
-    endpoint = json.loads(said("raftos dev status -o json", home))["nodes"][0]["endpoint"]
+    endpoint = json.loads(run_command("raftos dev status -o json", home))["nodes"][0]["endpoint"]
     load = ["bench.client", "put", "--endpoint", endpoint, "--in-flight", "32", "--seconds", str(WRITE_S)]
     environment = console.environment(home)
     done = subprocess.run([sys.executable, "-m", *load], check=True, capture_output=True, env=environment)
@@ -127,12 +127,12 @@ def under_writes(page: Page, home: Path) -> Iterator[tuple[str, float, float, st
     yield "tasks over 50 ms during writes add up to", page.evaluate("window.busy"), BUSY_MS, "ms"
 
 
-def asked(home: Path) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(said("raftos status -o json", home))
+def fetch_status(home: Path) -> dict[str, Any]:
+    found: dict[str, Any] = json.loads(run_command("raftos status -o json", home))
     return found
 
 
-def said(command: str, home: Path) -> str:
+def run_command(command: str, home: Path) -> str:
     code, output = console.run(command, home)
     if code:
         sys.exit(output)
@@ -142,7 +142,7 @@ def said(command: str, home: Path) -> str:
 def main() -> int:
     count, missed = int(sys.argv[1]) if len(sys.argv) > 1 else NODES, 0
     with console.temporary_home() as home, browser.page() as page:
-        said("raftos dev start --detach", home)
+        run_command("raftos dev start --detach", home)
         for figures in (with_many_nodes(page, home, count), under_writes(page, home)):
             for name, figure, limit, unit in figures:
                 missed += figure > limit

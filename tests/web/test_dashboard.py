@@ -163,7 +163,7 @@ def test_concurrent_edit_is_reported(page: Page, used: Path) -> None:
     assert page.get_by_label("Value").input_value() == "theirs"
 
 
-def turn(tab: Page, *, hidden: bool) -> None:
+def set_visibility(tab: Page, *, hidden: bool) -> None:
     """Fake a tab's visibility, since a headless browser treats every tab as visible."""
     tab.evaluate(
         """hidden => {
@@ -178,13 +178,13 @@ def test_ten_tabs_stay_usable(page: Page) -> None:
     """Browsers allow six connections per address, so hidden tabs must hold none."""
     tabs = [page]
     for _ in range(9):
-        turn(tabs[-1], hidden=True)
+        set_visibility(tabs[-1], hidden=True)
         tabs.append(page.context.new_page())
         tabs[-1].goto(page.url)
         tabs[-1].get_by_role("heading", name="Nodes").wait_for()
     for before, tab in pairwise((tabs[-1], *tabs)):
-        turn(before, hidden=True)
-        turn(tab, hidden=False)
+        set_visibility(before, hidden=True)
+        set_visibility(tab, hidden=False)
         at(tab, "keys")
         tab.get_by_role("link", name="greeting").wait_for()
 

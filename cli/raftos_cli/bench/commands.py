@@ -46,4 +46,4 @@ def measure_tasks(run: Invocation, count: int, nodes: int, dry: bool) -> None:
     from raftos_cli.bench import tasks
 
     figures = tasks.dry(count, nodes) if dry else tasks.real(run, count)
-    run.output.data(msgspec.to_builtins(figures), lambda: tasks.in_words(figures))
+    run.output.data(msgspec.to_builtins(figures), lambda: tasks.format_figures(figures))

@@ -15,8 +15,8 @@ SILENCE_S = 0.05
 
 Key = tuple[str, int]
 """A task id and an attempt number."""
-Say = Callable[[Sync], Awaitable[Told]]
-Act = Callable[[Assigned], Ended | None]
+SendHeartbeat = Callable[[Sync], Awaitable[Told]]
+OnStart = Callable[[Assigned], Ended | None]
 """Called when an attempt starts. Returns the attempt's result, or None to leave it running."""
 
 
@@ -27,7 +27,9 @@ def succeed(assigned: Assigned) -> Ended:
 class Actor:
     """A simulated agent. `send` delivers a heartbeat to the cluster and returns the response."""
 
-    def __init__(self, send: Say, about: About, act: Act = succeed, *, wait_ms: int = MAX_WAIT_MS) -> None:
+    def __init__(
+        self, send: SendHeartbeat, about: About, act: OnStart = succeed, *, wait_ms: int = MAX_WAIT_MS
+    ) -> None:
         self.id = f"acting-{about.name}"
         self.held: dict[Key, Assigned] = {}
         self.ran: dict[Key, float] = {}
@@ -42,17 +44,17 @@ class Actor:
         self._on_start = act
         self._wait_ms = wait_ms
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         """Send heartbeats until cancelled."""
         while True:
             if self.is_silent:
                 await asyncio.sleep(SILENCE_S)
             else:
-                await self.speak()
+                await self.heartbeat()
 
-    async def speak(self) -> Told:
+    async def heartbeat(self) -> Told:
         response = await self._send(self.report())
-        self.hear(response)
+        self.handle_response(response)
         return response
 
     def report(self) -> Sync:
@@ -66,7 +68,7 @@ class Actor:
             wait_ms=0 if starts or self.ended or self._introduce else self._wait_ms,
         )
 
-    def hear(self, response: Told) -> None:
+    def handle_response(self, response: Told) -> None:
         self._introduce = response.introduce
         self.is_known = response.lease_ms > 0
         for noted in response.noted:

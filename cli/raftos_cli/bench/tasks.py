@@ -34,14 +34,14 @@ from raftos.state.domains import tasks
 from raftos_cli.bench.fake_agents import SILENCE_S, Actor
 from raftos_cli.common.base import Invocation
 
-SETTLE_S = 0.02
-AT_ONCE = 64
+POLL_INTERVAL_S = 0.02
+MAX_CONCURRENT = 64
 """Maximum number of simulated agents that register concurrently."""
 SLOW_HEARTBEAT = replace(SYNC, patience_s=10.0)
 """The heartbeat RPC with a longer timeout. No member fails here, so a retry would only add load."""
 ACTING = {"acts": "yes"}
 """The label of simulated nodes. Tasks require it so that they are not placed on the members."""
-PART = tasks.MAX_BULK
+ARRAY_SIZE = tasks.MAX_BULK
 
 
 class Figures(msgspec.Struct, frozen=True):
@@ -102,7 +102,7 @@ async def connected(target: Target, timeout_s: float) -> AsyncIterator[Core]:
 @asynccontextmanager
 async def acting(target: Target, nodes: int, capacity: dict[str, int]) -> AsyncIterator[list[Actor]]:
     """Run `nodes` simulated agents, spread evenly over the members, and yield once all are registered."""
-    semaphore = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(MAX_CONCURRENT)
     endpoints = target.endpoints
     targets = [
         msgspec.structs.replace(target, endpoints=endpoints[at:] + endpoints[:at])
@@ -141,9 +141,9 @@ async def _heartbeat(actor: Actor) -> None:
         await asyncio.sleep(SILENCE_S)
         return
     try:
-        await actor.speak()
+        await actor.heartbeat()
     except Unavailable:
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _begin(_assigned: Assigned) -> Ended | None:
@@ -152,7 +152,7 @@ def _begin(_assigned: Assigned) -> Ended | None:
 
 async def report(actors: Sequence[Actor]) -> None:
     """Complete all running attempts, and wait until the leader has acknowledged the results."""
-    semaphore = asyncio.Semaphore(AT_ONCE * 4)
+    semaphore = asyncio.Semaphore(MAX_CONCURRENT * 4)
 
     async def end(actor: Actor) -> None:
         async with semaphore:  # These heartbeats are sent in addition to the agent's pending long poll.
@@ -184,10 +184,10 @@ async def _wait_for_result(core: Core, name: str) -> tasks.TaskDetail:
         detail = await core.query(show, lambda raw: msgspec.msgpack.decode(raw, type=tasks.TaskDetail))
         if detail.state in {"succeeded", "failed", "cancelled"}:
             return detail
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
-def in_words(figures: Figures) -> str:
+def format_figures(figures: Figures) -> str:
     ended = f"{figures.tasks} tasks ended, {figures.ended_per_s:.0f} per second, {figures.failures} failed"
     if not figures.nodes:
         return ended
@@ -200,7 +200,7 @@ def in_words(figures: Figures) -> str:
 async def submit(core: Core, count: int, where: Mapping[str, str] = MappingProxyType({})) -> list[str]:
     """Submit `count` tasks, split into arrays, and return the ids of the arrays."""
     spec = tasks.Spec(("true",), where=dict(where))
-    submits = [tasks.Submit(spec, count=min(PART, count - at)) for at in range(0, count, PART)]
+    submits = [tasks.Submit(spec, count=min(ARRAY_SIZE, count - at)) for at in range(0, count, ARRAY_SIZE)]
     decode = msgspec.msgpack.Decoder(tasks.Submitted).decode
     responses = await asyncio.gather(*(core.command(submit, decode) for submit in submits))
     return [response.id for response in responses]
@@ -208,7 +208,7 @@ async def submit(core: Core, count: int, where: Mapping[str, str] = MappingProxy
 
 async def _until(condition: Callable[[], bool]) -> None:
     while not condition():  # noqa: ASYNC110 - no single event covers all the agents
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _ms(times: Sequence[float], share: float) -> float:

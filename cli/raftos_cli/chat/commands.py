@@ -29,7 +29,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.follow import told
+from raftos_cli.common.follow import read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
 
@@ -92,10 +92,17 @@ def rooms(run: Invocation, stale: bool) -> None:
 
 def _row(room: RoomInfo) -> list[Any]:
     posted = None if room.last_posted is None else _time(room.last_posted)
-    return [room.room, room.first, room.last, posted, _kept(room), "archived" if room.archived else "open"]
+    return [
+        room.room,
+        room.first,
+        room.last,
+        posted,
+        _retention(room),
+        "archived" if room.archived else "open",
+    ]
 
 
-def _kept(room: RoomInfo) -> str:
+def _retention(room: RoomInfo) -> str:
     kept = [] if room.keep_messages is None else [f"last {room.keep_messages}"]
     if room.keep_ms is not None:
         kept.append(f"{room.keep_ms / 1000:g} s")
@@ -299,7 +306,7 @@ def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None
     from raftos.client.following import Bookmark
 
     with run.client() as client, client.chat.follow(room, since=since, changes=changes) as stream:
-        for updates in told(run, stream):
+        for updates in read_updates(run, stream):
             for item in updates:
                 if not isinstance(item, Bookmark):
                     run.output.line(item, _formatter(item))

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import RaftosError
-from raftos_cli.common.hints import hint_for, meant
+from raftos_cli.common.hints import hint_for, suggest_command
 from raftos_cli.common.output import FORMATS, Output, report_error
 from raftos_cli.common.wait_notice import waiting
 
@@ -341,7 +341,7 @@ class Group(Command, click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
         if self.get_command(ctx, name) is None and not ctx.resilient_parsing:
-            likely = meant(ctx.command_path, name, self.list_commands(ctx))
+            likely = suggest_command(ctx.command_path, name, self.list_commands(ctx))
             suggestion = f" Did you mean {likely!r}?" if likely else ""
             raise click.UsageError(f"There is no command {name!r}.{suggestion}", ctx)
         return super().resolve_command(ctx, args)

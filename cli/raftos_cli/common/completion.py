@@ -125,7 +125,7 @@ def script(shell: str) -> str:
     return kind(click.Command("raftos"), {}, "raftos", VARIABLE).source()
 
 
-def answer(root: click.Command, instruction: str) -> int:
+def handle_completion(root: click.Command, instruction: str) -> int:
     """Handle a shell's completion request, such as `bash_complete`. The line is in the environment."""
     add_completion_class(Bash)
     with Path(os.devnull).open("w") as nowhere, redirect_stderr(nowhere):

@@ -68,7 +68,7 @@ def ports_from(port: int | None) -> tuple[int, int]:
     return (port, port + 1) if port else (API_PORT, PEER_PORT)
 
 
-def take_seat(
+def plan_join(
     home: Home, endpoint: str, name: str, role: Role, advertise: str | None = None, port: int | None = None
 ) -> None:
     """Choose and persist the address of a member that will join through `endpoint`.
@@ -95,7 +95,7 @@ def _first_address() -> str:
     return LOOPBACK
 
 
-def renew(home: Home) -> None:
+def renew_admin_contexts(home: Home) -> None:
     """Update saved contexts whose administrator token derives from a rotated cluster secret."""
     from raftos.client import contexts
 
@@ -109,11 +109,11 @@ def renew(home: Home) -> None:
         if (credential is not None and credential.secret in outdated) or context.token in map(
             bytes.hex, former
         ):
-            now = home.administration()
+            now = home.admin_context()
             contexts.put(name, structs.replace(context, token=now.token, authority=now.authority), use=False)
 
 
-def remember(context: Context, *, name: str | None = None, use: bool = True) -> str:
+def save_context(context: Context, *, name: str | None = None, use: bool = True) -> str:
     """Save a context as `name`, by default its cluster's name, and return the name used.
 
     Raises Conflict if that name belongs to another cluster.

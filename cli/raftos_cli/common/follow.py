@@ -43,7 +43,7 @@ class Revision(click.ParamType[int]):
         return int(text)
 
 
-def told(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co | Bookmark]]:
+def read_updates(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co | Bookmark]]:
     """Yield a stream's batches of events and bookmarks. Interruptions are reported on stderr instead."""
     from raftos.client.following import Bookmark, Interruption
 

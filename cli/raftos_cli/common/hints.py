@@ -155,7 +155,7 @@ def hint_for_usage(command: str, option: str | None = None) -> str:
     return OPTIONS.get((command, option or "")) or HINTS["invalid"]["raftos"].format(command=command)
 
 
-def meant(path: str, word: str, known: Sequence[str]) -> str | None:
+def suggest_command(path: str, word: str, known: Sequence[str]) -> str | None:
     """Suggest a command for an unknown `word` after `path`, which may be a typo or another tool's name."""
     equivalent = EQUIVALENTS.get(f"{path} {word}") or next(
         (verb for verb in VERBS.get(word, ()) if verb in known), None

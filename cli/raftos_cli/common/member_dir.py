@@ -58,7 +58,7 @@ PLAN = "joining.json"
 Role = Literal["voter", "learner"]
 
 
-class Seat(msgspec.Struct):
+class MemberAddress(msgspec.Struct):
     """The id, name and addresses of a member on this host.
 
     `host` is the advertised name or address. A non-loopback host requires `tls`, and the daemon then listens
@@ -96,7 +96,7 @@ class Seat(msgspec.Struct):
         return Voter(self.id, self.name, self.peer_address, self.endpoint)
 
 
-class Plan(Seat, kw_only=True):
+class Plan(MemberAddress, kw_only=True):
     """A pending join. For a rejoin, `replaces` is the member id that the directory had before.
 
     With `purge`, the old member's data is deleted rather than moved aside.
@@ -163,7 +163,7 @@ class Home:
     def secret_file(self) -> Path:
         return self._shared_secret or self.folder / "secret"
 
-    def keeper(self) -> psutil.Process | None:
+    def supervisor(self) -> psutil.Process | None:
         """Return the running task supervisor of this node, or None. It can outlive the daemon."""
         import psutil
 
@@ -201,7 +201,7 @@ class Home:
 
     def configure(
         self,
-        member: Seat,
+        member: MemberAddress,
         *,
         cluster: str,
         cluster_id: str,
@@ -230,7 +230,7 @@ class Home:
         )
         return self._write(rejoin.with_storage_settings(config, self.folder))
 
-    def administration(self) -> Context:
+    def admin_context(self) -> Context:
         """Return an administrator's context for the cluster, derived from the secret in this directory.
 
         Raises InvalidInput if the directory contains no member.
@@ -364,7 +364,9 @@ class Home:
         )
         return self._with_ports(plan, port, peer_port)
 
-    def begin_anew(self, known: Config, role: Role, *, port: int | None = None, purge: bool = False) -> Plan:
+    def begin_rejoin(
+        self, known: Config, role: Role, *, port: int | None = None, purge: bool = False
+    ) -> Plan:
         """Persist a plan for the member `known` to rejoin under a new id, on the same host."""
         host, _, own_port = known.told_endpoint.partition("://")[2].rpartition(":")
         host = host.strip("[]")
@@ -417,16 +419,16 @@ class Home:
             return self._join(client, self._with_ports(plan))
         except (Conflict, InvalidInput, LimitReached) as error:
             if plan.replaces is None and not isinstance(error, Busy | NotEnabled):
-                self.settle()
+                self.discard_plan()
             raise
 
-    def settle(self) -> None:
+    def discard_plan(self) -> None:
         """Delete the join plan, once the caller has recorded the new member or the join was rejected."""
         (self.folder / PLAN).unlink(missing_ok=True)
 
     def _retire_data(self, plan: Plan, old_id: str) -> None:
         """Move aside or purge the data of the member being replaced, and remove its configuration."""
-        self.refuse_in_use()
+        self.check_not_in_use()
         if self.has_data or self.data.exists():  # `has_data` also unlocks an encrypted directory.
             if plan.purge:
                 shutil.rmtree(self.data)
@@ -459,7 +461,7 @@ class Home:
             joined=True,
         )
 
-    def moved_to(self, port: int, config: Config) -> Config:
+    def change_port(self, port: int, config: Config) -> Config:
         """Change the API port in the configuration durably. The daemon advertises it when it starts.
 
         Also replaces the peer port if another process has taken it. Does nothing if `port` is the current
@@ -469,7 +471,7 @@ class Home:
         peer_host, _, peer_port = config.peer_address.rpartition(":")
         if int(api_port) == port:
             return config
-        self.refuse_in_use("its port changes")
+        self.check_not_in_use("its port changes")
         with contextlib.ExitStack() as held:
             hold_port(held, 0, port)
             peer_address = f"{peer_host}:{hold_port(held, int(peer_port), None)}"
@@ -485,7 +487,7 @@ class Home:
         """Enable or disable tasks in the configuration durably, and return it."""
         return config if config.tasks == runs else self._write(msgspec.structs.replace(config, tasks=runs))
 
-    def brought_here(self, config: Config) -> Config:
+    def relocate(self, config: Config) -> Config:
         """Update the configuration's paths durably if the directory was moved, and return it.
 
         A move is detected when the secret is here but missing from its configured path. Paths that
@@ -528,7 +530,7 @@ class Home:
                         f"start --data-dir {place}` starts the original"
                     )
 
-    def refuse_in_use(self, before: str = "this member rejoins") -> None:
+    def check_not_in_use(self, before: str = "this member rejoins") -> None:
         if self.is_in_use():
             raise Conflict(f"a daemon uses {self.data}; stop it before {before}")
 
@@ -552,7 +554,7 @@ def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def give_up(client: Client, member_id: str) -> None:
+def force_remove(client: Client, member_id: str) -> None:
     """Force the removal of a member that will rejoin or never finished joining.
 
     Raises Conflict or NoQuorum, in which case nothing has changed.

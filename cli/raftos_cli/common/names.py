@@ -17,8 +17,8 @@ from raftos_cli.common.base import Invocation
 if TYPE_CHECKING:
     from raftos.client import Client
 
-PATIENCE_S = 0.25
-MOST_OFFERED = 100
+TIMEOUT_S = 0.25
+MAX_COMPLETIONS = 100
 
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
 
@@ -28,7 +28,7 @@ def from_cluster(fetch: Callable[[Client, str], Iterable[str]]) -> Complete:
 
     def complete(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
         try:
-            with ctx.ensure_object(Invocation).client(PATIENCE_S) as client:
+            with ctx.ensure_object(Invocation).client(TIMEOUT_S) as client:
                 return [name for name in fetch(client, incomplete) if name.startswith(incomplete)]
         except RaftosError:
             return []
@@ -38,7 +38,7 @@ def from_cluster(fetch: Callable[[Client, str], Iterable[str]]) -> Complete:
 
 @from_cluster
 def keys(client: Client, typed: str) -> Iterator[str]:
-    items = client.kv.list(typed, limit=MOST_OFFERED, keys_only=True, stale=True)
+    items = client.kv.list(typed, limit=MAX_COMPLETIONS, keys_only=True, stale=True)
     return (item.key for item in items)
 
 

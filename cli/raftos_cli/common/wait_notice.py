@@ -41,8 +41,8 @@ class Invocation(Protocol):
     def output(self) -> Output: ...
 
 
-PATIENCE_S = 1.0
-LOOK_S = 0.5
+PROBE_AFTER_S = 1.0
+PROBE_TIMEOUT_S = 0.5
 SHORTEST_S = 0.001
 """The minimum timer delay in seconds; a delay of 0 would cancel the timer."""
 
@@ -53,12 +53,12 @@ def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
     if sys.platform == "win32":  # Windows has no SIGALRM.
         yield
         return
-    if limit_s <= PATIENCE_S or threading.current_thread() is not threading.main_thread():
+    if limit_s <= PROBE_AFTER_S or threading.current_thread() is not threading.main_thread():
         yield
         return
     began_s = time.monotonic()
-    handler = signal.signal(signal.SIGALRM, lambda *_: _probe(run, limit_s - PATIENCE_S))
-    others_s, interval_s = signal.setitimer(signal.ITIMER_REAL, PATIENCE_S)
+    handler = signal.signal(signal.SIGALRM, lambda *_: _probe(run, limit_s - PROBE_AFTER_S))
+    others_s, interval_s = signal.setitimer(signal.ITIMER_REAL, PROBE_AFTER_S)
     try:
         yield
     finally:
@@ -84,7 +84,7 @@ def _probe(run: Invocation, left_s: float) -> None:
         why = "No member is running"
     else:
         try:
-            with Client(run.endpoints, context=run.context, timeout_s=LOOK_S) as client:
+            with Client(run.endpoints, context=run.context, timeout_s=PROBE_TIMEOUT_S) as client:
                 if client.status().leader is not None:
                     return  # The cluster is healthy; the request is just slow.
             why = "The cluster has no leader"
@@ -97,7 +97,7 @@ def _refuses(endpoint: str) -> bool:
     """Whether the endpoint refuses connections, which proves that no member listens there."""
     parts = urlsplit(endpoint)
     try:
-        socket.create_connection((parts.hostname or "", parts.port or 0), LOOK_S).close()
+        socket.create_connection((parts.hostname or "", parts.port or 0), PROBE_TIMEOUT_S).close()
     except ConnectionRefusedError:
         return True
     except OSError:

@@ -23,8 +23,8 @@ import msgspec
 from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Command, Duration, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
-from raftos_cli.dev.location import changing
-from raftos_cli.dev.members import client_of, refuse_stopped
+from raftos_cli.dev.location import locked_cluster
+from raftos_cli.dev.members import client_of, require_running
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -114,8 +114,8 @@ def chaos(run: Invocation, duration: float, seed: int | None) -> int:
     or out of order on any member.
     """
     seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311 - not security-sensitive
-    with changing(run) as cluster:
-        refuse_stopped(cluster)
+    with locked_cluster(run) as cluster:
+        require_running(cluster)
         if len(cluster.active) < MIN_MEMBERS or len(cluster.living()) < len(cluster.machines):
             raise Conflict(f"this needs at least {MIN_MEMBERS} members, all running; see `raftos dev status`")
         room = f"chaos-{seed}-{int(time.time())}"
@@ -240,13 +240,13 @@ def _verify(cluster: DevCluster, room: str, writers: Sequence[Writer]) -> Iterat
             [member.endpoint], context=cluster.record.cluster, timeout_s=RECOVERY_TIMEOUT_S
         ) as client:
             found = [(message.sequence, message.text or "") for message in client.chat.history(room)]
-        yield from (f"{member.name}: {violation}" for violation in judged(found, acknowledged))
+        yield from (f"{member.name}: {violation}" for violation in find_violations(found, acknowledged))
         if first is not None and found != first:
             yield f"{member.name} has a different history from {cluster.active[0].name}"
         first = first or found
 
 
-def judged(found: Sequence[tuple[int, str]], acknowledged: Mapping[str, int]) -> Iterator[str]:
+def find_violations(found: Sequence[tuple[int, str]], acknowledged: Mapping[str, int]) -> Iterator[str]:
     """Yield the violations in one member's history, given as (sequence, text) pairs."""
     places = {text: sequence for sequence, text in found}
     missing = [text for text, sequence in acknowledged.items() if places.get(text) != sequence]

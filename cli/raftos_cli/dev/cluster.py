@@ -40,7 +40,7 @@ from raftos.common.durable import DRAFT, write_file, write_json
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.security.keys import administrator, pin_of
-from raftos_cli.common.member_dir import Home, Seat, make_private_folder
+from raftos_cli.common.member_dir import Home, MemberAddress, make_private_folder
 from raftos_cli.common.ports import hold_port
 
 State = Literal["running", "paused", "dead", "removed"]
@@ -58,7 +58,7 @@ STOP_GRACE_S = 5.0
 POLL_S = 0.02
 
 
-class Member(Seat):
+class Member(MemberAddress):
     """A daemon in the record. `pid` and `started_s` (Unix time) are None while it is stopped."""
 
     pid: int | None = None
@@ -118,7 +118,7 @@ class DevCluster:
         try:
             write_file(cluster.secret_file, secrets.token_hex(SECRET_BYTES).encode())
             if os.environ.get("RAFTOS_DEV_TLS"):
-                cluster.speak_tls()
+                cluster.enable_tls()
             cluster.save()
         except BaseException:  # Clean up after any failure, including a full disk or Ctrl-C.
             cluster.purge()
@@ -174,7 +174,7 @@ class DevCluster:
         """The URLs of the active members' etcd gateways."""
         return [f"{member.scheme}://{member.host}:{member.etcd_port}" for member in self.active]
 
-    def speak_tls(self) -> None:
+    def enable_tls(self) -> None:
         """Enable TLS. It takes effect at the next start, which must include all members."""
         from raftos.security.certificates import Authority
 
@@ -222,7 +222,7 @@ class DevCluster:
     def has_lost_data(self, member: Member) -> bool:
         return member.begun and not self.home(member).has_data
 
-    def loss(self, member: Member) -> str:
+    def data_loss_message(self, member: Member) -> str:
         """Return the error message for a member that has lost its data."""
         return (
             f"{member.name} has lost its data, {self.home(member).data}; starting it empty could lose "
@@ -241,7 +241,7 @@ class DevCluster:
             member.begun = True
         return bool(begun)
 
-    def refuse_to_start(self, member: Member) -> None:
+    def check_startable(self, member: Member) -> None:
         """Raise Conflict, naming the command that fixes it, if the member cannot start."""
         if self.is_removed(member):
             raise Conflict(
@@ -254,7 +254,8 @@ class DevCluster:
             raise Conflict(f"{member.name} has not joined yet; `raftos dev {how}` finishes it")
         if self.has_lost_data(member):
             raise Conflict(
-                f"{self.loss(member)}; `raftos dev rejoin {member.number}` rejoins it with a new id"
+                f"{self.data_loss_message(member)}; `raftos dev rejoin {member.number}` rejoins it "
+                "with a new id"
             )
         if not home.config_file.exists():
             raise Conflict(
@@ -370,7 +371,7 @@ class DevCluster:
 
     def spawn(self, member: Member) -> None:
         """Start a member's daemon in a new session, and record it. Raises StartupError."""
-        with undisturbed():
+        with defer_signals():
             self._spawn(member)
 
     def _spawn(self, member: Member) -> None:
@@ -432,7 +433,7 @@ class DevCluster:
         self.kill(self._wait_dead(chosen, STOP_GRACE_S))
         if not keep_tasks:
             supervisors = [
-                supervisor for member in chosen if (supervisor := self.home(member).keeper()) is not None
+                supervisor for member in chosen if (supervisor := self.home(member).supervisor()) is not None
             ]
             for supervisor in supervisors:
                 with contextlib.suppress(psutil.NoSuchProcess):
@@ -489,7 +490,7 @@ class DevCluster:
 
 
 @contextlib.contextmanager
-def undisturbed() -> Iterator[None]:
+def defer_signals() -> Iterator[None]:
     """Defer SIGINT, SIGTERM and SIGHUP until the block ends, so that no process is left unrecorded."""
     if threading.current_thread() is not threading.main_thread():
         yield

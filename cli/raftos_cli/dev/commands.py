@@ -18,13 +18,13 @@ import click
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, print_table
-from raftos_cli.dev.location import Place, changing, refuse_running
+from raftos_cli.dev.location import Place, check_not_running, locked_cluster
 
 if TYPE_CHECKING:
     from raftos_cli.dev.cluster import DevCluster, Member
 
 START_TIMEOUT_S = 30.0
-MOST_MEMBERS = 9
+MAX_MEMBERS = 9
 
 dev = Group(
     "dev",
@@ -78,7 +78,7 @@ number_argument = click.argument("number", metavar="N", type=Number(), shell_com
     """,
 )
 @click.option(
-    "--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Number of members.  [default: 3]"
+    "--nodes", type=WholeNumber(1, MAX_MEMBERS), metavar="N", help="Number of members.  [default: 3]"
 )
 @click.option("--detach", is_flag=True, help="Return once the cluster accepts writes.")
 @click.option("--data-dir", metavar="D", type=click.Path(path_type=Path), help="Data directory.")
@@ -107,26 +107,28 @@ def start(
     from raftos_cli.dev import startup
 
     began = time.monotonic()
-    end_with_terminal()
+    interrupt_on_hangup()
     place = Place.of(run)
     with place.exclusively(run):
-        place.refuse_others(directory := place.directory(data_dir))
+        place.check_available(directory := place.directory(data_dir))
         cluster = prepare(place.name, directory, nodes, fresh=fresh)
         if tls:
-            cluster.speak_tls()
+            cluster.enable_tls()
         cluster.record.etcd |= etcd
-        place.take(cluster)
+        place.register(cluster)
         late = startup.bring_up(cluster, port, run.chosen_timeout_s or START_TIMEOUT_S)
-    stay(run, cluster, late, time.monotonic() - began, detach=detach)
+    show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
 
 
-def end_with_terminal() -> None:
+def interrupt_on_hangup() -> None:
     """Make SIGTERM and SIGHUP raise KeyboardInterrupt, so that closing the terminal acts like Ctrl-C."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
 
 
-def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float, *, detach: bool) -> None:
+def show_and_monitor(
+    run: Invocation, cluster: DevCluster, late: list[Member], took_s: float, *, detach: bool
+) -> None:
     """Show a started cluster and, unless `detach`, monitor it until Ctrl-C stops it.
 
     With `detach`, raises StartupError if a member has exited; the others keep running.
@@ -139,7 +141,7 @@ def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float
             if cluster.process(member) is not None:
                 run.output.say(f"{member.name} is not ready yet.")
         try:
-            startup.refuse_ended(cluster, *late)
+            startup.require_alive(cluster, *late)
         except StartupError as error:
             if detach:
                 raise
@@ -151,7 +153,7 @@ def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float
         if detach:
             raise
         run.output.say("\nStopping ...")
-        with changing(run) as present:
+        with locked_cluster(run) as present:
             end(run, present)
         run.output.say("Stopped.")
 
@@ -182,12 +184,14 @@ def status(run: Invocation) -> None:
 @pass_invocation
 def kill(run: Invocation, number: int) -> None:
     """Kill member N immediately (SIGKILL)."""
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
         was_alive = cluster.process(member) is not None
         cluster.kill([member])
     outcome = "is dead" if was_alive else "was not running"
-    tell(run, cluster, member, f"{member.name} {outcome}; `raftos dev restart {number}` starts it again.")
+    report_member(
+        run, cluster, member, f"{member.name} {outcome}; `raftos dev restart {number}` starts it again."
+    )
 
 
 @dev.command(
@@ -201,10 +205,10 @@ def kill(run: Invocation, number: int) -> None:
 @pass_invocation
 def pause(run: Invocation, number: int) -> None:
     """Pause member N (SIGSTOP)."""
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
         cluster.pause(member)
-    tell(run, cluster, member, f"{member.name} is paused; `raftos dev resume {number}` resumes it.")
+    report_member(run, cluster, member, f"{member.name} is paused; `raftos dev resume {number}` resumes it.")
 
 
 @dev.command(
@@ -217,10 +221,10 @@ def pause(run: Invocation, number: int) -> None:
 @pass_invocation
 def resume(run: Invocation, number: int) -> None:
     """Resume the paused member N (SIGCONT)."""
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
         cluster.resume(member)
-    tell(run, cluster, member, f"{member.name} is running.")
+    report_member(run, cluster, member, f"{member.name} is running.")
 
 
 @dev.command(
@@ -235,19 +239,19 @@ def restart(run: Invocation, number: int) -> None:
     """Restart member N with its data, or start it if it is stopped."""
     from raftos_cli.dev import startup
 
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
         if member in cluster.record.agents:
             cluster.stop([member], keep_tasks=True)
             cluster.start_agent(member)
             caught_up = True
         else:
-            cluster.refuse_to_start(member)
+            cluster.check_startable(member)
             cluster.stop([member], keep_tasks=True)
             cluster.spawn(member)
             caught_up = startup.wait_until_back(cluster, member, run.timeout_s)
     outcome = "is back" if caught_up else "is running, but has not caught up yet"
-    tell(run, cluster, member, f"{member.name} {outcome}.")
+    report_member(run, cluster, member, f"{member.name} {outcome}.")
 
 
 @dev.command(
@@ -289,7 +293,7 @@ def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
 @pass_invocation
 def stop(run: Invocation, purge: bool) -> None:
     """Stop all members and keep their data."""
-    with changing(run, half_made=True) as cluster:
+    with locked_cluster(run, half_made=True) as cluster:
         stopped = [member.name for member in cluster.living()]
         if purge:  # Delete before writing anything, because the disk may be full.
             cluster.stop(cluster.machines)
@@ -317,7 +321,7 @@ def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> Dev
         cluster = DevCluster.open(directory, half_made=fresh)
     except NotFound:
         return DevCluster.create(directory, size or 3, name=name)
-    refuse_running(cluster)
+    check_not_running(cluster)
     if fresh:
         cluster.purge()
         return DevCluster.create(directory, size or 3, name=name)
@@ -396,7 +400,7 @@ def _role(node: dict[str, Any], leader: str | None, learners: set[str]) -> str |
     return "learner" if node["name"] in learners else "follower"
 
 
-def tell(run: Invocation, cluster: DevCluster, member: Member, message: str) -> None:
+def report_member(run: Invocation, cluster: DevCluster, member: Member, message: str) -> None:
     """Print a member's status as JSON, or `message` for table output."""
     run.output.data(node_value(cluster, member), lambda: None)
     run.output.say(message)

@@ -86,7 +86,7 @@ class Place:
                 lock_file(lock.fileno(), wait=True)
             yield
 
-    def refuse_others(self, directory: Path) -> None:
+    def check_available(self, directory: Path) -> None:
         """Raise Conflict if this cluster is running, or if its name belongs to a cluster elsewhere."""
         try:
             there = self.current(half_made=True)
@@ -97,14 +97,14 @@ class Place:
                     f"--context NAME, or remove the other with `raftos context rm {self.name}`"
                 ) from None
             return
-        refuse_running(there)
+        check_not_running(there)
         if there.directory != directory:
             raise Conflict(
                 f"the context {self.name!r} belongs to the dev cluster in {there.directory}; choose another "
                 "name with --context NAME, or delete the other with `raftos dev stop --purge`"
             )
 
-    def take(self, cluster: DevCluster) -> None:
+    def register(self, cluster: DevCluster) -> None:
         """Register the cluster's directory under this name."""
         write_file(self.pointer, f"{cluster.directory}\n".encode())
 
@@ -114,14 +114,14 @@ class Place:
 
 
 @contextmanager
-def changing(run: Invocation, *, half_made: bool = False) -> Iterator[DevCluster]:
+def locked_cluster(run: Invocation, *, half_made: bool = False) -> Iterator[DevCluster]:
     """Lock and yield the dev cluster that this invocation acts on. Raises NotFound, Conflict."""
     place = Place.of(run)
     with place.exclusively(run):
         yield place.current(half_made=half_made)
 
 
-def refuse_running(cluster: DevCluster) -> None:
+def check_not_running(cluster: DevCluster) -> None:
     """Raise Conflict if any member of the cluster is running."""
     if living := cluster.living():
         raise Conflict(

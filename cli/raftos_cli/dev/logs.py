@@ -91,7 +91,7 @@ def alarm(line: str) -> str | None:
     return _format_event(fields)
 
 
-def last_words(file: Path) -> str:
+def last_message(file: Path) -> str:
     """Return the last message in a daemon's log, which explains why it exited."""
     lines = [line for line in last_lines(file, 20) if line.strip()]
     if not lines:

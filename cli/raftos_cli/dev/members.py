@@ -19,9 +19,9 @@ from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, RaftosErro
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.common.member_dir import Role, give_up
-from raftos_cli.dev.commands import MOST_MEMBERS, number_argument, show, tell
-from raftos_cli.dev.location import Place, changing
+from raftos_cli.common.member_dir import Role, force_remove
+from raftos_cli.dev.commands import MAX_MEMBERS, number_argument, report_member, show
+from raftos_cli.dev.location import Place, locked_cluster
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -52,8 +52,8 @@ def add(run: Invocation, learner: bool, agent: bool) -> None:
     """
     if agent and learner:
         raise InvalidInput("an agent cannot be a learner; omit --learner")
-    with changing(run) as cluster:
-        refuse_stopped(cluster)
+    with locked_cluster(run) as cluster:
+        require_running(cluster)
         require_joinable(cluster.endpoints, cluster.record.cluster, run.timeout_s)
         if agent:
             added = _add_agent(run, cluster)
@@ -92,14 +92,14 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
     """
     member = Place.of(run).current().member(number)
     confirm(f"Remove {member.name} from the cluster permanently?", yes=yes)
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
         if member in cluster.record.agents:
             _remove_agent(run, cluster, member)
             run.output.say(f"{member.name} is removed.")
             return
         if not cluster.is_removed(member) or cluster.home(member).is_joining:
-            refuse_stopped(cluster)
+            require_running(cluster)
             with client_of(cluster, member, run.timeout_s) as client:
                 _remove_member(cluster, client, member, force=force)
         cluster.stop([member])
@@ -155,7 +155,7 @@ def _remove_member(cluster: DevCluster, client: Client, member: Member, *, force
         client.members.remove(member.id, force=force)
         return
     for member_id in dict.fromkeys((member.id, plan.id)):
-        give_up(client, member_id)
+        force_remove(client, member_id)
 
 
 @click.command(
@@ -180,13 +180,13 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
     cluster = Place.of(run).current()
     if cluster.process(member := cluster.member(number)) is not None:
         confirm(f"{member.name} is running; discard its data?", yes=yes)
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
-        refuse_stopped(cluster, but=member)
+        require_running(cluster, but=member)
         home = cluster.home(member)
         if home.plan() is None:
             with client_of(cluster, member, run.timeout_s) as client:
-                give_up(client, member.id)
+                force_remove(client, member.id)
             cluster.stop([member])
             role: Role = "learner" if learner else "voter"
             home.begin(member.name, role, tls=member.tls, replaces=member.id, purge=purge)
@@ -221,7 +221,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
     cluster = Place.of(run).current()
     _check_recoverable(cluster, cluster.member(number))
     name = _confirm_name(cluster, cluster.member(number), answer)
-    with changing(run) as cluster:
+    with locked_cluster(run) as cluster:
         member = cluster.member(number)
         _check_recoverable(cluster, member)
         with _stopped(cluster, member), _others_removed(cluster, member):
@@ -229,7 +229,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
         _refresh(cluster)
         cluster.spawn(member)
         startup.wait_until_back(cluster, member, run.timeout_s)
-    tell(
+    report_member(
         run,
         cluster,
         member,
@@ -242,9 +242,9 @@ def _confirm_name(cluster: DevCluster, member: Member, answer: str | None) -> st
 
     Raises InvalidInput for a wrong name, Abort if the prompt is cancelled.
     """
-    from raftos_cli.recover import refuse_unasked
+    from raftos_cli.recover import require_confirmation
 
-    refuse_unasked(answer)
+    require_confirmation(answer)
     name = cluster.record.cluster
     if answer is None:
         click.echo(
@@ -322,9 +322,9 @@ def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
     """Plan and record a new member. Raises Conflict if the cluster already has MAX_MEMBERS."""
     from raftos_cli.dev.cluster import Member
 
-    if len(cluster.members) >= MOST_MEMBERS:
+    if len(cluster.members) >= MAX_MEMBERS:
         raise Conflict(
-            f"a local cluster has at most {MOST_MEMBERS} members; remove one with `raftos dev remove N`"
+            f"a local cluster has at most {MAX_MEMBERS} members; remove one with `raftos dev remove N`"
         )
     taken = {each.name for each in client.members.show().items}
     first = max(member.number for member in cluster.machines) + 1
@@ -351,18 +351,20 @@ def join_member(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
         member.api_port = int(config.api_address.rpartition(":")[2])
         member.peer_port = int(config.peer_address.rpartition(":")[2])
         cluster.enter(member)
-        home.settle()
+        home.discard_plan()
         _refresh(cluster)
         if cluster.process(member) is None:
             cluster.spawn(member)
-        return _arrived(cluster, client, member, plan.role, deadline)
+        return _wait_until_joined(cluster, client, member, plan.role, deadline)
 
 
-def _arrived(cluster: DevCluster, client: Client, member: Member, role: Role, deadline: float) -> bool:
+def _wait_until_joined(
+    cluster: DevCluster, client: Client, member: Member, role: Role, deadline: float
+) -> bool:
     from raftos_cli.dev import startup
 
     while not (arrived := _has_role(client, member, role) and startup.has_caught_up(cluster, member)):
-        startup.refuse_ended(cluster, member)
+        startup.require_alive(cluster, member)
         if time.monotonic() > deadline:
             break
         time.sleep(POLL_S)
@@ -397,7 +399,7 @@ def client_of(cluster: DevCluster, member: Member | None, timeout_s: float) -> C
     return Client([each.endpoint for each in listed], context=cluster.record.cluster, timeout_s=timeout_s)
 
 
-def refuse_stopped(cluster: DevCluster, *, but: Member | None = None) -> None:
+def require_running(cluster: DevCluster, *, but: Member | None = None) -> None:
     """Raise NotReady unless a member other than `but` is running."""
     if not any(member is not but for member in cluster.living()):
         raise NotReady(

@@ -13,7 +13,7 @@ from raftos_cli.common.offline import run_offline
 from raftos_cli.dev import commands as dev
 from raftos_cli.dev import startup
 from raftos_cli.dev.cluster import DevCluster, is_unused
-from raftos_cli.dev.location import Place, changing
+from raftos_cli.dev.location import Place, locked_cluster
 
 
 def restore_cluster(
@@ -26,12 +26,12 @@ def restore_cluster(
     place = Place.of(run)
     directory = place.directory(data_dir)
     began = time.monotonic()
-    dev.end_with_terminal()
+    dev.interrupt_on_hangup()
     with place.exclusively(run):
         cluster = _restore_members(_create(place, directory, size), file, *["--paused"] * paused)
-        place.take(cluster)
+        place.register(cluster)
         late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
-    dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
+    dev.show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
 
 
 def restore_backup(
@@ -48,24 +48,24 @@ def restore_backup(
     place = Place.of(run)
     directory = place.directory(data_dir)
     began = time.monotonic()
-    dev.end_with_terminal()
+    dev.interrupt_on_hangup()
     with place.exclusively(run):
         if cluster := _unfinished(place, directory, backup_id):
             cluster.stop(cluster.machines)
-            place.refuse_others(directory)
+            place.check_available(directory)
         else:
             cluster = _create(place, directory, size)
             cluster.record.pending_backup = backup_id
             _restore_members(cluster, state_file)
-        place.take(cluster)
+        place.register(cluster)
         late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     local = Invocation(run)
     local.given["context"] = place.name
     send_contents(local)
-    with changing(local) as current:
+    with locked_cluster(local) as current:
         current.record.pending_backup = ""
         current.save()
-    dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
+    dev.show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
 
 
 def _unfinished(place: Place, directory: Path, backup_id: str) -> DevCluster | None:
@@ -79,7 +79,7 @@ def _unfinished(place: Place, directory: Path, backup_id: str) -> DevCluster | N
 
 
 def _create(place: Place, directory: Path, size: int) -> DevCluster:
-    place.refuse_others(directory)
+    place.check_available(directory)
     _clear(place, directory)
     return DevCluster.create(directory, size, name=place.name, restoring=True)
 

@@ -23,9 +23,9 @@ from raftos.errors import NotFound, NotReady, RaftosError, StartupError
 from raftos.security.tls import trusting
 from raftos_cli.common.ports import LOOPBACK
 from raftos_cli.dev.cluster import POLL_S, DevCluster, Member, State
-from raftos_cli.dev.logs import Follower, alarm, last_words
+from raftos_cli.dev.logs import Follower, alarm, last_message
 
-ASK_TIMEOUT_S = 0.5
+PROBE_TIMEOUT_S = 0.5
 LAGGARDS_S = 3.0
 """Seconds to wait for the remaining members once the cluster accepts writes."""
 CATCH_UP_S = 5.0
@@ -36,7 +36,7 @@ NO_MAJORITY = (
 )
 
 
-def ask(cluster: DevCluster, member: Member, path: str) -> bytes | None:
+def probe(cluster: DevCluster, member: Member, path: str) -> bytes | None:
     """GET `path` from one member and return the body; None on an error or a status other than 200."""
     access = cluster.context()
     connection = connect(member, access.authority)
@@ -51,7 +51,7 @@ def ask(cluster: DevCluster, member: Member, path: str) -> bytes | None:
     return body if response.status == 200 else None
 
 
-def connect(member: Member, authority: str, timeout_s: float = ASK_TIMEOUT_S) -> http.client.HTTPConnection:
+def connect(member: Member, authority: str, timeout_s: float = PROBE_TIMEOUT_S) -> http.client.HTTPConnection:
     """Return a connection to one member. It is opened by the first request."""
     if not member.tls:
         return http.client.HTTPConnection(LOOPBACK, member.api_port, timeout=timeout_s)
@@ -60,7 +60,7 @@ def connect(member: Member, authority: str, timeout_s: float = ASK_TIMEOUT_S) ->
 
 
 def is_ready(cluster: DevCluster, member: Member) -> bool:
-    return ask(cluster, member, "/readyz") is not None
+    return probe(cluster, member, "/readyz") is not None
 
 
 class Leader(msgspec.Struct, frozen=True):
@@ -70,7 +70,7 @@ class Leader(msgspec.Struct, frozen=True):
     term: int
 
 
-class Seen(msgspec.Struct, frozen=True):
+class NodeStatus(msgspec.Struct, frozen=True):
     id: str
     name: str
     role: str | None
@@ -82,13 +82,13 @@ class Status(msgspec.Struct, frozen=True):
     """The fields used from the `/v1/status` response."""
 
     commit_index: int
-    nodes: list[Seen]
+    nodes: list[NodeStatus]
 
 
 def leader_of(cluster: DevCluster) -> str | None:
     """Return the leader's name according to the member with the highest term; None if it is not running."""
     running = {member.name: member for member in cluster.members if cluster.state(member) == "running"}
-    bodies = [ask(cluster, member, "/v1/leader") for member in running.values()]
+    bodies = [probe(cluster, member, "/v1/leader") for member in running.values()]
     views = [msgspec.json.decode(body, type=Leader) for body in bodies if body is not None]
     newest = max(views, key=lambda view: view.term, default=None)
     return newest.leader if newest and newest.leader in running else None
@@ -97,7 +97,7 @@ def leader_of(cluster: DevCluster) -> str | None:
 def learners_of(cluster: DevCluster) -> set[str]:
     """Return the learners' names according to the first member that responds; empty if none does."""
     for member in cluster.members:
-        if cluster.state(member) == "running" and (body := ask(cluster, member, "/v1/status")) is not None:
+        if cluster.state(member) == "running" and (body := probe(cluster, member, "/v1/status")) is not None:
             nodes = msgspec.json.decode(body, type=Status).nodes
             return {node.name for node in nodes if node.role == "learner"}
     return set()
@@ -148,7 +148,7 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
             )
         write_once(cluster, deadline)
     except RaftosError as error:  # If members have exited, report that as the cause.
-        if ended := ended_of(cluster):
+        if ended := exited_members(cluster):
             raise StartupError(f"{_exit_reasons(cluster, ended)}; {NO_MAJORITY}") from error
         raise
     late = _not_ready(cluster, time.monotonic() + LAGGARDS_S, enough=len(cluster.active))
@@ -162,7 +162,7 @@ def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Mem
     """Wait until `enough` members, or all running ones, are ready; return the rest. Raises StartupError."""
     while True:
         require_quorum(cluster)
-        running = len(cluster.active) - len(ended_of(cluster))
+        running = len(cluster.active) - len(exited_members(cluster))
         late = [member for member in cluster.active if not is_ready(cluster, member)]
         if len(cluster.active) - len(late) >= min(enough, running) or time.monotonic() > deadline:
             return late
@@ -171,17 +171,17 @@ def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Mem
 
 def require_quorum(cluster: DevCluster) -> None:
     """Raise StartupError if too many members have exited for a quorum, whichever later joiners vote."""
-    ended = ended_of(cluster)
+    ended = exited_members(cluster)
     voters = [each for each in cluster.active if not (each.joined and each in ended)]
     if ended and 2 * (len(cluster.active) - len(ended)) <= len(voters):
         raise StartupError(_exit_reasons(cluster, ended))
 
 
-def ended_of(cluster: DevCluster) -> list[Member]:
+def exited_members(cluster: DevCluster) -> list[Member]:
     return [member for member in cluster.active if cluster.process(member) is None]
 
 
-def refuse_ended(cluster: DevCluster, *members: Member) -> None:
+def require_alive(cluster: DevCluster, *members: Member) -> None:
     """Raise StartupError, suggesting a rejoin, if any of the members has exited."""
     if ended := [member for member in members if cluster.process(member) is None]:
         commands = " and ".join(f"`raftos dev rejoin {member.number}`" for member in ended)
@@ -193,9 +193,9 @@ def refuse_ended(cluster: DevCluster, *members: Member) -> None:
 def _exit_reasons(cluster: DevCluster, members: list[Member]) -> str:
     """Return a message that explains why each of the members is not running."""
     return "; ".join(
-        cluster.loss(member)
+        cluster.data_loss_message(member)
         if cluster.has_lost_data(member)
-        else f"{member.name} exited during startup: {last_words(cluster.home(member).log_file)}"
+        else f"{member.name} exited during startup: {last_message(cluster.home(member).log_file)}"
         for member in members
     )
 
@@ -225,14 +225,14 @@ def wait_until_back(cluster: DevCluster, member: Member, timeout_s: float) -> bo
     Returns False if it runs but does not catch up, as without a quorum. Raises StartupError, NotReady.
     """
     deadline = time.monotonic() + timeout_s
-    while ask(cluster, member, "/livez") is None:
-        refuse_ended(cluster, member)
+    while probe(cluster, member, "/livez") is None:
+        require_alive(cluster, member)
         if time.monotonic() > deadline:
             raise NotReady(f"{member.name} is running but did not respond within {timeout_s:g} s")
         time.sleep(POLL_S)
     caught_up = _catches_up(cluster, member)
     cluster.note_begun()
-    refuse_ended(cluster, member)  # It exits if it learns that it was removed.
+    require_alive(cluster, member)  # It exits if it learns that it was removed.
     return caught_up
 
 
@@ -246,7 +246,7 @@ def _catches_up(cluster: DevCluster, member: Member) -> bool:
         return False
     deadline = time.monotonic() + CATCH_UP_S
     while not (caught_up := has_caught_up(cluster, member)) and time.monotonic() < deadline:
-        refuse_ended(cluster, member)
+        require_alive(cluster, member)
         time.sleep(POLL_S)
     return caught_up
 
@@ -258,7 +258,7 @@ def has_caught_up(cluster: DevCluster, member: Member) -> bool:
 
 
 def _sees_caught_up(cluster: DevCluster, observer: Member, member: Member) -> bool:
-    if (body := ask(cluster, observer, "/v1/status")) is None:
+    if (body := probe(cluster, observer, "/v1/status")) is None:
         return False
     status = msgspec.json.decode(body, type=Status)
     return any(

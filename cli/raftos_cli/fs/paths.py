@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
 from raftos.errors import Conflict, InvalidInput, NotFound
-from raftos_cli.common.names import MOST_OFFERED, from_cluster
+from raftos_cli.common.names import MAX_COMPLETIONS, from_cluster
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -87,6 +87,6 @@ def remote_paths(client: Client, typed: str) -> Iterator[str]:
     """Yield the remote paths that could complete `typed`."""
     folder = typed[: typed.rfind("/") + 1]
     for number, entry in enumerate(client.files.ls(remote(folder), stale=True)):
-        if number == MOST_OFFERED:
+        if number == MAX_COMPLETIONS:
             return
         yield f"{folder}{entry.name}{'/' if entry.kind == 'folder' else ''}"

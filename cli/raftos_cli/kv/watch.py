@@ -17,7 +17,7 @@ import click
 
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Invocation, Text, pass_invocation
-from raftos_cli.common.follow import Revision, told
+from raftos_cli.common.follow import Revision, read_updates
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import one_line
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -56,7 +56,7 @@ def watch(ctx: click.Context, run: Invocation, key: str, prefix: bool, since: in
 
     words = words_of(ctx)
     with run.client() as client, client.kv.watch(key, prefix=prefix, since=since, values=True) as stream:
-        for updates in told(run, stream):
+        for updates in read_updates(run, stream):
             for change in updates:
                 if isinstance(change, Bookmark):
                     continue

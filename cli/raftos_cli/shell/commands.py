@@ -65,7 +65,7 @@ def _run_prompt(run: Invocation, prompt: Prompt) -> None:
     code = 0
     while True:
         try:
-            words = parsed(prompt.ask(code))
+            words = parse_line(prompt.ask(code))
             if words in EXIT_COMMANDS:
                 return
             code = execute(run, words) if words else code
@@ -83,7 +83,7 @@ def _run_script(run: Invocation) -> int:
     # Read one line at a time, leaving the rest for a command that reads stdin itself.
     for line in read_lines(sys.stdin.buffer, MAX_LINE_BYTES, keep_bytes=True):
         try:
-            words = parsed(line)
+            words = parse_line(line)
         except ValueError as error:
             last = _report_parse_error(run, error)
             continue
@@ -95,7 +95,7 @@ def _run_script(run: Invocation) -> int:
     return last
 
 
-def parsed(line: str) -> list[str]:
+def parse_line(line: str) -> list[str]:
     """Split a line into words, dropping a leading `raftos`. A comment has none. Raises ValueError."""
     words = [] if line.lstrip().startswith("#") else shlex.split(line)
     return words[1:] if words[:1] == ["raftos"] else words

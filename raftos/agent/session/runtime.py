@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
 from raftos.agent.attempts import GRACE_S, Allocation, attempt_of
-from raftos.agent.exec import SESSION, Session
+from raftos.agent.exec import EXEC_PREFIX, Session
 from raftos.agent.session import tmux
 from raftos.agent.stream import UNREAD_S, SocketStream, Stream
 from raftos.agent.supervisor.run import Order
@@ -119,7 +119,7 @@ class SessionRuntime:
         assert self._taken.account is not None
         # A tmux client is outside the session's cgroup and can be told to run programs, so it is limited too.
         order = Order(
-            f"{SESSION}{secrets.token_hex(8)}",
+            f"{EXEC_PREFIX}{secrets.token_hex(8)}",
             list(argv),
             variables,
             folder=self._taken.folder,

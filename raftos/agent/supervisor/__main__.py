@@ -140,15 +140,15 @@ def clean_up(record: Record) -> None:
     unfinished = [known for known in record.known.values() if "end" not in known]
     boot = procfs.boot_id()
     ungrouped = [known for known in unfinished if known["boot"] == boot and known["kind"] == Tree.kind]
-    for process in procfs.everybody() if ungrouped else ():
-        if any(is_of(process, known) for known in ungrouped):
-            procfs.end_exactly(process.pid, process.started_ticks)
+    for process in procfs.all_processes() if ungrouped else ():
+        if any(belongs_to_command(process, known) for known in ungrouped):
+            procfs.kill_exact(process.pid, process.started_ticks)
     now_ms = time.time_ns() // 1_000_000
     for known in unfinished:
         record.remember({"run": known["run"], "end": lost(now_ms)})
 
 
-def is_of(process: procfs.Seen, known: dict[str, Any]) -> bool:
+def belongs_to_command(process: procfs.ProcessStat, known: dict[str, Any]) -> bool:
     """Whether a process is the main process of a recorded command, or carries that command's mark."""
     return (process.pid, process.started_ticks) == (known.get("pid"), known.get("ticks")) or (
         procfs.belongs_to(process.pid, known["uid"])

@@ -57,7 +57,7 @@ class Commands:
         self._measured_s = 0.0
 
     @property
-    def at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         return not self.runs and not self._emptying
 
     # Starting commands.
@@ -146,7 +146,7 @@ class Commands:
             self._watch(read, partial(self._copy, run, stream, read))
         if not run.apply_limits() and run.order.enforced:
             run.stop("unenforced", boot_s(), 0.0)
-        process = procfs.seen(run.pid)
+        process = procfs.read_stat(run.pid)
         ticks = None if process is None else process.started_ticks
         self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})
         self._notify(name)
@@ -177,7 +177,7 @@ class Commands:
                 if pid == 0:
                     return
                 if (run := self._by_pid.pop(pid, None)) is not None:
-                    run.first_ended(status, used, boot_s())
+                    run.on_main_exit(status, used, boot_s())
                     self._finish_if_drained(run)
 
     def _finish_if_drained(self, run: Run) -> None:

@@ -360,12 +360,12 @@ class Branch:
 
     def pids(self) -> list[int]:
         first = [] if self.first is None else [self.first]
-        return procfs.with_descendants([*first, *self._tree.strays(self.mark)])
+        return procfs.with_descendants([*first, *self._tree.orphans_of(self.mark)])
 
     def kill(self) -> None:
         # Parents are killed first. Children forked meanwhile become orphans, found in the next round.
         for _ in range(100):
-            pids = [pid for pid in self.pids() if (found := procfs.seen(pid)) and found.state != "Z"]
+            pids = [pid for pid in self.pids() if (found := procfs.read_stat(pid)) and found.state != "Z"]
             if not pids:
                 return
             for pid in pids:
@@ -397,7 +397,7 @@ class Tree:
         branch = self._branches[mark] = Branch(self, mark)
         return branch
 
-    def strays(self, mark: str) -> list[int]:
+    def orphans_of(self, mark: str) -> list[int]:
         """The orphans of one command. Unmarked orphans count too if it is the only command."""
         firsts = {branch.first for branch in self._branches.values()} | self.spared
         orphans = [pid for pid in procfs.children(os.getpid()) if pid not in firsts]

@@ -50,7 +50,7 @@ MAX_UNREAD_BYTES = 16 * 1024 * 1024
 """A client with more unread bytes than this is disconnected; it receives the full state on reconnecting."""
 LAST_GRACE_S = 2.0
 """The grace period of all commands when the supervisor itself receives SIGTERM."""
-PATIENCE_S = 10.0
+CONNECT_TIMEOUT_S = 10.0
 """How long a new supervisor waits for its agent to connect before exiting."""
 RENEWER_DELAY_S = 1.0
 """How long a command must run before the supervisor starts a lease renewer."""
@@ -118,7 +118,7 @@ class Supervisor:
     ) -> None:
         self._listener = listener
         self._record = record
-        self._due = due
+        self._publish_deadline = due
         self._selector = selectors.DefaultSelector()
         self._commands = Commands(self._selector, record, containment, self._notify)
         self._peers: set[Peer] = set()
@@ -132,7 +132,7 @@ class Supervisor:
         """Queued messages. One is handled per iteration, so that slow starts do not delay lease checks."""
         self._next_s = 0.0
         self._ending = False
-        self._expects_until_s = boot_s() + PATIENCE_S
+        self._expects_until_s = boot_s() + CONNECT_TIMEOUT_S
 
     def run(self) -> None:
         """Run until no commands and no clients remain. SIGTERM stops the commands, then ends the loop."""
@@ -166,7 +166,7 @@ class Supervisor:
         if self._peers:
             self._expects_until_s = 0.0
         has_clients = not self._ending and (bool(self._peers) or boot_s() < self._expects_until_s)
-        return has_clients or not self._commands.at_rest
+        return has_clients or not self._commands.is_idle
 
     def _wake(self, woken: socket.socket) -> None:
         woken.recv(READ_BYTES)
@@ -191,7 +191,7 @@ class Supervisor:
 
     def _update_deadline(self) -> None:
         end_s = self._commands.first_lease_end_s()
-        self._due(0.0 if end_s is None else end_s + LATE_S)
+        self._publish_deadline(0.0 if end_s is None else end_s + LATE_S)
 
     # Client connections.
 

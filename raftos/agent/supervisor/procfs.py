@@ -19,7 +19,7 @@ _OCTAL = re.compile(r"\\([0-7]{3})")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-class Seen(NamedTuple):
+class ProcessStat(NamedTuple):
     """A snapshot of one process from /proc/PID/stat."""
 
     pid: int
@@ -33,15 +33,15 @@ def boot_id() -> str:
     return read("/proc/sys/kernel/random/boot_id").strip()
 
 
-def seen(pid: int) -> Seen | None:
+def read_stat(pid: int) -> ProcessStat | None:
     """Read fields 3 and 22 of proc_pid_stat(5), counting from after the name, which may contain anything."""
     fields = read(f"/proc/{pid}/stat").rpartition(")")[2].split()
-    return Seen(pid, fields[0], int(fields[19])) if fields else None
+    return ProcessStat(pid, fields[0], int(fields[19])) if fields else None
 
 
-def everybody() -> Iterator[Seen]:
+def all_processes() -> Iterator[ProcessStat]:
     for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and (process := seen(int(entry.name))) is not None:
+        if entry.name.isdigit() and (process := read_stat(int(entry.name))) is not None:
             yield process
 
 
@@ -83,13 +83,13 @@ def belongs_to(pid: int, user: int) -> bool:
         return False
 
 
-def end_exactly(pid: int, started_ticks: int) -> None:
+def kill_exact(pid: int, started_ticks: int) -> None:
     """Kill the process with this pid and start time, unless the pid has been reused."""
     with suppress(OSError):
         handle = os.pidfd_open(pid)
         try:
             # The pidfd refers to one process, so the pid cannot be reused between check and signal.
-            if (found := seen(pid)) is not None and found.started_ticks == started_ticks:
+            if (found := read_stat(pid)) is not None and found.started_ticks == started_ticks:
                 signal.pidfd_send_signal(handle, signal.SIGKILL)
         finally:
             os.close(handle)

@@ -203,7 +203,7 @@ class Run:
             self._reason = self._reason or "memory_limit"
             self.group.kill()
 
-    def first_ended(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
+    def on_main_exit(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
         """Handle the exit of the main process: kill the remaining processes and record the usage."""
         self.group.first = None  # The pid may be reused from now on.
         self.group.kill()

@@ -28,7 +28,7 @@ T = TypeVar("T")
 SUFFIX = "_base64"
 MAX_PARAMETERS = 32
 
-Inward = Callable[[Any], Any]
+BytesConverter = Callable[[Any], Any]
 """Converts the text and base64 forms of bytes fields in a decoded JSON value, in place, and returns it."""
 
 
@@ -78,7 +78,7 @@ def typed(value: dict[str, Any], kind: type[T], *, from_text: bool = False) -> T
         raise InvalidInput(_error_message(error)) from None
 
 
-def unpacked(body: bytes, kind: type[T]) -> T:
+def decode_msgpack(body: bytes, kind: type[T]) -> T:
     """Decode a msgpack body as `kind`. Raises InvalidInput."""
     try:
         return msgspec.msgpack.decode(body, type=kind)
@@ -107,11 +107,11 @@ def _error_message(error: msgspec.ValidationError) -> str:
 
 
 @cache
-def _bytes_converter(kind: type) -> Inward | None:
+def _bytes_converter(kind: type) -> BytesConverter | None:
     return _build_converter(inspect.type_info(kind))
 
 
-def _build_converter(info: inspect.Type) -> Inward | None:
+def _build_converter(info: inspect.Type) -> BytesConverter | None:
     """Return the converter for the bytes fields of this type, or None if the type has none."""
     match info:
         case inspect.Metadata(type=described):
@@ -136,7 +136,7 @@ def _holds_bytes(info: inspect.Type) -> bool:
             return isinstance(info, inspect.BytesType)
 
 
-def _struct_converter(fields: dict[str, inspect.Type]) -> Inward | None:
+def _struct_converter(fields: dict[str, inspect.Type]) -> BytesConverter | None:
     direct = [(name, name + SUFFIX) for name, info in fields.items() if _holds_bytes(info)]
     nested = {name: converter for name, info in fields.items() if (converter := _build_converter(info))}
     if not direct and not nested:
@@ -154,16 +154,16 @@ def _struct_converter(fields: dict[str, inspect.Type]) -> Inward | None:
     return convert
 
 
-def _list_converter(converter: Inward | None) -> Inward | None:
+def _list_converter(converter: BytesConverter | None) -> BytesConverter | None:
     if converter is None:
         return None
     return lambda value: [converter(item) for item in value] if isinstance(value, list) else value
 
 
-def _union_converter(types: Iterable[inspect.Type]) -> Inward | None:
+def _union_converter(types: Iterable[inspect.Type]) -> BytesConverter | None:
     """Return a union's converter. It dispatches on the tag, as a field may be bytes in only one variant."""
-    tagged: dict[tuple[str, str], Inward] = {}
-    others: list[Inward] = []
+    tagged: dict[tuple[str, str], BytesConverter] = {}
+    others: list[BytesConverter] = []
     for each in types:
         converter = _build_converter(each)
         if converter is None:

@@ -24,8 +24,8 @@ import httptools
 import msgspec
 import structlog
 
-from raftos.api.http.request_body import Intake
-from raftos.api.http.responses import Block, Outlet, Response, StreamAnswer, TookTooLong, error_answer
+from raftos.api.http.request_body import BodyStream
+from raftos.api.http.responses import Block, Outlet, RequestTimeout, Response, StreamResponse, error_response
 from raftos.config import remote_host
 from raftos.errors import InvalidInput, RaftosError, TooLarge
 from raftos.rpc.base import NOBODY, Identity
@@ -66,7 +66,7 @@ class Request(msgspec.Struct):
     head: bytes = b""
     remote: str = ""
     """The client's address."""
-    intake: Intake | None = None
+    intake: BodyStream | None = None
     """The streamed body of a PUT."""
 
     def header(self, name: bytes) -> str | None:
@@ -99,7 +99,7 @@ class Connection(asyncio.Protocol):
         self._shortcut = shortcut
         self._on_fast_path = False
         """Whether a request is in flight on the fast path."""
-        self._held = b""
+        self._deferred_input = b""
         """Bytes received while a request was in flight on the fast path."""
         self._parsing = False
         """Whether the parser is in the middle of a request."""
@@ -120,7 +120,7 @@ class Connection(asyncio.Protocol):
         self.remote = ""
         """The client's address."""
         self._in_body = False
-        self._intake: Intake | None = None
+        self._intake: BodyStream | None = None
         """The request body being parsed, if its handler streams it."""
         self._steps = 0
         """Counts starts and ends of headers and bodies. A client that trickles bytes does not advance it."""
@@ -156,7 +156,7 @@ class Connection(asyncio.Protocol):
         if self._ending:
             return
         if self._on_fast_path:
-            self._held += data
+            self._deferred_input += data
             self._transport.pause_reading()
             return
         if self._shortcut is not None and self._try_fast_path(data, self._shortcut):
@@ -188,7 +188,7 @@ class Connection(asyncio.Protocol):
             self._steps += self._on_fast_path
         return self._on_fast_path
 
-    def _stream_rest_of_body(self, intake: Intake) -> None:
+    def _stream_rest_of_body(self, intake: BodyStream) -> None:
         """Let `intake` read the rest of the body directly, and reset the parser for the next request."""
         self._transport.pause_reading()
         intake.take_over(self._transport, self)
@@ -206,17 +206,17 @@ class Connection(asyncio.Protocol):
         self._unsent = _Progress(0, 0.0)
         if self._ending:
             self._transport.close()
-        elif self._held:
-            held, self._held = self._held, b""
+        elif self._deferred_input:
+            held, self._deferred_input = self._deferred_input, b""
             self._transport.resume_reading()
             self.data_received(held)
 
-    def turn_away(self, error: RaftosError) -> None:
+    def reject_and_close(self, error: RaftosError) -> None:
         """Respond to the first request with `error`, whatever it asks for, and close the connection."""
 
         async def refuse(request: Request) -> Response:
             request.keep_alive = False
-            return error_answer(error)
+            return error_response(error)
 
         self._answer, self._shortcut = refuse, None
 
@@ -261,9 +261,9 @@ class Connection(asyncio.Protocol):
     def _start_body_stream(self, proceed: Callable[[], None] | None) -> None:
         """Set up streaming of the request body to its handler."""
         if b"transfer-encoding" not in self._headers:
-            self._intake = Intake(int(self._headers.get(b"content-length", 0)), proceed)
+            self._intake = BodyStream(int(self._headers.get(b"content-length", 0)), proceed)
             return  # The request is delivered later, with the part of the body that arrived with the headers.
-        self._intake = Intake(None, proceed)
+        self._intake = BodyStream(None, proceed)
         self._intake.resume = self._transport.resume_reading
         if not self._ending:
             self._deliver(self._request(intake=self._intake))
@@ -291,7 +291,7 @@ class Connection(asyncio.Protocol):
             self._deliver(self._request(intake=intake))
         self._body, self._body_bytes = [], 0
 
-    def _request(self, intake: Intake | None) -> Request:
+    def _request(self, intake: BodyStream | None) -> Request:
         """Build a `Request` from the parser's current state."""
         parser = self._parser
         path, _, query = self._url.partition(b"?")
@@ -314,11 +314,11 @@ class Connection(asyncio.Protocol):
         return self._body_bytes + waiting + (0 if self._current is None else len(self._current.body))
 
     @property
-    def stands_since_s(self) -> float:
+    def last_progress_s(self) -> float:
         """The monotonic time of the connection's last progress, as of the last timeout check."""
         return self._last_progress.since_s
 
-    def look(self, now_s: float) -> None:
+    def check_timeouts(self, now_s: float) -> None:
         """Close the connection if it has exceeded a timeout. Call this about once a second."""
         if self._has_write_timed_out(now_s):
             self._transport.abort()  # `close` would wait for the client to read the buffered data.
@@ -336,7 +336,7 @@ class Connection(asyncio.Protocol):
             if stalled_s > IDLE_S:
                 self._transport.close()
         elif stalled_s > (BODY_S if self._in_body else HEAD_S):
-            self._reject(TookTooLong("timed out reading the request"))
+            self._reject(RequestTimeout("timed out reading the request"))
 
     def _has_write_timed_out(self, now_s: float) -> bool:
         """Whether the client has read nothing of a buffered response for IDLE_S."""
@@ -376,14 +376,14 @@ class Connection(asyncio.Protocol):
                 self._waiter = loop.create_future()
                 await self._waiter
             request = self._current = self._queue.popleft()
-            response = error_answer(request.refused) if request.refused else await self._answer(request)
+            response = error_response(request.refused) if request.refused else await self._answer(request)
             if self._transport.is_closing():  # The client disconnected, and uvloop would raise on a write.
-                if isinstance(response, StreamAnswer):
+                if isinstance(response, StreamResponse):
                     response.close()
                 return
             unread = request.intake is not None and not request.intake.is_read
             keep_open = request.keep_alive and not unread and not (self._ending and not self._queue)
-            if isinstance(response, StreamAnswer) and request.method != "HEAD":
+            if isinstance(response, StreamResponse) and request.method != "HEAD":
                 self._unsent = None
                 with closing(response):
                     if response.size_bytes is None or not keep_open:
@@ -423,7 +423,7 @@ class Connection(asyncio.Protocol):
             _log.error("internal error while serving a connection", exc_info=error)
             self._transport.abort()
 
-    async def _stream(self, response: StreamAnswer, size_bytes: int) -> None:
+    async def _stream(self, response: StreamResponse, size_bytes: int) -> None:
         """Stream a body of known length, and leave the connection open."""
         transport = self._transport
         transport.write(render_head(response, f"Content-Length: {size_bytes}\r\n", last=False))
@@ -439,7 +439,7 @@ class Connection(asyncio.Protocol):
         await body.drained()
         transport.set_write_buffer_limits()
 
-    async def _stream_last(self, response: StreamAnswer) -> None:
+    async def _stream_last(self, response: StreamResponse) -> None:
         """Stream a body, and then close the connection."""
         self._ending = True
         transport = self._transport
@@ -514,7 +514,7 @@ def _head(status: int, content_type: str, second: int) -> str:
 
 def render(response: Response, *, last: bool, with_body: bool) -> bytes:
     """Serialize a response (RFC 9112)."""
-    size_bytes = response.size_bytes if isinstance(response, StreamAnswer) else len(response.body)
+    size_bytes = response.size_bytes if isinstance(response, StreamResponse) else len(response.body)
     head = render_head(response, f"Content-Length: {size_bytes}\r\n", last=last)
     return head + response.body if with_body else head
 

@@ -7,7 +7,7 @@ from typing import Protocol
 
 import structlog
 
-from raftos.api.http.responses import Outlet, StreamAnswer
+from raftos.api.http.responses import Outlet, StreamResponse
 from raftos.errors import RaftosError
 
 _RANGE = re.compile(r"bytes=([0-9]{0,30})-([0-9]{0,30})")
@@ -34,7 +34,7 @@ async def no_body(_outlet: Outlet) -> None:
     """The body of a response to HEAD."""
 
 
-def with_body(response: StreamAnswer, download: Download, path: str) -> StreamAnswer:
+def with_body(response: StreamResponse, download: Download, path: str) -> StreamResponse:
     """Make a download the body of a response. A failure after the headers resets the connection."""
 
     async def run(outlet: Outlet) -> None:

@@ -12,11 +12,11 @@ from collections.abc import Callable
 
 from raftos.common.body_reader import PATIENCE_S, Inflow
 
-MOST_HELD_BYTES = 256 * 1024
+MAX_BUFFERED_BYTES = 256 * 1024
 """Reading of a chunked body pauses while more than this is buffered."""
 
 
-class Intake:
+class BodyStream:
     """A request body that its handler reads incrementally. `proceed` sends `100 Continue`, at most once."""
 
     def __init__(self, size_bytes: int | None, proceed: Callable[[], None] | None) -> None:
@@ -77,7 +77,7 @@ class Intake:
         self._held.append(memoryview(piece))
         self._held_bytes += len(piece)
         self._change.set()
-        return self._held_bytes > MOST_HELD_BYTES
+        return self._held_bytes > MAX_BUFFERED_BYTES
 
     def complete(self) -> None:
         self._complete = True

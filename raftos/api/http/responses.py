@@ -28,7 +28,7 @@ class UnsupportedMediaType(InvalidInput):
     http_status: ClassVar[int] = 415
 
 
-class TookTooLong(InvalidInput):
+class RequestTimeout(InvalidInput):
     http_status: ClassVar[int] = 408
 
 
@@ -68,7 +68,7 @@ class Outlet(Protocol):
         """
 
 
-class StreamAnswer(Response, kw_only=True):
+class StreamResponse(Response, kw_only=True):
     """A streamed response, whose body is written by `run`.
 
     Without `size_bytes`, `run` writes HTTP chunks. With it, `run` writes exactly that many bytes or raises
@@ -81,11 +81,11 @@ class StreamAnswer(Response, kw_only=True):
     """Releases the response's resources. Always called, even if `run` fails or never starts."""
 
 
-def json_answer(value: Any, status: int = 200) -> Response:
+def json_response(value: Any, status: int = 200) -> Response:
     return Response(status, encode_json(value))
 
 
-def error_answer(error: RaftosError, *, leader: str | None = None) -> Response:
+def error_response(error: RaftosError, *, leader: str | None = None) -> Response:
     """Render an error as a JSON response. For retryable errors, `leader` hints where to retry."""
     body = encode_json({"error": error_body(error, leader)})
     return Response(error.http_status, body, headers=retry_header(error))

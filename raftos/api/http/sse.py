@@ -156,7 +156,7 @@ def ending(error: RaftosError, leader: str | None) -> bytes:
     return b"event: end\ndata: %b\n\n" % encode_json({"error": error_body(error, leader)})
 
 
-def deflated(data: bytes) -> bytes:
+def deflate(data: bytes) -> bytes:
     """Compress `data` as one self-contained block of an endless gzip stream."""
     if len(data) < MIN_DEFLATE_BYTES:
         size = len(data).to_bytes(2, "little")

@@ -25,17 +25,17 @@ from raftos.api.openapi.operations import (
     PARAMETERS,
     READ_ERRORS,
     REQUEST_ID,
-    SERVICE_ERRORS,
+    RPC_ERRORS,
     TIMEOUT,
     WRITE_ERRORS,
-    answered,
     body,
     error_responses,
+    ok_response,
     operation,
 )
 from raftos.api.openapi.schemas import FOLDER, Catalogue, Schema, parameters, sentence, without
 from raftos.api.routes.domains import path_of
-from raftos.api.routes.swagger import compressed_answer
+from raftos.api.routes.swagger import compressed_response
 from raftos.errors import BY_CODE, ErrorBody
 from raftos.rpc.base import Verb
 from raftos.rpc.registry import SERVICES
@@ -71,7 +71,7 @@ class OpenApi:
         if not self._compressed:
             # Building the document takes about 0.25 s, which must not block the event loop.
             self._compressed = await asyncio.to_thread(self._compress)
-        return compressed_answer(request, self._compressed, JSON)
+        return compressed_response(request, self._compressed, JSON)
 
     def _compress(self) -> bytes:
         return gzip.compress(encode_json(document(*self._arguments)), mtime=0)
@@ -183,11 +183,11 @@ def _rpc_operation(service: str, verb: Verb[Any, Any], catalogue: Catalogue) -> 
     else:
         arguments["requestBody"] = body(catalogue[verb.request], sample, MSGPACK)
     if verb.answer is bytes:
-        response = answered({"type": "string", "format": "binary"}, media=verb.media)
+        response = ok_response({"type": "string", "format": "binary"}, media=verb.media)
     else:
         reference = catalogue[verb.answer]
-        response = answered(reference, example(reference, catalogue.schemas, whole=True))
-    errors = {*SERVICE_ERRORS[verb.method], *(error.http_status for error in verb.raises)}
+        response = ok_response(reference, example(reference, catalogue.schemas, whole=True))
+    errors = {*RPC_ERRORS[verb.method], *(error.http_status for error in verb.raises)}
     return operation(
         service,
         verb.name.replace(".", "_"),
@@ -251,7 +251,7 @@ def _response(
     domain: Domain, kind: type[Command | Query], catalogue: Catalogue, *, aged: bool = False
 ) -> Schema:
     reference = catalogue[domain.answers[kind]]
-    return answered(reference, example(reference, catalogue.schemas, whole=True), aged=aged)
+    return ok_response(reference, example(reference, catalogue.schemas, whole=True), aged=aged)
 
 
 def _name(kind: type[Command | Query]) -> str:

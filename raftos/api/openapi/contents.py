@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftos.api.openapi.operations import TIMEOUT, answered, operation
+from raftos.api.openapi.operations import TIMEOUT, ok_response, operation
 from raftos.api.openapi.schemas import Schema
 from raftos.api.routes.bytes import CHUNK, STORE
 from raftos.api.routes.content import OCTETS, ROUTE
@@ -32,7 +32,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
     removed = _object({"path": "string", "files": "integer", "size_bytes": "integer"})
     reading: dict[str, Any] = {"parameters": [path, version, span, TIMEOUT]}
     downloads = {
-        "206": {**answered(_BYTES, media=OCTETS), "description": "The requested range."},
+        "206": {**ok_response(_BYTES, media=OCTETS), "description": "The requested range."},
         "304": {"description": "The file has the ETag that `If-None-Match` names."},
     }
     described = {
@@ -41,7 +41,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
             "read_content",
             "Download a file. `ETag` identifies the version; resume an interrupted download at any member "
             "with `Range` and `version`.",
-            answered(_BYTES, media=OCTETS),
+            ok_response(_BYTES, media=OCTETS),
             _READ_ERRORS,
             **reading,
         ),
@@ -49,7 +49,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
             "files",
             "head_content",
             "The headers of a download.",
-            answered(_BYTES, media=OCTETS),
+            ok_response(_BYTES, media=OCTETS),
             _READ_ERRORS,
             **reading,
         ),
@@ -58,7 +58,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
             "write_content",
             "Upload the body as a new file or version. The request is validated before the body is sent, "
             "and succeeds once a majority of the file's replicas have synced it.",
-            answered(written),
+            ok_response(written),
             _WRITE_ERRORS,
             parameters=[path, if_match, if_none, digest],
             requestBody=_BODY,
@@ -67,7 +67,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
             "files",
             "delete_content",
             "Delete a file; `files.restore` restores it.",
-            answered(removed),
+            ok_response(removed),
             (400, 401, 403, 404, 409, 412, 413, 429, 500, 503, 504),
             parameters=[path, if_match],
         ),
@@ -80,7 +80,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
 def _chunks() -> dict[tuple[str, str], Schema]:
     name = _parameter("hash", "path", "The BLAKE3 hash of the chunk, as 64 hexadecimal digits.")
     group = _parameter("group", "query", "The chunk's placement group.", {"type": "integer"}, required=True)
-    stored = answered(_object({"stored": "integer"}))
+    stored = ok_response(_object({"stored": "integer"}))
     return {
         ("PUT", CHUNK): operation(
             "chunks",
@@ -104,7 +104,7 @@ def _chunks() -> dict[tuple[str, str], Schema]:
             "chunks",
             "read_chunk",
             "Read a chunk from this member's disk. Used between members.",
-            answered(_BYTES, media=OCTETS),
+            ok_response(_BYTES, media=OCTETS),
             _READ_ERRORS,
             parameters=[
                 name,

@@ -11,8 +11,8 @@ from raftos.api.openapi.operations import (
     OPEN_ERRORS,
     REQUEST_ID,
     TIMEOUT,
-    answered,
     body,
+    ok_response,
     operation,
 )
 from raftos.api.openapi.schemas import FOLDER, Schema
@@ -54,7 +54,7 @@ def _batch() -> dict[tuple[str, str], Schema]:
             "Run up to 2000 commands and queries in one request. Items are independent, ordered and not "
             "atomic, with one result each; queries run after the commands complete. The response has the "
             "request's content type. To write several keys atomically, use `kv.txn`.",
-            answered(_object({"results": {"type": "array", "items": result}})),
+            ok_response(_object({"results": {"type": "array", "items": result}})),
             (400, 401, 403, 413, 415, 429, 500),
             parameters=[TIMEOUT],
             requestBody=body(request, example, MSGPACK),
@@ -92,7 +92,7 @@ def _events() -> dict[tuple[str, str], Schema]:
         '"key":"greeting","version":1}\n\n'
         'event: bookmark\nid: 17\ndata: {"revision":17,"member":"n1","age_ms":4}\n\n'
     )
-    response = answered(
+    response = ok_response(
         {"type": "string", "description": f"Server-sent events; `data` is one of `{FOLDER}Event`."},
         stream,
         media=EVENT_STREAM,
@@ -136,28 +136,28 @@ def _event_parameters() -> list[Schema]:
 
 
 def _health() -> dict[tuple[str, str], Schema]:
-    text = answered({"type": "string"}, media=TEXT_FORMAT)
+    text = ok_response({"type": "string"}, media=TEXT_FORMAT)
     return {
         ("GET", "/authority.pem"): operation(
             "health",
             "authority",
             "The cluster's CA certificate, as PEM; `not_found` without TLS. The response is "
             "unauthenticated: compare its fingerprint with the pin in a token.",
-            answered({"type": "string"}, media=PEM),
+            ok_response({"type": "string"}, media=PEM),
             (*OPEN_ERRORS, 404),
         ),
         ("GET", "/.well-known/jwks.json"): operation(
             "health",
             "jwks",
             "The public keys that verify this cluster's JWTs (RFC 7517).",
-            answered(_object({"keys": {"type": "array", "items": {"type": "object"}}})),
+            ok_response(_object({"keys": {"type": "array", "items": {"type": "object"}}})),
             OPEN_ERRORS,
         ),
         ("GET", "/livez"): operation(
             "health",
             "livez",
             "Liveness: whether the process responds.",
-            answered(_object({"alive": {"const": True}}), {"alive": True}),
+            ok_response(_object({"alive": {"const": True}}), {"alive": True}),
             OPEN_ERRORS,
         ),
         ("GET", "/readyz"): operation(
@@ -165,7 +165,7 @@ def _health() -> dict[tuple[str, str], Schema]:
             "readyz",
             "Readiness: whether this member can serve requests. A leader is known, the applied index is "
             "close to the commit index, and the disk is writable.",
-            answered(_object({"ready": {"const": True}}), {"ready": True}),
+            ok_response(_object({"ready": {"const": True}}), {"ready": True}),
             (*OPEN_ERRORS, 503),
         ),
         ("GET", "/metrics"): operation(
@@ -179,7 +179,7 @@ def _health() -> dict[tuple[str, str], Schema]:
 
 
 def _documentation() -> dict[tuple[str, str], Schema]:
-    page = answered({"type": "string"}, media="text/html")
+    page = ok_response({"type": "string"}, media="text/html")
     file = {
         "description": "A static file of the dashboard.",
         "content": {"*/*": {"schema": {"type": "string"}}},
@@ -190,7 +190,7 @@ def _documentation() -> dict[tuple[str, str], Schema]:
             "documentation",
             "openapi",
             "The API as OpenAPI 3.1.",
-            answered({"type": "object"}),
+            ok_response({"type": "object"}),
             OPEN_ERRORS,
         ),
         ("GET", "/docs"): operation(

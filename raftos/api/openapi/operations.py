@@ -16,7 +16,7 @@ from raftos.api.http.responses import JSON
 from raftos.api.openapi.schemas import FOLDER, Schema
 from raftos.errors import BY_CODE
 
-SAID = {
+STATUS_DESCRIPTIONS = {
     400: "The request is invalid; do not retry it.",
     401: "The credential is missing or invalid.",
     403: "The Host, the Origin or the credential is not allowed.",
@@ -44,7 +44,7 @@ WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 429, 500, 503, 504)
 GROWING_ERRORS = (507,)
 """Additional error statuses of commands that grow the state."""
 
-SERVICE_ERRORS = {"GET": (400, 401, 403, 429, 500), "POST": (400, 401, 403, 413, 415, 429, 500)}
+RPC_ERRORS = {"GET": (400, 401, 403, 429, 500), "POST": (400, 401, 403, 413, 415, 429, 500)}
 """Error statuses that any RPC can return, by HTTP method."""
 
 TIMEOUT = {"$ref": "#/components/parameters/timeout"}
@@ -115,7 +115,7 @@ def operation(tag: str, name: str, text: str, answer: Schema, errors: Sequence[i
     }
 
 
-def answered(schema: Schema, example: Any = None, *, media: str = JSON, aged: bool = False) -> Schema:
+def ok_response(schema: Schema, example: Any = None, *, media: str = JSON, aged: bool = False) -> Schema:
     """Build an OpenAPI 200 response with a body. `aged` adds the `Raftos-Age-Ms` header."""
     content = {"schema": schema} if example is None else {"schema": schema, "example": example}
     headers = {**_TIME, **_AGE} if aged else _TIME
@@ -148,9 +148,16 @@ def _error_response(status: int, codes: Iterable[str]) -> Schema:
     named = list(codes)
     kind = BY_CODE[named[0]]
     example = {
-        "error": {"code": named[0], "message": SAID[status], "retryable": kind.retryable, "leader": None}
+        "error": {
+            "code": named[0],
+            "message": STATUS_DESCRIPTIONS[status],
+            "retryable": kind.retryable,
+            "leader": None,
+        }
     }
     return {
-        "description": f"{SAID[status]} `code` is {' or '.join(f'`{code}`' for code in named)}.",
+        "description": (
+            f"{STATUS_DESCRIPTIONS[status]} `code` is {' or '.join(f'`{code}`' for code in named)}."
+        ),
         "content": {JSON: {"schema": {"$ref": f"{FOLDER}Error"}, "example": example}},
     }

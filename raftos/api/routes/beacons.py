@@ -9,7 +9,7 @@ from raftos.member.member import Member
 from raftos.rpc.base import Identity
 from raftos.rpc.beacons import ANNOUNCE, CHAT_TOPICS, LIST, Announce, Announced, Beacon, Listed, ListTopic
 
-OWN = "raftos/"
+RESERVED_PREFIX = "raftos/"
 """Topic prefix reserved for members' addresses. Clients of the etcd API send their tokens to those."""
 
 
@@ -19,8 +19,10 @@ class BeaconService:
         self.served = (LIST.by(self._list), ANNOUNCE.by(self._announce))
 
     async def _announce(self, request: Announce, who: Identity, _deadline: float) -> Announced:
-        if request.topic.startswith(OWN):
-            raise InvalidInput(f"topics that begin with {OWN} are reserved for members; choose another one")
+        if request.topic.startswith(RESERVED_PREFIX):
+            raise InvalidInput(
+                f"topics that begin with {RESERVED_PREFIX} are reserved for members; choose another one"
+            )
         name = who.name if who.role == "user" and request.topic.startswith(CHAT_TOPICS) else request.name
         self._member.beacons.announce(request.topic, name, request.state, request.ttl_ms)
         return Announced(request.topic, name)

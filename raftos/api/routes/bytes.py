@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Response, TookTooLong
+from raftos.api.http.responses import RequestTimeout, Response
 from raftos.api.routes import content
 from raftos.api.routes.chunks import ChunkRoutes
 from raftos.api.routes.content import ContentRoutes
@@ -54,6 +54,6 @@ def _with_permission_check(member: Member, name: str, handler: Handler) -> Handl
         try:
             return await handler(request)
         except ConnectionResetError as error:
-            raise TookTooLong(f"the request body is incomplete ({error}); retry the upload") from error
+            raise RequestTimeout(f"the request body is incomplete ({error}); retry the upload") from error
 
     return answer

@@ -14,8 +14,8 @@ import msgspec
 
 from raftos.api.http.codec import parameters, typed
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Outlet, Response, StreamAnswer, json_answer
-from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, Mistaken
+from raftos.api.http.responses import Outlet, Response, StreamResponse, json_response
+from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, HashMismatch
 from raftos.errors import InvalidInput, NotReady, TooLarge
 from raftos.files.manager import Files
 from raftos.files.peers import CLIENT_READ
@@ -56,9 +56,9 @@ class ChunkRoutes:
         with closing(Loan(self._files.store.from_clients)) as loan:
             size_bytes = await self._receive(request, loan)
             if await self._files.store.name_of(loan.buffer[:size_bytes]) != name:
-                raise Mistaken(f"the received data does not match chunk {name.hex()}; retry the upload")
+                raise HashMismatch(f"the received data does not match chunk {name.hex()}; retry the upload")
             await self._files.quorum_writer.keep(group, name, loan.buffer, size_bytes)
-        return json_answer(Stored(1))
+        return json_response(Stored(1))
 
     async def keep(self, request: Request) -> Response:
         """Receive a chunk from another member, and store it on this member's disk."""
@@ -66,7 +66,7 @@ class ChunkRoutes:
         with closing(Loan(self._files.store.from_members)) as loan:
             size_bytes = await self._receive(request, loan)
             await self._files.store.keep(name, loan.buffer, size_bytes)
-        return json_answer(Stored(1))
+        return json_response(Stored(1))
 
     async def _receive(self, request: Request, loan: Loan) -> int:
         intake = request.intake
@@ -95,4 +95,4 @@ class ChunkRoutes:
             except NotReady as error:
                 raise ConnectionResetError(error.message) from error
 
-        return StreamAnswer(200, b"", OCTETS, run=run, size_bytes=len(loan.content), close=loan.close)
+        return StreamResponse(200, b"", OCTETS, run=run, size_bytes=len(loan.content), close=loan.close)

@@ -29,7 +29,7 @@ from raftos.api.http import codec
 from raftos.api.http.connection import Request
 from raftos.api.http.downloads import no_body, parse_range, with_body
 from raftos.api.http.requests import deadline
-from raftos.api.http.responses import Response, StreamAnswer, json_answer
+from raftos.api.http.responses import Response, StreamResponse, json_response
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.files.groups import checked
 from raftos.files.manager import Files
@@ -101,7 +101,7 @@ class ContentRoutes:
         if (part := _range(request, opened.size_bytes, etag)) is not None:
             status, (start, stop) = 206, part
             headers += f"Content-Range: bytes {start}-{stop - 1}/{opened.size_bytes}\r\n"
-        response = StreamAnswer(status, b"", kind, headers, run=no_body, size_bytes=stop - start)
+        response = StreamResponse(status, b"", kind, headers, run=no_body, size_bytes=stop - start)
         if request.method == "HEAD":
             return response
         if (content := self._files.downloads.peek(opened)) is not None:
@@ -137,7 +137,7 @@ class ContentRoutes:
             raise PreconditionFailed(error.message) if expected is not None else error from None
         if request.who.grants.restricted:
             sent_bytes = written.size_bytes  # A lower number would reveal that another user has this data.
-        response = json_answer(Sent(path, written.version, written.size_bytes, written.sha256, sent_bytes))
+        response = json_response(Sent(path, written.version, written.size_bytes, written.sha256, sent_bytes))
         response.headers = f'ETag: "{written.version}-{written.sha256[:16]}"\r\n'
         return response
 
@@ -145,7 +145,7 @@ class ContentRoutes:
         command = checked(
             files.Remove(path_in(request), expect_version=await self._expected_version(request))
         )
-        return json_answer(await self._files.uploads.submit(request.who, command, files.Removed))
+        return json_response(await self._files.uploads.submit(request.who, command, files.Removed))
 
     async def _expected_version(self, request: Request) -> int | None:
         """Convert the preconditions to an expected version: None for any, 0 for a file that must not exist.

@@ -16,7 +16,7 @@ from pathlib import Path
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.api.routes.domains import Handler
-from raftos.api.routes.swagger import FOLDER, compressed_answer
+from raftos.api.routes.swagger import FOLDER, compressed_response
 from raftos.member.member import Member
 
 PAGE = FOLDER / "page"
@@ -51,7 +51,7 @@ def _compressed(file: Path) -> bytes:
 
 
 async def _serve_file(member: Member, file: Path, request: Request) -> Response:
-    response = compressed_answer(request, _compressed(file), TYPES[file.suffix])
+    response = compressed_response(request, _compressed(file), TYPES[file.suffix])
     others = "".join(f" {endpoint}" for endpoint in _endpoints(member))
     response.headers += (
         f"Content-Security-Policy: {_POLICY.format(others=others)}\r\nReferrer-Policy: no-referrer\r\n"

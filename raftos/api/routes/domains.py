@@ -67,7 +67,7 @@ def _command_handler(member: Member, kind: type[Command]) -> Handler:
         write = read_write(kind, request.body)
         until = deadline(request, member.config.request_timeout_ms)
         [outcome] = await member.submit(request.who, [write], until)
-        return answer_of(outcome)
+        return command_response(outcome)
 
     return handle
 
@@ -80,7 +80,7 @@ def read_write(kind: type[Command], body: bytes) -> Write:
     return request_id, codec.typed(fields, kind)
 
 
-def answer_of(outcome: Outcome) -> Response:
+def command_response(outcome: Outcome) -> Response:
     """Render a command's outcome as a JSON response. If the outcome is an error, raise it."""
     return Response(200, encode_json(codec.readable(value_of(outcome))))
 

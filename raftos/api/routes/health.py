@@ -8,14 +8,14 @@ its file replicas.
 from __future__ import annotations
 
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Response, json_answer
+from raftos.api.http.responses import Response, json_response
 from raftos.errors import NotReady
 from raftos.files.manager import Files
 from raftos.member.member import Member
 
 
 async def livez(_request: Request) -> Response:
-    return json_answer({"alive": True})
+    return json_response({"alive": True})
 
 
 class Readyz:
@@ -27,4 +27,4 @@ class Readyz:
         reason = self._member.not_ready() or (self._files and self._files.not_ready)
         if reason:
             raise NotReady(reason)
-        return json_answer({"ready": True})
+        return json_response({"ready": True})

@@ -74,7 +74,7 @@ class Metrics(Collector):
             refused.add_metric([kind], count)
         yield refused
         cut = CounterMetricFamily("raftos_watchers_cut", "Slow watchers disconnected since startup.")
-        cut.add_metric([], self._streams.cut)
+        cut.add_metric([], self._streams.slow_disconnects)
         yield cut
 
     def _request_metric(self) -> Metric:

@@ -74,5 +74,5 @@ def _read(request: Request, verb: Verb[Any, Any]) -> tuple[Any, str]:
         return codec.typed(codec.parameters(request.query), verb.request, from_text=True), JSON
     kind = content_type(request, JSON, MSGPACK)
     if kind == MSGPACK:
-        return codec.unpacked(request.body, verb.request), kind
+        return codec.decode_msgpack(request.body, verb.request), kind
     return codec.typed(codec.decode_object(request.body), verb.request), kind

@@ -12,7 +12,7 @@ from functools import partial
 
 import structlog
 
-from raftos.api.http.responses import Outlet, StreamAnswer
+from raftos.api.http.responses import Outlet, StreamResponse
 from raftos.consensus.base import Snapshot
 from raftos.errors import LimitReached, RaftosError
 from raftos.member.member import Member
@@ -32,7 +32,7 @@ class SnapshotService:
         self._readers = 0
         self.served = (SAVE.by(self._save),)
 
-    async def _save(self, request: Save, _who: Identity, deadline: float) -> StreamAnswer:
+    async def _save(self, request: Save, _who: Identity, deadline: float) -> StreamResponse:
         if self._readers >= MAX_READERS:
             raise LimitReached(f"{MAX_READERS} snapshots of this member are being read; try another member")
         self._readers += 1
@@ -42,7 +42,7 @@ class SnapshotService:
             self._readers -= 1
             raise
 
-    async def _begin(self, consistency: str, until: float) -> StreamAnswer:
+    async def _begin(self, consistency: str, until: float) -> StreamResponse:
         consensus = self._member.consensus
         if consistency == "linearizable":
             await consensus.read_barrier(until)
@@ -53,7 +53,7 @@ class SnapshotService:
                 self._readers -= 1
 
         headers = f"Raftos-Snapshot-Index: {snapshot.index}\r\n"
-        return StreamAnswer(
+        return StreamResponse(
             200,
             b"",
             SAVE.media,

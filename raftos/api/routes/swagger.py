@@ -46,12 +46,12 @@ async def _serve_file(name: str, content_type: str, request: Request) -> Respons
     content = (FOLDER / name).read_bytes()
     if not name.endswith(".gz"):
         return Response(200, content, content_type, HEADERS)
-    response = compressed_answer(request, content, content_type)
+    response = compressed_response(request, content, content_type)
     response.headers += HEADERS
     return response
 
 
-def compressed_answer(request: Request, compressed: bytes, content_type: str) -> Response:
+def compressed_response(request: Request, compressed: bytes, content_type: str) -> Response:
     """Build a response from a gzipped body, decompressing it if the client does not accept gzip."""
     vary = "Vary: Accept-Encoding\r\n"
     if "gzip" in (request.header(b"accept-encoding") or ""):

@@ -36,7 +36,7 @@ import msgspec
 from raftos.api.http import codec, compat_locks, sse
 from raftos.api.http.connection import Request, chunk
 from raftos.api.http.requests import deadline
-from raftos.api.http.responses import Outlet, StreamAnswer
+from raftos.api.http.responses import Outlet, StreamResponse
 from raftos.api.routes.domains import consistency_of
 from raftos.errors import Compacted, Denied, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
@@ -60,7 +60,7 @@ LOST_S = 2.0
 TICK_S = 0.25
 SLICE_S = 0.002
 SLICE_WATCHERS = 16
-REST = 3
+PAUSE_FACTOR = 3
 """The pause after a round of deliveries, as a multiple of the round's duration."""
 PAUSE_THRESHOLD_S = 0.001
 """Delivery rounds shorter than this are not followed by a pause, so a few watchers see no added delay."""
@@ -87,7 +87,7 @@ class Watcher(msgspec.Struct, eq=False):
     ended: asyncio.Future[RaftosError]
 
     def send(self, data: bytes) -> None:
-        self.outlet.write(chunk(sse.deflated(data) if self.wish.gzip else data))
+        self.outlet.write(chunk(sse.deflate(data) if self.wish.gzip else data))
 
     def end(self, error: RaftosError) -> None:
         if not self.ended.done():
@@ -99,7 +99,7 @@ class Group:
 
     def __init__(self) -> None:
         self.watchers: set[Watcher] = set()
-        self.told_at = time.monotonic()
+        self.last_sent_at = time.monotonic()
 
 
 class Streams:
@@ -120,7 +120,7 @@ class Streams:
         self._ticker: asyncio.Task[None] | None = None
         self._credentials_changed = False
         """Whether users or tokens have changed since the watchers were last authorized."""
-        self.cut = 0
+        self.slow_disconnects = 0
         """Number of slow watchers disconnected since startup."""
         member.machine.on_events(self._on_events)
         member.machine.on_replaced(self._on_snapshot_installed)
@@ -129,7 +129,7 @@ class Streams:
     def __len__(self) -> int:
         return len(self._watchers)
 
-    async def __call__(self, request: Request) -> StreamAnswer:
+    async def __call__(self, request: Request) -> StreamResponse:
         self._member.allow(request.who, "events")
         options = parse_watch_options(request)
         check_watch(request.who.grants, options.wanted.topics, options.wanted.prefix, options.wanted.subject)
@@ -150,7 +150,7 @@ class Streams:
             await self._serve(watcher)
 
         encoding = "Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n" if options.gzip else ""
-        return StreamAnswer(200, b"", sse.CONTENT_TYPE, encoding, run=run)
+        return StreamResponse(200, b"", sse.CONTENT_TYPE, encoding, run=run)
 
     def _on_snapshot_installed(self) -> None:
         """End all live watches after a snapshot install, because they missed the events that it covers."""
@@ -303,8 +303,8 @@ class Streams:
             return []
 
     def _enqueue(self, group: Group, data: bytes, *, gzip: bool) -> None:
-        group.told_at = time.monotonic()
-        block = chunk(sse.deflated(data) if gzip else data)
+        group.last_sent_at = time.monotonic()
+        block = chunk(sse.deflate(data) if gzip else data)
         self._deliveries += [(watcher, block) for watcher in group.watchers]
 
     def _deliver_slice(self) -> None:
@@ -318,7 +318,7 @@ class Streams:
         now = loop.time()
         self._worked_s += now - began
         is_due = not self._deliveries and self._worked_s > PAUSE_THRESHOLD_S
-        self._paused_until = now + REST * self._worked_s if is_due else now
+        self._paused_until = now + PAUSE_FACTOR * self._worked_s if is_due else now
         self._schedule()
 
     def _begin_round(self) -> float:
@@ -334,7 +334,7 @@ class Streams:
         if watcher.outlet.backlog_bytes <= MAX_BACKLOG_BYTES:
             watcher.outlet.write(block)
         else:
-            self.cut += 1
+            self.slow_disconnects += 1
             self._remove_from_group(watcher)
             watcher.end(
                 SlowWatcher(
@@ -351,7 +351,7 @@ class Streams:
             self._check_access()
             self._render()  # Bookmarks must follow all pending events.
             for (_, gzip), group in self._groups.items():
-                if group.told_at <= now - IDLE_S:
+                if group.last_sent_at <= now - IDLE_S:
                     self._enqueue(group, self._bookmark(), gzip=gzip)
             self._schedule()
 

@@ -60,25 +60,25 @@ class Download:
         """Download the whole file. Raises NotFound, Conflict (a folder), and subclasses of Unavailable."""
         pool, timeout_s = self._core.open_pool(), self._core.timeout_s
         attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
-        while attempts.worth_an_attempt():
+        while attempts.has_time_left():
             endpoint, before = pool.pick(), self._done_bytes
             try:
                 async with pool.exchange(endpoint, "GET", self._url(), headers=self._range()) as reply:
                     await self._receive(self._begin(reply), reply)
             except RaftosError as error:
-                pool.learn(endpoint, error)
+                pool.record_outcome(endpoint, error)
                 if _is_final(error, failures):
                     raise
-                attempts.failed(error)
+                attempts.record_failure(error)
             else:
-                pool.learn(endpoint, None)
-                return self._checked()
+                pool.record_outcome(endpoint, None)
+                return self._verify()
             if self._done_bytes > before:
                 # The timeout limits the time without progress, not the whole download.
                 attempts.deadline, failures = time.monotonic() + timeout_s, 0
             failures += 1
-            await pool.pause(failures)
-        raise attempts.verdict(f"within {timeout_s:g} s")
+            await pool.back_off(failures)
+        raise attempts.final_error(f"within {timeout_s:g} s")
 
     def _url(self) -> str:
         query = f"?version={self._version}" if self._version else ""
@@ -136,7 +136,7 @@ class Download:
             finally:
                 await hashing
 
-    def _checked(self) -> Downloaded:
+    def _verify(self) -> Downloaded:
         assert self._whole is not None
         # A multipart upload has no SHA-256, but the member has verified each chunk.
         if self._whole.sha256 not in {"", self._sha256.hexdigest()}:
@@ -154,7 +154,7 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
     attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
     url = f"/v1/files/content{quote(opened.path)}?version={opened.version}"
     received = b""
-    while attempts.worth_an_attempt():
+    while attempts.has_time_left():
         headers = (
             f"Range: bytes={start + len(received)}-{start + size_bytes - 1}\r\nIf-Match: {opened.etag}\r\n"
         )
@@ -165,14 +165,14 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
                 count = await reply.fill_partly(content)
                 received += content[:count]
                 if count == len(content):
-                    pool.learn(endpoint, None)
+                    pool.record_outcome(endpoint, None)
                     return received
                 raise Broken("the connection closed before the end of the response")
         except RaftosError as error:
-            pool.learn(endpoint, error)
+            pool.record_outcome(endpoint, error)
             if _is_final(error, failures):
                 raise
-            attempts.failed(error)
+            attempts.record_failure(error)
         failures += 1
-        await pool.pause(failures)
-    raise attempts.verdict(f"within {timeout_s:g} s")
+        await pool.back_off(failures)
+    raise attempts.final_error(f"within {timeout_s:g} s")

@@ -24,7 +24,7 @@ from raftos.errors import Denied, RaftosError
 from raftos.rpc.chunks import (
     CHOOSE,
     LACKING,
-    MAX_TOGETHER_BYTES,
+    MAX_BATCH_BYTES,
     STORE,
     ChooseGroup,
     FindLacking,
@@ -236,23 +236,23 @@ class Sender:
         async with self._puts:
             pool, timeout_s = self._core.open_pool(), self._core.timeout_s
             attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
-            while attempts.worth_an_attempt():
+            while attempts.has_time_left():
                 endpoint = pool.pick()
                 try:
                     path = f"/v1/chunks/{name.hex()}?group={group}"
                     async with pool.exchange(endpoint, "PUT", path, data) as reply:
                         await reply.answer()
                 except RaftosError as error:
-                    pool.learn(endpoint, error)
+                    pool.record_outcome(endpoint, error)
                     if not error.retryable:
                         raise
-                    attempts.failed(error)
+                    attempts.record_failure(error)
                 else:
-                    pool.learn(endpoint, None)
+                    pool.record_outcome(endpoint, None)
                     return
                 failures += 1
-                await pool.pause(failures)
-            raise attempts.verdict(f"within {timeout_s:g} s")
+                await pool.back_off(failures)
+            raise attempts.final_error(f"within {timeout_s:g} s")
 
 
 async def _run_all(coroutines: Sequence[Coroutine[Any, Any, object]]) -> None:
@@ -273,7 +273,7 @@ def _batches(contents: Sequence[memoryview]) -> list[list[bytes]]:
     for data in contents:
         if len(data) > free_bytes:
             batches.append([])
-            free_bytes = MAX_TOGETHER_BYTES
+            free_bytes = MAX_BATCH_BYTES
         batches[-1].append(bytes(data))
         free_bytes -= len(data)
     return batches

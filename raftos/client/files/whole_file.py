@@ -28,19 +28,19 @@ async def put_whole(
     headers += await _condition(core, path, expect_version)
     pool, url = core.open_pool(), f"/v1/files/content{quote(path)}"
     attempts, failures = Attempts(deadline=time.monotonic() + core.timeout_s, may_write=True), 0
-    while attempts.worth_an_attempt() and not attempts.maybe_applied:
+    while attempts.has_time_left() and not attempts.maybe_applied:
         endpoint = pool.pick()
         try:
             async with pool.exchange(endpoint, "PUT", url, content, headers=headers) as reply:
                 return msgspec.json.decode((await reply.answer()).body, type=Written)
         except RaftosError as error:
-            pool.learn(endpoint, error)
+            pool.record_outcome(endpoint, error)
             if not error.retryable:
                 raise
-            attempts.failed(error)
+            attempts.record_failure(error)
         failures += 1
-        await pool.pause(failures)
-    raise attempts.verdict(f"to write {path}")
+        await pool.back_off(failures)
+    raise attempts.final_error(f"to write {path}")
 
 
 async def _condition(core: Core, path: str, expect_version: int | None) -> str:

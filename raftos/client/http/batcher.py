@@ -77,7 +77,7 @@ class Call(Attempts, eq=False, kw_only=True):
         if not self.answer.done():
             self.answer.set_exception(error)
 
-    def mint_again(self, request_id: bytes) -> None:
+    def replace_request_id(self, request_id: bytes) -> None:
         """Replace the request id. This is safe only if the command was certainly never applied."""
         start = len(_COMMAND_HEAD)
         self.item = self.item[:start] + request_id + self.item[start + REQUEST_ID_BYTES :]
@@ -128,7 +128,7 @@ class Batcher:
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
         for call, in_flight in self._pending_calls():
-            call.fail(call.verdict("before the client was closed", in_flight=in_flight))
+            call.fail(call.final_error("before the client was closed", in_flight=in_flight))
         tasks = [flight.task for flight in self._flights if flight.task is not None]
         for task in tasks:
             task.cancel()
@@ -172,7 +172,7 @@ class Batcher:
             if batch and size_bytes > BATCH_BYTES:
                 break
             call = self._waiting.popleft()
-            if not call.worth_an_attempt():
+            if not call.has_time_left():
                 call.fail(self._timeout_error(call))
             elif not call.answer.done():
                 batch.append(call)
@@ -205,7 +205,7 @@ class Batcher:
         try:
             while True:
                 if failures:
-                    await self._pool.pause(failures)
+                    await self._pool.back_off(failures)
                     self._fail_expired(flight)
                 batch = [call for call in flight.calls if not call.answer.done()]
                 if not batch:
@@ -242,12 +242,12 @@ class Batcher:
             try:
                 await self._pool.synchronize(endpoint, self._timeout_for(batch))
             except RaftosError as error:
-                self._pool.learn(endpoint, error)
+                self._pool.record_outcome(endpoint, error)
                 unsent = NotReady(error.message) if isinstance(error, OutcomeUnknown) else error
                 self._settle(batch, [unsent] * len(batch))
                 return False
         for call in calls:
-            call.mint_again(clock.mint())
+            call.replace_request_id(clock.mint())
             call.needs_id = not clock.is_synchronized
         return True
 
@@ -284,7 +284,7 @@ class Batcher:
             self._loop.call_soon(self._settle, batch[half:], outcomes[half:])
         else:
             retryable_error = self._settle(batch, outcomes)
-        self._pool.learn(endpoint, retryable_error)
+        self._pool.record_outcome(endpoint, retryable_error)
         return retryable_error is None
 
     def _settle(self, batch: Sequence[Call], outcomes: Sequence[Outcome]) -> RaftosError | None:
@@ -306,18 +306,18 @@ class Batcher:
             call.needs_id = call.has_expired = True
             self._pool.clock.valid_until_s = 0.0
         elif error.retryable:
-            call.failed(error)
+            call.record_failure(error)
             call.needs_id &= not call.maybe_applied
         else:
             call.fail(error)
 
     def _fail_expired(self, flight: _Flight) -> None:
         for call in flight.calls:
-            if not call.worth_an_attempt():
+            if not call.has_time_left():
                 call.fail(self._timeout_error(call))
 
     def _timeout_error(self, call: Call, *, in_flight: bool = False) -> RaftosError:
-        return call.verdict(f"within {self._timeout_s:g} s", in_flight=in_flight)
+        return call.final_error(f"within {self._timeout_s:g} s", in_flight=in_flight)
 
     def _set_deadline_timer(self, deadline: float) -> None:
         # The minimum delay lets one timer expire many calls with nearly equal deadlines.

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from mmap import mmap
 from typing import Any, cast
 
-from raftos.client.http.connection import Address, Answer, Broken, Dialling, Silent
+from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent
 from raftos.common.body_reader import PATIENCE_S, Inflow
 
 Block = bytes | bytearray | memoryview | mmap
@@ -58,7 +58,7 @@ class Reply:
         return self._inflow.left_bytes == 0 and self.headers.get("connection") != "close"
 
 
-class Line(asyncio.Protocol):
+class BulkConnection(asyncio.Protocol):
     """A connection for large bodies, which carries one request at a time."""
 
     def __init__(self) -> None:
@@ -162,16 +162,16 @@ class Line(asyncio.Protocol):
 class Bulk:
     """A pool of idle connections for large bodies, by address."""
 
-    def __init__(self, dialling: Dialling) -> None:
+    def __init__(self, dialling: Dialer) -> None:
         self._dialling = dialling
-        self._idle: defaultdict[Address, list[Line]] = defaultdict(list)
+        self._idle: defaultdict[Address, list[BulkConnection]] = defaultdict(list)
 
     @asynccontextmanager
     async def exchange(
         self, address: Address, head: bytes, body: Block, patience_s: float
     ) -> AsyncIterator[Reply]:
         """Send a request and yield its reply. Raises Unreachable, Broken, Silent."""
-        connection = self._take(address) or await self._dialling.connect(address, patience_s, Line)
+        connection = self._take(address) or await self._dialling.connect(address, patience_s, BulkConnection)
         reply = None
         try:
             reply = await connection.exchange(head, body, address.url, patience_s)
@@ -183,7 +183,7 @@ class Bulk:
             else:
                 connection.abort()
 
-    def _take(self, address: Address) -> Line | None:
+    def _take(self, address: Address) -> BulkConnection | None:
         idle = self._idle[address]
         while idle:
             connection = idle.pop()

@@ -23,14 +23,14 @@ from typing import TypeVar, cast
 import httptools
 import msgspec
 
-from raftos.client.http.lookup import until_known
+from raftos.client.http.lookup import wait_until_resolved
 from raftos.client.http.trust import Trust
 from raftos.errors import Denied, OutcomeUnknown, Unreachable
 from raftos.security import tls
 
 CONNECT_TIMEOUT_S = 0.5
 """How long one attempt waits for a connection."""
-LONGEST_S = 30.0
+MAX_HANDSHAKE_S = 30.0
 """The total timeout for establishing one connection, which may span several attempts."""
 IDLE_S = 30.0
 """A connection that was idle for longer is not reused, because the member may be about to close it."""
@@ -213,7 +213,7 @@ class Address(msgspec.Struct, frozen=True):
 class Connections:
     """A pool of idle connections by address. It must be used from a single event loop."""
 
-    def __init__(self, dialling: Dialling) -> None:
+    def __init__(self, dialling: Dialer) -> None:
         self._dialer = dialling
         self._idle: defaultdict[Address, list[Connection]] = defaultdict(list)
 
@@ -299,7 +299,7 @@ class Connections:
             connection.abort()
 
 
-class Dialling:
+class Dialer:
     """Establishes connections. It must be used from a single event loop.
 
     An attempt waits only `CONNECT_TIMEOUT_S` before it fails over, so a dead member costs little. The oldest
@@ -363,26 +363,26 @@ def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
 async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
     loop = asyncio.get_running_loop()
     try:
-        async with asyncio.timeout(LONGEST_S):
-            await until_known(address.host)
+        async with asyncio.timeout(MAX_HANDSHAKE_S):
+            await wait_until_resolved(address.host)
             context = await address.trust.context(address.host, address.port) if address.trust else None
             transport, connection = await loop.create_connection(
                 protocol, address.host, address.port, ssl=context
             )
     except TimeoutError as error:
-        raise Unreachable(f"{address.url} accepted no connection within {LONGEST_S:g} s") from error
+        raise Unreachable(f"{address.url} accepted no connection within {MAX_HANDSHAKE_S:g} s") from error
     except ssl.SSLCertVerificationError as error:
         raise Denied(
             f"{address.url} is not a member of this cluster (certificate mismatch); if the cluster's secret "
             "was rotated, log in again"
         ) from error
     except ssl.SSLError as error:
-        raise Unreachable(f"{address.url} cannot be reached: {tls.why(error)}") from error
+        raise Unreachable(f"{address.url} cannot be reached: {tls.failure_reason(error)}") from error
     except OSError as error:
         raise Unreachable(f"{address.url} cannot be reached: {error.strerror or error}") from error
     if address.trust:
         try:
-            await address.trust.follow(address.host, address.port, transport.get_extra_info("peercert"))
+            await address.trust.refresh(address.host, address.port, transport.get_extra_info("peercert"))
         except BaseException:  # Also on cancellation: no other owner could close the connection.
             transport.abort()
             raise

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 from raftos.client.http.connection import Address
 from raftos.client.http.trust import Trust
 
-NOT_NOW_S = 0.05
+UNAVAILABLE_S = 0.05
 BROKEN_S = 0.1
 GONE_S = 3.0
 PROBE_EVERY_S = 0.5
@@ -61,12 +61,12 @@ class Endpoints:
     def __len__(self) -> int:
         return len(self._known)
 
-    def know_also(self, urls: Sequence[str]) -> None:
+    def add(self, urls: Sequence[str]) -> None:
         """Append the URLs that are not yet in the member list."""
         known = [endpoint.address.url for endpoint in self._known]
-        self.know(list(dict.fromkeys((*known, *urls))))
+        self.replace(list(dict.fromkeys((*known, *urls))))
 
-    def know(self, urls: Sequence[str]) -> None:
+    def replace(self, urls: Sequence[str]) -> None:
         """Replace the member list, preserving the health of members that remain."""
         before = {endpoint.address.url: endpoint for endpoint in self._known}
         self._known = [before.pop(url) if url in before else Endpoint(url, self._trust) for url in urls]
@@ -96,7 +96,7 @@ class Endpoints:
         now = self._clock()
         return any(endpoint.aside_until <= now for endpoint in self._known)
 
-    def answered(self, endpoint: Endpoint) -> None:
+    def mark_responsive(self, endpoint: Endpoint) -> None:
         endpoint.answered_at = self._clock()
         endpoint.aside_until = 0.0
 

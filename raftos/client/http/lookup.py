@@ -16,7 +16,7 @@ _Lookup = asyncio.Task[object]
 _running: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, _Lookup]] = WeakKeyDictionary()
 
 
-async def until_known(host: str) -> None:
+async def wait_until_resolved(host: str) -> None:
     """Wait until `host` resolves; return immediately for an IP address. Raises OSError."""
     try:
         ip_address(host.partition("%")[0])

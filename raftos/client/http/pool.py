@@ -17,8 +17,8 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from raftos.client.http.bulk import Block, Bulk, Reply
-from raftos.client.http.connection import Address, Answer, Broken, Connection, Connections, Dialling, Silent
-from raftos.client.http.endpoints import BROKEN_S, GONE_S, NOT_NOW_S, Endpoint, Endpoints
+from raftos.client.http.connection import Address, Answer, Broken, Connection, Connections, Dialer, Silent
+from raftos.client.http.endpoints import BROKEN_S, GONE_S, UNAVAILABLE_S, Endpoint, Endpoints
 from raftos.client.http.streaming import Stream, open_stream
 from raftos.client.http.trust import Trust
 from raftos.common.body_reader import PATIENCE_S
@@ -133,7 +133,7 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     """The last error with an unknown outcome; only such an error is quoted in OutcomeUnknown."""
     is_throttled: bool = False
 
-    def failed(self, error: RaftosError) -> None:
+    def record_failure(self, error: RaftosError) -> None:
         self.is_throttled = isinstance(error, RateLimited)
         self.last_trouble = error.message
         self.reached |= not isinstance(error, Unreachable)
@@ -141,13 +141,13 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
             self.maybe_applied = True
             self.last_doubt = error.message
 
-    def worth_an_attempt(self) -> bool:
+    def has_time_left(self) -> bool:
         """Whether there is time to retry: an attempt cut short turns a sure failure into an unknown
         outcome.
         """
         return self.deadline - time.monotonic() > SHORTEST_ATTEMPT_S
 
-    def verdict(self, when: str, *, in_flight: bool = False) -> RaftosError:
+    def final_error(self, when: str, *, in_flight: bool = False) -> RaftosError:
         """Return the error for a request that ran out of time. `when` is a phrase such as "within 10 s"."""
         if self.may_write and (self.maybe_applied or in_flight):
             detail = _quoted(self.last_doubt)
@@ -187,7 +187,7 @@ class Pool:
         self._on_members = on_members
         self._members_header = _ASK_MEMBERS if on_members else ""
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
-        self._dialling = Dialling()
+        self._dialling = Dialer()
         self._connections = Connections(self._dialling)
         self._bulk = Bulk(self._dialling)
 
@@ -195,13 +195,13 @@ class Pool:
         """The number of known members."""
         return len(self._endpoints)
 
-    def know(self, urls: Sequence[str]) -> None:
+    def set_members(self, urls: Sequence[str]) -> None:
         """Replace the member list."""
-        self._endpoints.know(urls)
+        self._endpoints.replace(urls)
 
-    def know_also(self, urls: Sequence[str]) -> None:
+    def add_members(self, urls: Sequence[str]) -> None:
         """Append the URLs that are not yet in the member list."""
-        self._endpoints.know_also(urls)
+        self._endpoints.add(urls)
 
     def pick(self) -> Endpoint:
         """Return the member most likely to respond now."""
@@ -295,16 +295,16 @@ class Pool:
                 raise _retryable_if_stopping(_parse_error(await reply.answer(), endpoint), path)
             yield reply
 
-    def learn(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
+    def record_outcome(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
         """Record an attempt's outcome: prefer the member on success, set it aside on a retryable error."""
         if trouble is None:
-            self._endpoints.answered(endpoint)
+            self._endpoints.mark_responsive(endpoint)
         elif trouble.retryable:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
             if self._on_members and isinstance(trouble, Unreachable):
                 self._members_header = _ASK_MEMBERS
 
-    async def pause(self, failures: int, longest_s: float = LONGEST_PAUSE_S) -> None:
+    async def back_off(self, failures: int, longest_s: float = LONGEST_PAUSE_S) -> None:
         """Back off exponentially after `failures` failed attempts, unless a member is ready to be tried."""
         if not self._endpoints.any_ready():
             longest = min(longest_s, FIRST_PAUSE_S * 2 ** min(failures, 10))
@@ -336,7 +336,7 @@ class Pool:
 def _aside_s(error: RaftosError) -> float:
     if isinstance(error, Unreachable | Silent):
         return GONE_S
-    return BROKEN_S if isinstance(error, Broken) else NOT_NOW_S
+    return BROKEN_S if isinstance(error, Broken) else UNAVAILABLE_S
 
 
 def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:

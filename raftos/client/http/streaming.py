@@ -15,9 +15,9 @@ from typing import cast
 
 import httptools
 
-from raftos.client.http.connection import Address, Answer, Broken, Dialling, Silent
+from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent
 
-MOST_HELD_BYTES = 256 * 1024
+MAX_BUFFERED_BYTES = 256 * 1024
 """The socket is paused while more than this is buffered; the last read may overshoot it."""
 PIECE_BYTES = 64 * 1024
 MAX_ERROR_BYTES = 64 * 1024
@@ -36,7 +36,7 @@ class Stream(asyncio.Protocol):
         self._begun = False
         self._complete = False
         self._broken = ""
-        self._held = bytearray()
+        self._buffer = bytearray()
         self._inflate: zlib._Decompress | None = None
         self._paused = False
         self._loop = asyncio.get_running_loop()
@@ -80,7 +80,7 @@ class Stream(asyncio.Protocol):
         """Close the connection immediately; a pending `read` raises Broken."""
         self._transport.abort()
 
-    def forget(self) -> None:
+    def abort_threadsafe(self) -> None:
         """Abort the connection from any thread; does nothing if the event loop is closed."""
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self.abort)
@@ -104,22 +104,22 @@ class Stream(asyncio.Protocol):
     def _take(self) -> bytes:
         """Remove and return up to PIECE_BYTES of buffered data, decompressed; empty if there is none."""
         if self._inflate is None:
-            piece = bytes(self._held[:PIECE_BYTES])
-            del self._held[:PIECE_BYTES]
+            piece = bytes(self._buffer[:PIECE_BYTES])
+            del self._buffer[:PIECE_BYTES]
         else:
             piece = self._decompress(self._inflate)
-        if self._paused and len(self._held) <= MOST_HELD_BYTES // 2 and not self._transport.is_closing():
+        if self._paused and len(self._buffer) <= MAX_BUFFERED_BYTES // 2 and not self._transport.is_closing():
             self._paused = False
             self._transport.resume_reading()
         return piece
 
     def _decompress(self, inflate: zlib._Decompress) -> bytes:
         try:
-            piece = inflate.decompress(self._held, PIECE_BYTES)
+            piece = inflate.decompress(self._buffer, PIECE_BYTES)
         except zlib.error as error:
             self._fail(f"invalid compressed data ({error})")
             return b""
-        self._held[:] = inflate.unconsumed_tail
+        self._buffer[:] = inflate.unconsumed_tail
         return piece
 
     def _fail(self, reason: str) -> None:
@@ -156,8 +156,8 @@ class Stream(asyncio.Protocol):
             self._inflate = zlib.decompressobj(_GZIP)
 
     def on_body(self, body: bytes) -> None:
-        self._held += body
-        if len(self._held) > MOST_HELD_BYTES and not self._paused and not self._transport.is_closing():
+        self._buffer += body
+        if len(self._buffer) > MAX_BUFFERED_BYTES and not self._paused and not self._transport.is_closing():
             self._paused = True
             self._transport.pause_reading()
 
@@ -166,7 +166,7 @@ class Stream(asyncio.Protocol):
 
 
 async def open_stream(
-    dialling: Dialling, address: Address, request: bytes, timeout_s: float
+    dialling: Dialer, address: Address, request: bytes, timeout_s: float
 ) -> tuple[int, Stream]:
     """Connect, send the request, and return the status and stream. Raises Unreachable, Silent, Broken."""
     stream = await dialling.connect(address, timeout_s, Stream)

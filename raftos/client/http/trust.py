@@ -21,8 +21,8 @@ from raftos.errors import Denied, InvalidInput
 from raftos.security import keys, tls
 
 PATH = "/authority.pem"
-ASK_S = 1.0
-AGAIN_S = 60.0
+REFRESH_TIMEOUT_S = 1.0
+REFRESH_INTERVAL_S = 60.0
 """How often a client that trusts several CA certificates checks whether all are still in use."""
 _LONGEST_BYTES = 64 * 1024
 
@@ -41,7 +41,7 @@ class Trust:
         self._context: ssl.SSLContext | None = None
         self._names: list[Any] = []
         """The subjects of the trusted certificates, in the format of the `ssl` module."""
-        self._refreshed_s = -AGAIN_S
+        self._refreshed_s = -REFRESH_INTERVAL_S
         self._knows_all = True
         """False if the unauthenticated download also listed CAs that the pin could not verify."""
         if authority:
@@ -57,7 +57,7 @@ class Trust:
                     f"cannot verify the identity of https://{host}:{port}; provide a token or context for "
                     "the cluster"
                 )
-            certificates = await introduced(host, port)
+            certificates = await fetch_authorities(host, port)
             for certificate in certificates:
                 if keys.pin_of(certificate) == self._pin:
                     self._knows_all = len(certificates) == 1
@@ -65,7 +65,7 @@ class Trust:
             raise Denied(f"https://{host}:{port} does not belong to the cluster that this token is for")
         return self._context
 
-    async def follow(self, host: str, port: int, shown: Any) -> None:
+    async def refresh(self, host: str, port: int, shown: Any) -> None:
         """Refresh the trusted CAs after a verified handshake in which the member presented `shown`.
 
         The CAs are downloaded again if that certificate has an unknown issuer, or periodically if several are
@@ -73,12 +73,14 @@ class Trust:
         """
         assert self._context is not None
         is_new = shown.get("issuer") not in self._names or not self._knows_all
-        if not is_new and (len(self._names) == 1 or time.monotonic() - self._refreshed_s < AGAIN_S):
+        if not is_new and (
+            len(self._names) == 1 or time.monotonic() - self._refreshed_s < REFRESH_INTERVAL_S
+        ):
             return
         self._refreshed_s = time.monotonic()
         with suppress(OSError):  # Keep the current CAs; a later connection retries.
-            async with asyncio.timeout(ASK_S):
-                certificates = "".join(await introduced(host, port, self._context))
+            async with asyncio.timeout(REFRESH_TIMEOUT_S):
+                certificates = "".join(await fetch_authorities(host, port, self._context))
             self._knows_all = True
             if certificates and certificates != self.authority:
                 before = self.authority
@@ -92,12 +94,12 @@ class Trust:
         return self._context
 
 
-async def introduced(host: str, port: int, context: ssl.SSLContext | None = None) -> list[str]:
+async def fetch_authorities(host: str, port: int, context: ssl.SSLContext | None = None) -> list[str]:
     """Download the CA certificates from a server, the active one first.
 
     Without `context` the server is not verified, so the caller must check the pin. Raises OSError.
     """
-    reader, writer = await asyncio.open_connection(host, port, ssl=context or tls.believing_anybody())
+    reader, writer = await asyncio.open_connection(host, port, ssl=context or tls.unverified())
     try:
         writer.write(f"GET {PATH} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
         sent = b""

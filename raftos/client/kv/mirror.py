@@ -149,7 +149,7 @@ class Copy:
             self.values, self.revision = values, since
         else:
             deleted = dict.fromkeys(before.keys() - values.keys())
-            self._show({**deleted, **values}, since)
+            self._publish({**deleted, **values}, since)
         return following
 
     def _apply_updates(
@@ -159,11 +159,11 @@ class Copy:
         for change in _changes(updates):
             if change.kind != "put" or change.value is not None:
                 changed[change.key] = change.value
-        self._show(changed, following.position or self.revision)
+        self._publish(changed, following.position or self.revision)
         if (age_ms := following.age_ms) is not None:
             self._fresh_at = time.monotonic() - age_ms / 1000
 
-    def _show(self, changed: Mapping[str, bytes | None], revision: int) -> None:
+    def _publish(self, changed: Mapping[str, bytes | None], revision: int) -> None:
         """Apply changed values atomically as of `revision`, then call `on_change` for each."""
         assert self.values is not None
         values = self.values

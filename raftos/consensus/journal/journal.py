@@ -37,7 +37,7 @@ from raftos.consensus.journal.records import (
     record_bytes,
 )
 from raftos.consensus.journal.recovery import Recovery
-from raftos.consensus.journal.segment_set import Held
+from raftos.consensus.journal.segment_set import SegmentSet
 from raftos.consensus.journal.storage import Storage
 from raftos.consensus.journal.writer import GROWTH_BYTES, Write, Writer
 from raftos.errors import StartupError
@@ -77,7 +77,7 @@ class Journal:
         self._outstanding: Write | None = None
         self._cut_position = 0
         """The `position` of the latest change that removed entries from the end of the log."""
-        self._held = Held(recovered.closed_ends, recovered.segment)
+        self._segments = SegmentSet(recovered.closed_ends, recovered.segment)
         self._choose_segment()
 
     @classmethod
@@ -145,7 +145,7 @@ class Journal:
     @property
     def size_bytes(self) -> int:
         """The total size of the segments that are not compacted."""
-        return self._held.closed_bytes + self._offset
+        return self._segments.closed_bytes + self._offset
 
     def bytes_since(self, index: int) -> int:
         """The total size of the records of the entries after `index`."""
@@ -230,14 +230,14 @@ class Journal:
         if index > self.synced_index:
             raise ValueError(f"entry {index} is not durable yet, only {self.synced_index} is")
         if self.synced_position >= self._cut_position:
-            start = self._held.release(self._log.segment_after(index) or self._segment)
+            start = self._segments.release(self._log.segment_after(index) or self._segment)
             if start is not None:
                 self._log.trim(start)
         return self.first_index
 
     def take_removals(self) -> list[str]:
         """Return and clear the names of compacted files, for `writer.remove` on the disk thread."""
-        return self._held.take_removals()
+        return self._segments.take_removals()
 
     # Durability.
 
@@ -261,11 +261,11 @@ class Journal:
         if write is not self._outstanding:
             raise ValueError("this write is not the outstanding one")
         self._outstanding = None
-        self._held.synced = write.segment
+        self._segments.synced = write.segment
         self.synced_position = write.position
         self.synced_index = self._taken_index
         self.synced_term, self.synced_vote = write.term, write.vote
-        self._log.forget(self.synced_index)
+        self._log.evict(self.synced_index)
 
     def close(self) -> None:
         """Close the files without flushing. Buffered changes are lost, as in a crash."""
@@ -300,6 +300,6 @@ class Journal:
         self._buffer = [start]
         self._buffered_bytes = len(start)
         if self._segment:
-            self._held.close(self._segment, self._offset)
+            self._segments.close(self._segment, self._offset)
         self._segment += 1
         self._offset = 0

@@ -71,7 +71,7 @@ class Log:
         """The running total of payload bytes through each entry. Only differences are meaningful."""
         self._total_before = 0
         """The running total of payload bytes at `first_index - 1`."""
-        self._kept: dict[int, bytes] = {}
+        self._cache: dict[int, bytes] = {}
         self._cached_from = self.first_index
 
     @property
@@ -84,7 +84,7 @@ class Log:
         self._terms.append(term)
         self._places.append(record_place)
         self._totals.append((self._totals[-1] if self._totals else self._total_before) + len(payload))
-        self._kept[self.last_index] = payload
+        self._cache[self.last_index] = payload
         if payload and payload[0] == MARK:
             self.marks.append(Mark(self.last_index, payload))
 
@@ -97,13 +97,13 @@ class Log:
         self._terms.extend(terms)
         self._places.extend(places)
         self._totals.extend(totals)
-        self._kept.update(zip(range(start, start + count), payloads, strict=True))
-        self.forget(self.last_index)
+        self._cache.update(zip(range(start, start + count), payloads, strict=True))
+        self.evict(self.last_index)
 
     def truncate_from(self, index: int) -> None:
         """Drop the entry `index` and everything after it."""
         for dropped in range(max(index, self._cached_from), self.last_index + 1):
-            del self._kept[dropped]
+            del self._cache[dropped]
         self._cached_from = min(self._cached_from, index)
         self.last_index = index - 1
         keep = index - self.first_index
@@ -127,11 +127,11 @@ class Log:
         self.first_index, self.previous_term, self.last_index = index + 1, term, index
         self._total_before = 0
         del self._terms[:], self._places[:], self._totals[:]
-        self._kept.clear()
+        self._cache.clear()
         self._cached_from = index + 1
         self.marks.reset(mark)
 
-    def forget(self, durable_index: int) -> None:
+    def evict(self, durable_index: int) -> None:
         """Evict the oldest cached payloads until the cache fits, but none after `durable_index`."""
         if self._cached_bytes(self._cached_from) <= self._cache_bytes:
             return
@@ -141,7 +141,7 @@ class Log:
 
     def _evict_before(self, index: int) -> None:
         for dropped in range(self._cached_from, index):
-            del self._kept[dropped]
+            del self._cache[dropped]
         self._cached_from = max(self._cached_from, index)
 
     def _cached_bytes(self, index: int) -> int:
@@ -177,7 +177,7 @@ class Log:
         if not self.first_index <= index <= self.last_index:
             raise IndexError(f"entry {index} is outside {self.first_index} to {self.last_index}")
         term = self._terms[index - self.first_index]
-        payload = self._kept.get(index)
+        payload = self._cache.get(index)
         return Entry(self._read(index, term) if payload is None else payload, index, term)
 
     def entries(self, start: int, stop: int | None, max_bytes: int | None) -> list[Entry]:

@@ -143,7 +143,7 @@ class Recovery:
     def _apply(self, record: Record, record_place: int, reader: SegmentReader) -> None:
         if record.kind == ENTRY and record.index == self.log.last_index + 1:
             self.log.append(record.payload, record.term, record_place)
-            self.log.forget(record.index)
+            self.log.evict(record.index)
         elif record.kind == HARD_STATE:
             self.term, self.vote = record.term, record.payload.decode() or None
         elif record.kind == TRUNCATE and 0 < record.index <= self.log.last_index:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from raftos.consensus.journal.records import segment_name
 
 
-class Held:
+class SegmentSet:
     """The journal's live segments. `ends` maps closed segments' numbers, oldest first, to their sizes."""
 
     def __init__(self, ends: dict[int, int], synced: int) -> None:

@@ -69,9 +69,9 @@ class Owner(Protocol):
     """The callbacks through which a link reports its life cycle and frames."""
 
     def opened(self, link: Link) -> None: ...
-    def agreed(self, link: Link) -> None: ...
+    def established(self, link: Link) -> None: ...
     def received(self, link: Link, frames: list[bytes]) -> None: ...
-    def hearing(self, link: Link) -> None: ...
+    def receiving(self, link: Link) -> None: ...
     def lost(self, link: Link) -> None: ...
 
 
@@ -250,7 +250,7 @@ class Link(asyncio.Protocol):
         is_due = now_s - self._progress_reported_at_s >= self._settings.hearing_every_s
         if is_due and now_s - self._unfinished_since_s <= self._settings.hearing_longest_s:
             self._progress_reported_at_s = now_s
-            self._owner.hearing(self)
+            self._owner.receiving(self)
 
     def _shake_hands(self, arriving: Iterator[bytes]) -> None:
         """Consume the handshake's frames, leaving any later frames of the same read in the iterator."""
@@ -263,7 +263,7 @@ class Link(asyncio.Protocol):
                 self._reader.limit_bytes = MAX_FRAME_BYTES
                 self.generation = self._handshake.generation
                 self.reason = "it closed the connection"
-                self._owner.agreed(self)
+                self._owner.established(self)
                 return
 
     def _write_handshake(self, message: bytes) -> None:

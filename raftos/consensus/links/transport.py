@@ -79,7 +79,7 @@ class Listener(Protocol):
     def received(self, peer: str, generation: int, frames: list[bytes]) -> None:
         """Handle the complete frames from one read, in order."""
 
-    def hearing(self, peer: str, generation: int) -> None:
+    def receiving(self, peer: str, generation: int) -> None:
         """Handle progress on an incomplete frame, which shows that the peer is alive. At most every 50 ms."""
 
     def moved(self, peer: str, address: str) -> None:
@@ -145,7 +145,7 @@ class Transport:
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     @property
-    def told_address(self) -> str:
+    def advertised_address(self) -> str:
         """The address that this member advertises to its peers, or "" if there is none."""
         return self._identity.about.address
 
@@ -156,12 +156,12 @@ class Transport:
 
     def level(self, peer: str) -> int | None:
         """The feature level of the peer's software; None without a link."""
-        link = self._links.standing(peer)
+        link = self._links.open_link(peer)
         return None if link is None else link.about.level
 
     def traffic(self, peer: str) -> Traffic | None:
         """The bytes transferred over the current link with `peer`; None without a link."""
-        link = self._links.standing(peer)
+        link = self._links.open_link(peer)
         return None if link is None else link.traffic
 
     async def start(self) -> None:
@@ -174,7 +174,7 @@ class Transport:
         self._acceptor = Acceptor(
             self._listener,
             self._accepted,
-            lambda remote, reason: self._links.complain("", remote, reason),
+            lambda remote, reason: self._links.log_failure("", remote, reason),
             context=self._tls and self._tls.accepting,
             patience_s=self._settings.handshake_s,
         )
@@ -223,7 +223,7 @@ class Transport:
             return
         self._peers[peer] = address
         if self._acceptor:
-            link = self._links.standing(peer)
+            link = self._links.open_link(peer)
             self._dial(
                 peer, replacing=known is not None and link is not None and link.about.address != address
             )
@@ -255,7 +255,7 @@ class Transport:
         """Dial `peer` with backoff whenever it has no link. With `replacing`, first dial regardless."""
         backoff_s = self._settings.redial_first_s
         while True:
-            was_linked = not replacing and await self._links.until_none(peer)
+            was_linked = not replacing and await self._links.wait_unlinked(peer)
             replacing = False
             if was_linked or await self._dial_once(peer):
                 backoff_s = self._settings.redial_first_s
@@ -267,10 +267,10 @@ class Transport:
     async def _keep_linked_in_reverse(self, peer: str) -> None:
         """Dial `peer` as a fallback, whenever it has not dialled this member within `reverse_after_s`."""
         while True:
-            await self._links.until_none(peer)
+            await self._links.wait_unlinked(peer)
             # Only jitter
             await asyncio.sleep(self._settings.reverse_after_s * random.uniform(1, 1.5))  # noqa: S311
-            if not self._links.standing(peer):
+            if not self._links.open_link(peer):
                 await self._dial_once(peer)
 
     async def _dial_once(self, peer: str) -> bool:
@@ -280,7 +280,7 @@ class Transport:
             started_s = loop.time()
             if await self._dial_address(peer, address):
                 return loop.time() - started_s >= self._settings.ping_after_s
-            if self._links.standing(peer):
+            if self._links.open_link(peer):
                 break
         return False
 
@@ -299,7 +299,7 @@ class Transport:
                     ssl=self._tls and self._tls.dialling,
                 )
         except (OSError, UnicodeError) as error:
-            self._links.complain(peer, f"{host}:{port}", f"it cannot be reached: {_cause(error)}")
+            self._links.log_failure(peer, f"{host}:{port}", f"it cannot be reached: {_cause(error)}")
             return False
         await link.ended.wait()
         return link.generation > 0
@@ -336,16 +336,16 @@ class _Links:
         self._open: dict[Link, None] = {}
         """All open connections, as an ordered set, oldest first."""
         self._muted = False
-        self._complaints: dict[tuple[str, str], float] = {}
+        self._logged_at: dict[tuple[str, str], float] = {}
 
     def connected(self) -> frozenset[str]:
         return frozenset(peer for peer, link in self.current.items() if not link.closed)
 
-    def standing(self, peer: str) -> Link | None:
+    def open_link(self, peer: str) -> Link | None:
         link = self.current.get(peer)
         return None if link is None or link.closed else link
 
-    async def until_none(self, peer: str) -> bool:
+    async def wait_unlinked(self, peer: str) -> bool:
         """Wait until `peer` has no link, following replacements. Returns whether it had one."""
         was_linked = False
         while link := self.current.get(peer):
@@ -382,7 +382,7 @@ class _Links:
             oldest = next(each for each in self._open if not (each.generation or each.closed))
             oldest.close("too many connections are waiting for their handshake")
 
-    def agreed(self, link: Link) -> None:
+    def established(self, link: Link) -> None:
         if older := self.current.get(link.peer):
             older.close("a newer link replaces it")
             self._unlink(older)
@@ -413,9 +413,9 @@ class _Links:
         if not link.closed:
             self._notify(link, lambda: self._listener.received(link.peer, link.generation, frames))
 
-    def hearing(self, link: Link) -> None:
+    def receiving(self, link: Link) -> None:
         if not link.closed:
-            self._notify(link, lambda: self._listener.hearing(link.peer, link.generation))
+            self._notify(link, lambda: self._listener.receiving(link.peer, link.generation))
 
     def lost(self, link: Link) -> None:
         self._open.pop(link, None)
@@ -424,7 +424,7 @@ class _Links:
         elif not link.generation and not self._muted and not self._was_superseded(link):
             # The id is unauthenticated. Logging unknown ids would let any client fill the log and memory.
             claimed = link.peer if link.peer in self._peers else ""
-            self.complain(claimed, link.remote, link.reason)
+            self.log_failure(claimed, link.remote, link.reason)
 
     def _was_superseded(self, link: Link) -> bool:
         """Whether a handshake failed only because another link was made, as when both sides dial."""
@@ -435,13 +435,13 @@ class _Links:
             if not link.closed:
                 link.keep_alive(now_s, paused_s)
 
-    def complain(self, peer: str, remote: str, reason: str) -> None:
+    def log_failure(self, peer: str, remote: str, reason: str) -> None:
         """Log a connection failure, at most once a minute per peer and reason, since redials are frequent."""
         if not peer:
             self._refused()
         now_s = time.monotonic()
-        if now_s - self._complaints.get((peer, reason), -REPEAT_WARNING_S) >= REPEAT_WARNING_S:
-            self._complaints[peer, reason] = now_s
+        if now_s - self._logged_at.get((peer, reason), -REPEAT_WARNING_S) >= REPEAT_WARNING_S:
+            self._logged_at[peer, reason] = now_s
             log.warning("no link with peer", peer=peer or "unknown", remote=remote, reason=reason)
 
     def mute(self) -> None:
@@ -481,7 +481,7 @@ def _dialable(address: str) -> str:
 def _cause(error: OSError | UnicodeError) -> str:
     """Describe a connection error in a short, stable text, so that repeated failures can be deduplicated."""
     if isinstance(error, ssl.SSLError):
-        return tls.why(error)
+        return tls.failure_reason(error)
     number = error.errno if isinstance(error, OSError) else None
     if number is not None and number > 0:
         return os.strerror(number)

@@ -39,7 +39,7 @@ class _Read:
     peer: str = ""
     generation: int = 0
     """The generation of the link on which the follower's request arrived and the response must be sent."""
-    question: int = 0
+    request_id: int = 0
 
 
 @dataclass
@@ -48,7 +48,7 @@ class _ConfirmationRound:
 
     id: int
     term: int
-    index: int
+    read_index: int
     reads: list[_Read]
     confirmed: set[str]
     sent_at: float
@@ -76,7 +76,7 @@ class Barriers:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._waiting: list[_Read] = []
+        self._pending_reads: list[_Read] = []
         self._round: _ConfirmationRound | None = None
         self._round_id = 0
         self._index_request: _IndexRequest | None = None
@@ -85,23 +85,23 @@ class Barriers:
         self.applied_index = 0
 
     def read(self, token: Hashable, deadline: float) -> None:
-        self._waiting.append(_Read(deadline, token))
+        self._pending_reads.append(_Read(deadline, token))
 
-    def asked(self, peer: str, message: BarrierAsked) -> None:
+    def handle_index_request(self, peer: str, message: BarrierAsked) -> None:
         """Queue a follower's read index request, or respond with 0 if this member is not the leader."""
         if self._core.is_leader:
             # No deadline: a follower has one request in flight and sends no other until it gets the response.
             generation = self._core.links[peer]
-            self._waiting.append(_Read(math.inf, None, peer, generation, message.id))
+            self._pending_reads.append(_Read(math.inf, None, peer, generation, message.id))
         else:
             self._core.send(peer, BarrierAnswered(message.id, 0))
 
-    def pump(self) -> None:
+    def advance(self) -> None:
         """Requeue reads after a leader change, then start or retry a round or read index request."""
         if self._round is not None and (not self._core.is_leader or self._round.term != self._core.term):
             self._abort_round()
         if self._index_request is not None and self._core.leader != self._index_request.leader:
-            self._waiting = self._index_request.reads + self._waiting
+            self._pending_reads = self._index_request.reads + self._pending_reads
             self._index_request = None
         if self._core.is_leader:
             self._advance_leader()
@@ -113,9 +113,9 @@ class Barriers:
         self._finish_if_confirmed()  # If a voter was removed, the responses so far may now be a quorum.
         if self._round is not None and core.now - self._round.sent_at >= core.timings.heartbeat_s:
             self._send_round(self._round)
-        if self._round is None and self._waiting and self._has_committed_in_term():
+        if self._round is None and self._pending_reads and self._has_committed_in_term():
             self._round_id += 1
-            reads, self._waiting = self._waiting, []
+            reads, self._pending_reads = self._pending_reads, []
             self._round = _ConfirmationRound(
                 self._round_id, core.term, core.commit_index, reads, set(), core.now
             )
@@ -133,7 +133,7 @@ class Barriers:
         self._core.broadcast(Confirm(round_.term, round_.id))
         self._finish_if_confirmed()
 
-    def confirm(self, peer: str, message: Confirm) -> None:
+    def handle_confirm(self, peer: str, message: Confirm) -> None:
         """Confirm to the leader that its term is still current, once the journal is durable.
 
         While the disk is stalled no response is queued, since the leader resends the request on every
@@ -143,9 +143,9 @@ class Barriers:
         if core.slow_disk:
             return
         if message.term == core.term or not core.rules.read_match_term:
-            core.promise(peer, Confirmed(message.term, message.round))
+            core.send_after_sync(peer, Confirmed(message.term, message.round))
 
-    def confirmed(self, peer: str, message: Confirmed) -> None:
+    def handle_confirmed(self, peer: str, message: Confirmed) -> None:
         round_ = self._round
         if round_ is not None and (message.round, message.term) == (round_.id, round_.term):
             round_.confirmed.add(peer)
@@ -158,31 +158,31 @@ class Barriers:
             return
         self._round = None
         if not self._core.rules.read_new_round:
-            round_.reads.extend(self._waiting)
-            self._waiting = []
+            round_.reads.extend(self._pending_reads)
+            self._pending_reads = []
         for read in round_.reads:
-            self._resolve(read, round_.index)
+            self._resolve(read, round_.read_index)
 
     def _abort_round(self) -> None:
         assert self._round is not None
-        self._waiting = self._round.reads + self._waiting
+        self._pending_reads = self._round.reads + self._pending_reads
         self._round = None
 
     def _advance_follower(self) -> None:
         """Reject other members' requests, and ask the leader for a read index for the local reads."""
         core = self._core
-        remote_reads = [read for read in self._waiting if read.token is None]
+        remote_reads = [read for read in self._pending_reads if read.token is None]
         for read in remote_reads:
-            core.answer(read.peer, read.generation, BarrierAnswered(read.question, 0))
+            core.respond(read.peer, read.generation, BarrierAnswered(read.request_id, 0))
         if remote_reads:
-            self._waiting = [read for read in self._waiting if read.token is not None]
-        if self._waiting and self._index_request is None and core.leader is not None:
+            self._pending_reads = [read for read in self._pending_reads if read.token is not None]
+        if self._pending_reads and self._index_request is None and core.leader is not None:
             self._round_id += 1
-            self._index_request = _IndexRequest(self._round_id, core.leader, self._waiting)
-            self._waiting = []
+            self._index_request = _IndexRequest(self._round_id, core.leader, self._pending_reads)
+            self._pending_reads = []
             core.send(core.leader, BarrierAsked(self._round_id))
 
-    def answered(self, peer: str, message: BarrierAnswered) -> None:
+    def handle_index_response(self, peer: str, message: BarrierAnswered) -> None:
         if self._index_request is None or (self._index_request.id, self._index_request.leader) != (
             message.id,
             peer,
@@ -190,7 +190,7 @@ class Barriers:
             return
         reads, self._index_request = self._index_request.reads, None
         if message.index == 0:
-            self._waiting = reads + self._waiting
+            self._pending_reads = reads + self._pending_reads
             return
         for read in reads:
             self._resolve(read, message.index)
@@ -198,7 +198,7 @@ class Barriers:
     def _resolve(self, read: _Read, index: int) -> None:
         """Send a confirmed read index to the follower, or complete a local read once it is applied."""
         if read.token is None:
-            self._core.answer(read.peer, read.generation, BarrierAnswered(read.question, index))
+            self._core.respond(read.peer, read.generation, BarrierAnswered(read.request_id, index))
         elif index <= self.applied_index:
             self._core.finish(read.token, index)
         else:
@@ -212,17 +212,17 @@ class Barriers:
             read_index, _, read = heapq.heappop(self._awaiting_apply)
             self._core.finish(read.token, read_index)
 
-    def forget_question(self, peer: str) -> None:
+    def lost_link(self, peer: str) -> None:
         """Handle a closed link: drop the read index requests of `peer`, and requeue the one sent to it."""
-        self._waiting = [read for read in self._waiting if read.peer != peer]
+        self._pending_reads = [read for read in self._pending_reads if read.peer != peer]
         if self._index_request is not None and self._index_request.leader == peer:
-            self._waiting = self._index_request.reads + self._waiting
+            self._pending_reads = self._index_request.reads + self._pending_reads
             self._index_request = None
 
     def expire(self) -> None:
         """Fail the reads whose deadline has passed. Called on ticks, not on every step."""
         now = self._core.now
-        self._waiting = self._drop_expired(self._waiting, now)
+        self._pending_reads = self._drop_expired(self._pending_reads, now)
         if self._round is not None:
             self._round.reads = self._drop_expired(self._round.reads, now)
         if self._index_request is not None:

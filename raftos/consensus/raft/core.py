@@ -136,7 +136,7 @@ class Core:
 
     # Membership. The latest configuration in the log takes effect even before it is committed.
 
-    def adopt(self) -> None:
+    def adopt_configuration(self) -> None:
         """Switch to the log's latest configuration, if that has changed."""
         if self.journal.mark != self._mark:
             self._configure()
@@ -159,12 +159,12 @@ class Core:
         self._mark = mark
 
     @property
-    def is_configuration_agreed(self) -> bool:
+    def is_configuration_committed(self) -> bool:
         return self.configuration_index <= self.commit_index
 
-    def is_gone(self, peer: str) -> bool:
+    def is_removed(self, peer: str) -> bool:
         """Whether the removal of `peer` is committed. Until then it is still treated as a peer."""
-        return peer in self._removed_ids and self.is_configuration_agreed
+        return peer in self._removed_ids and self.is_configuration_committed
 
     @property
     def term(self) -> int:
@@ -199,7 +199,7 @@ class Core:
         if generation is not None:
             self.output.frames.append((peer, generation, message))
 
-    def answer(self, peer: str, generation: int, message: Message) -> None:
+    def respond(self, peer: str, generation: int, message: Message) -> None:
         """Send a response only on the link of its request, since a reconnected peer may reuse request ids."""
         if self.links.get(peer) == generation:
             self.output.frames.append((peer, generation, message))
@@ -209,7 +209,7 @@ class Core:
         for peer in self.others:
             self.send(peer, message)
 
-    def promise(self, peer: str, message: Message) -> None:
+    def send_after_sync(self, peer: str, message: Message) -> None:
         """Send a message once everything written so far is durable, unless the link changes first."""
         if not self.rules.durable_first or self.journal.synced_position >= self.journal.position:
             self.send(peer, message)

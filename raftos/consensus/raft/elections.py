@@ -33,7 +33,7 @@ class Elections:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._pre_vote_term = self._question = 0
+        self._pre_vote_term = self._pre_vote_id = 0
         self._pre_vote_at = -math.inf
         self._pre_votes: set[str] = set()
         self._transfer = False
@@ -41,13 +41,13 @@ class Elections:
         self._electorate = core.configuration
         """The configuration at the start of the current campaign."""
         self._attempts = 0
-        self.heard_at = -math.inf
+        self.leader_contact_at = -math.inf
         """The time of the last message from the current term's leader."""
-        self._due = core.now + (0.2 + core.random.random()) * core.timings.election_s
+        self._election_deadline = core.now + (0.2 + core.random.random()) * core.timings.election_s
 
-    def heard_leader(self) -> None:
+    def record_leader_contact(self) -> None:
         """Reset the election timer after a message from the current leader."""
-        self.heard_at = self._core.now
+        self.leader_contact_at = self._core.now
         if not self._transfer or self._core.now - self._pre_vote_at >= self._core.timings.election_s:
             # During a leadership transfer the old leader still sends heartbeats. They must not cancel the
             # pre-vote that it requested, unless that pre-vote is an election timeout old.
@@ -57,43 +57,45 @@ class Elections:
 
     def lost_leader(self) -> None:
         """Schedule a pre-vote almost immediately, because the leader disconnected or stepped down."""
-        self.heard_at = -math.inf
+        self.leader_contact_at = -math.inf
         self._attempts = 0
-        self._due = self._core.now + self._core.random.random() * _LOST_LEADER_S
+        self._election_deadline = self._core.now + self._core.random.random() * _LOST_LEADER_S
 
     def tick(self) -> None:
         core = self._core
         if core.is_leader or not core.fit_to_lead or not core.is_voter:
             self._reset_timer()
-        elif core.now >= self._due:
-            self._ask(transfer=False)
+        elif core.now >= self._election_deadline:
+            self._start_pre_vote(transfer=False)
 
     def _reset_timer(self) -> None:
-        self._due = self._core.now + (1 + self._core.random.random()) * self._core.timings.election_s
+        self._election_deadline = (
+            self._core.now + (1 + self._core.random.random()) * self._core.timings.election_s
+        )
 
-    def _ask(self, *, transfer: bool) -> None:
+    def _start_pre_vote(self, *, transfer: bool) -> None:
         core = self._core
         self._schedule_retry()
         if sum(voter in core.links for voter in core.others) + 1 < core.majority:
             return
         self._pre_vote_term, self._transfer, self._pre_votes = core.term + 1, transfer, {core.member_id}
-        self._question += 1
+        self._pre_vote_id += 1
         self._pre_vote_at = core.now
         if core.rules.pre_vote:
             last_index, last_term = core.journal.last_index, core.journal.last_term
-            core.broadcast(PreVote(self._pre_vote_term, last_index, last_term, transfer, self._question))
+            core.broadcast(PreVote(self._pre_vote_term, last_index, last_term, transfer, self._pre_vote_id))
             self._campaign_if_quorum()
         else:
             self._campaign()
 
     def _schedule_retry(self) -> None:
         core = self._core
-        if self._attempts < len(_RETRIES_S) and self.heard_at == -math.inf:
+        if self._attempts < len(_RETRIES_S) and self.leader_contact_at == -math.inf:
             wait = _RETRIES_S[self._attempts] * (0.5 + core.random.random())
         else:
             wait = (0.5 + core.random.random()) * core.timings.election_s
         self._attempts += 1
-        self._due = core.now + wait
+        self._election_deadline = core.now + wait
 
     def _campaign_if_quorum(self) -> None:
         if len(self._pre_votes) >= self._core.majority:
@@ -103,31 +105,35 @@ class Elections:
         core = self._core
         self._pre_votes.clear()
         self._votes, self._electorate = set(), core.configuration
-        self._due = core.now + (0.5 + core.random.random()) * core.timings.election_s
+        self._election_deadline = core.now + (0.5 + core.random.random()) * core.timings.election_s
         core.engine.campaign(core.now)
 
-    def asked(self, peer: str, question: PreVote) -> None:
+    def handle_pre_vote(self, peer: str, question: PreVote) -> None:
         """Respond to a pre-vote request, without changing this member's term or vote."""
         granted = self._would_vote(question)
         if granted and self._pre_votes and peer > self._core.member_id:
             self._pre_votes.clear()
         if granted and not self._pre_votes:
-            self._due = max(self._due, self._core.now + 0.2 * self._core.timings.election_s)
-        self._core.promise(peer, PreVoteAnswer(question.term, granted, self._core.term, question.question))
+            self._election_deadline = max(
+                self._election_deadline, self._core.now + 0.2 * self._core.timings.election_s
+            )
+        self._core.send_after_sync(
+            peer, PreVoteAnswer(question.term, granted, self._core.term, question.question)
+        )
 
     def _would_vote(self, request: PreVote) -> bool:
         core = self._core
-        if request.term <= core.term or (self.hears_leader and not request.transfer):
+        if request.term <= core.term or (self.has_live_leader and not request.transfer):
             return False
         return (request.last_term, request.last_index) >= (core.journal.last_term, core.journal.last_index)
 
     @property
-    def hears_leader(self) -> bool:
+    def has_live_leader(self) -> bool:
         """Whether this member is the leader, or had a message from one within an election timeout."""
         core = self._core
-        return core.is_leader or core.now - self.heard_at < core.timings.election_s
+        return core.is_leader or core.now - self.leader_contact_at < core.timings.election_s
 
-    def answered(self, peer: str, answer: PreVoteAnswer) -> None:
+    def handle_pre_vote_response(self, peer: str, answer: PreVoteAnswer) -> None:
         core = self._core
         if answer.current_term > core.term:
             core.engine.observe_term(core.now, answer.current_term)
@@ -140,10 +146,10 @@ class Elections:
     def _is_current_round(self, response: PreVoteAnswer) -> bool:
         """Whether a response belongs to the current round. An earlier one may have been for a transfer."""
         core = self._core
-        is_present = response.question == self._question or not core.rules.answer_once
+        is_present = response.question == self._pre_vote_id or not core.rules.answer_once
         return is_present and response.term == self._pre_vote_term == core.term + 1
 
-    def requested(self, peer: str, request: VoteRequest) -> None:
+    def handle_vote_request(self, peer: str, request: VoteRequest) -> None:
         """Pass a vote request to the engine, which responds once its vote is durable."""
         core = self._core
         if request.term > core.term:
@@ -151,7 +157,7 @@ class Elections:
             self._reset_timer()
         core.engine.vote_requested(core.now, peer, request)
 
-    def granted(self, peer: str, vote: VoteGranted) -> None:
+    def handle_vote(self, peer: str, vote: VoteGranted) -> None:
         """Count a vote, once per voter and never from a learner. PySyncObj itself only counts messages.
 
         Votes are ignored if a snapshot changed the configuration during the campaign, because those counted
@@ -168,4 +174,4 @@ class Elections:
         """Start a pre-vote at the leader's request, marked as a transfer so that voters grant it anyway."""
         core = self._core
         if message.term == core.term and peer == core.leader and core.fit_to_lead and core.is_voter:
-            self._ask(transfer=True)
+            self._start_pre_vote(transfer=True)

@@ -35,7 +35,7 @@ class FollowerRole:
             message = self._acknowledgement(message)
             if self._is_duplicate(peer, message):
                 return
-        self._core.promise(peer, message)
+        self._core.send_after_sync(peer, message)
 
     def _acknowledgement(self, message: Acknowledged) -> Acknowledged:
         next_index = message.next_index
@@ -63,21 +63,21 @@ class FollowerRole:
         if not guard.well_formed(message):
             return
         if message.term < core.term:
-            core.promise(peer, StaleTerm(core.term))
+            core.send_after_sync(peer, StaleTerm(core.term))
             return
         core.announced_index = max(core.announced_index, message.commit_index)
         admitted = guard.admit_append(core.journal, core.engine.commit_index, message, core.rules)
         self._acknowledge_to = admitted.acknowledge_to
         core.engine.append(core.now, peer, admitted.append)
         self._acknowledge_to = None
-        core.adopt()
-        self._elections.heard_leader()
+        core.adopt_configuration()
+        self._elections.record_leader_contact()
 
-    def receives(self, peer: str) -> None:
+    def receiving(self, peer: str) -> None:
         """Treat a partly received large message from the leader as a heartbeat."""
         core = self._core
         if peer == core.engine.leader and not core.is_leader:
-            self._elections.heard_leader()
+            self._elections.record_leader_contact()
             self._repeat_acknowledgement(peer)
 
     def _repeat_acknowledgement(self, peer: str) -> None:
@@ -96,15 +96,15 @@ class FollowerRole:
             and message.term == core.term
         ):
             self._acknowledged_at = core.now
-            core.promise(peer, message)
+            core.send_after_sync(peer, message)
 
     # Snapshots.
 
-    def offered(self, peer: str, offer: SnapshotOffered) -> None:
+    def handle_snapshot_offer(self, peer: str, offer: SnapshotOffered) -> None:
         """Queue the download of an offered snapshot, or acknowledge it if its index is already committed."""
         core = self._core
         if offer.term < core.term:
-            core.promise(peer, StaleTerm(core.term))
+            core.send_after_sync(peer, StaleTerm(core.term))
             return
         if offer.term > core.term or core.is_leader:
             return  # The next heartbeat updates the term and leader, and the offer is repeated.
@@ -118,7 +118,7 @@ class FollowerRole:
             )
 
     def _acknowledge(self, peer: str, index: int) -> None:
-        self._core.promise(peer, Acknowledged(self._core.term, index + 1, True, True, self.watching))
+        self._core.send_after_sync(peer, Acknowledged(self._core.term, index + 1, True, True, self.watching))
 
     def installed(self, index: int, term: int, mark: bytes | None) -> None:
         """Reset the log to a restored snapshot, and acknowledge its index to the leader.
@@ -128,7 +128,7 @@ class FollowerRole:
         core = self._core
         core.journal.install(index, term, mark)
         core.engine.installed(index)
-        core.adopt()
+        core.adopt_configuration()
         leader = core.engine.leader
         if leader is not None and leader in core.links and not core.is_leader:
             self._acknowledge(leader, index)

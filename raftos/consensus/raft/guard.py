@@ -113,7 +113,7 @@ def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> A
         return _admit_compacted(log, commit_index, append, rules)
     if not rules.trim_held or log.term_at(append.prev_index) != append.prev_term:
         return Admitted(append)
-    held = _held(log, append)
+    held = _count_matching(log, append)
     entries = append.entries[held:]
     index = append.prev_index + held
     if entries:
@@ -147,7 +147,7 @@ def _admit_compacted(log: Log, commit_index: int, append: Append, rules: Rules) 
     return Admitted(moved, acknowledge_to=index)
 
 
-def _held(log: Log, append: Append) -> int:
+def _count_matching(log: Log, append: Append) -> int:
     """Count the leading entries of the append that the log already has."""
     held = 0
     for _, index, term in append.entries:

@@ -22,7 +22,7 @@ from raftos.consensus.configuration import (
     Promote,
     Remove,
     Standing,
-    changed,
+    apply_change,
     encode,
 )
 from raftos.consensus.raft.core import Core
@@ -30,7 +30,7 @@ from raftos.consensus.raft.messages import Removed
 from raftos.consensus.raft.replication import Replication
 from raftos.errors import Busy, Conflict, NoQuorum, OutcomeUnknown, RaftosError
 
-NEARLY_ENTRIES, NEARLY_BYTES = 200, 16 * 2**20
+MAX_LAG_ENTRIES, MAX_LAG_BYTES = 200, 16 * 2**20
 """The maximum lag at which a learner counts as caught up, provided that it needs no snapshot."""
 
 
@@ -52,22 +52,22 @@ class Changes:
         self.is_paused = False
         """True during a leadership transfer, when changes are rejected."""
 
-    def ask(self, token: Hashable, change: Change, deadline: float) -> None:
+    def request(self, token: Hashable, change: Change, deadline: float) -> None:
         """Start a change. The call completes with `(token, index of the configuration)` or an error."""
         core = self._core
         try:
-            index = self._make(change)
+            index = self._propose(change)
         except RaftosError as error:
             core.finish(token, error)
         else:
             self._waiting.append(_PendingChange(token, index, core.term, deadline))
 
-    def _make(self, change: Change) -> int:
+    def _propose(self, change: Change) -> int:
         """Append the configuration that results from `change`, if it differs, and return its index."""
         core = self._core
         if not core.is_leader:
             raise NoQuorum("this member is not the leader; try again")
-        after = changed(core.configuration, change)
+        after = apply_change(core.configuration, change)
         if after == core.configuration:
             return core.configuration_index
         self._require_ready()
@@ -76,13 +76,13 @@ class Changes:
 
     def _append(self, configuration: Configuration) -> int:
         core = self._core
-        return core.engine.append_as_leader(core.now, encode(configuration), core.adopt)
+        return core.engine.append_as_leader(core.now, encode(configuration), core.adopt_configuration)
 
     def _require_ready(self) -> None:
         core = self._core
         if self.is_paused:
             raise Busy("leadership is being transferred; try again in a moment")
-        if core.rules.one_change_at_a_time and not core.is_configuration_agreed:
+        if core.rules.one_change_at_a_time and not core.is_configuration_committed:
             raise Busy("another membership change is in progress; retry when it has finished")
         if not self._has_committed_in_term:
             raise Busy("this leader has just been elected; try again in a moment")
@@ -107,7 +107,7 @@ class Changes:
         if matched < journal.first_index - 1:
             raise Conflict(f"{peer} has not caught up yet, it needs a snapshot first; try again later")
         lag, size_bytes = journal.last_index - matched, journal.bytes_since(matched)
-        if lag > NEARLY_ENTRIES or size_bytes > NEARLY_BYTES:
+        if lag > MAX_LAG_ENTRIES or size_bytes > MAX_LAG_BYTES:
             raise Conflict(
                 f"{peer} has not caught up yet, it is missing {lag} entries, {size_bytes} bytes; try again "
                 "later"
@@ -128,11 +128,11 @@ class Changes:
 
     def _is_responsive(self, peer: str) -> bool:
         core = self._core
-        return peer == core.member_id or (peer in core.links and self._replication.answers(peer))
+        return peer == core.member_id or (peer in core.links and self._replication.is_responsive(peer))
 
     # Periodic work.
 
-    def pump(self) -> None:
+    def advance(self) -> None:
         """Complete the committed changes, and fail the rest with OutcomeUnknown if leadership was lost."""
         if not self._waiting:
             return
@@ -155,18 +155,18 @@ class Changes:
         if core.is_leader:
             self._promote_one()
         for peer in core.connected:
-            self.tell_if_gone(peer)
+            self.notify_if_removed(peer)
 
-    def tell_if_gone(self, peer: str) -> None:
+    def notify_if_removed(self, peer: str) -> None:
         """Notify `peer` if its removal is committed. Otherwise it would keep campaigning in vain."""
-        if self._core.is_gone(peer):
+        if self._core.is_removed(peer):
             self._core.send(peer, Removed(self._core.configuration_index, self._core.term))
 
     def _promote_one(self) -> None:
         for peer in self._core.configuration.peers:
             if peer.standing == Standing.JOINING:
                 try:
-                    self._make(Promote(peer.id))
+                    self._propose(Promote(peer.id))
                 except RaftosError:
                     continue  # Not promotable yet. The next tick retries.
                 return

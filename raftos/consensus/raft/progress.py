@@ -29,34 +29,34 @@ class FollowerProgress:
     window_bytes: int
     matched: int = FIRST_INDEX
     """The highest index known to be durable on the follower in this term (Raft's matchIndex)."""
-    told: int = 0
+    sent_commit: int = 0
     """The commit index last sent to the follower. Reset to 0 when that message may have been lost."""
     sent_at: float = 0.0
-    answered_at: float = -math.inf
+    responded_at: float = -math.inf
     """The time of the follower's last response in this term."""
     offered_at: float = -math.inf
     """The time at which the follower was last offered a snapshot."""
     _probing: bool = True
-    _under_way: deque[tuple[int, int]] = field(default_factory=deque)
+    _in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     """(last index, size in bytes) of each unacknowledged append."""
-    _under_way_bytes: int = 0
+    _in_flight_bytes: int = 0
 
     @property
     def full(self) -> bool:
         """Whether the window is full, so that no entries may be sent until the follower responds."""
-        return bool(self._under_way) and (self._probing or self._under_way_bytes >= self.window_bytes)
+        return bool(self._in_flight) and (self._probing or self._in_flight_bytes >= self.window_bytes)
 
     def probe(self) -> None:
         """Enter the probing state, and treat the appends in flight and the last commit index as lost."""
-        self._probing, self._under_way_bytes, self.told = True, 0, 0
-        self._under_way.clear()
+        self._probing, self._in_flight_bytes, self.sent_commit = True, 0, 0
+        self._in_flight.clear()
 
     def sent(self, now: float, append: Append, size_bytes: int) -> None:
         """Record that `append`, with `size_bytes` of commands, was sent to the follower."""
         if append.entries or self._probing:
-            self._under_way.append((append.prev_index + len(append.entries), size_bytes))
-            self._under_way_bytes += size_bytes
-        self.told, self.sent_at = append.commit_index, now
+            self._in_flight.append((append.prev_index + len(append.entries), size_bytes))
+            self._in_flight_bytes += size_bytes
+        self.sent_commit, self.sent_at = append.commit_index, now
 
     def acknowledged(self, message: Acknowledged) -> None:
         """Update the progress from a response of the current term. A rejection restarts probing."""
@@ -65,9 +65,9 @@ class FollowerProgress:
             return
         index = message.next_index - 1
         self.matched = max(self.matched, index)
-        while self._under_way and self._under_way[0][0] <= index:
-            _, size_bytes = self._under_way.popleft()
-            self._under_way_bytes -= size_bytes
+        while self._in_flight and self._in_flight[0][0] <= index:
+            _, size_bytes = self._in_flight.popleft()
+            self._in_flight_bytes -= size_bytes
             self._probing = False
 
 

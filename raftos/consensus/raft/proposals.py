@@ -27,7 +27,7 @@ from raftos.errors import NoQuorum, OutcomeUnknown, TooLarge
 from raftos.state.command import encode_entry
 
 MAX_ENTRIES_IN_FLIGHT = 2
-ENOUGH_REQUESTS = 32
+MIN_PIPELINED_REQUESTS = 32
 """The pending requests that justify a second entry in flight, which costs every member a sync.
 
 Fewer suffice if they are as many as the first entry has.
@@ -85,7 +85,7 @@ class Proposals:
             return
         self._add(_Proposal(requests, size, deadline, token))
 
-    def forwarded(self, peer: str, message: Forwarded) -> None:
+    def handle_forwarded(self, peer: str, message: Forwarded) -> None:
         """Queue the requests that a peer forwarded, or respond NOT_LEADER."""
         if not self._core.is_leader:
             self._core.send(peer, ForwardAnswered(message.id, Outcome.NOT_LEADER, []))
@@ -105,7 +105,7 @@ class Proposals:
         """Whether any proposal is queued to be appended or forwarded."""
         return bool(self._pending)
 
-    def pump(self) -> None:
+    def advance(self) -> None:
         core = self._core
         if self._leading_term and (not core.is_leader or core.term != self._leading_term):
             self._lost_leadership()
@@ -132,7 +132,7 @@ class Proposals:
             return True
         if len(self._in_flight) >= MAX_ENTRIES_IN_FLIGHT:
             return False
-        enough = min(ENOUGH_REQUESTS, *map(_count, self._in_flight.values()))
+        enough = min(MIN_PIPELINED_REQUESTS, *map(_count, self._in_flight.values()))
         return _count(self._pending) >= enough
 
     def _next_batch(self) -> list[_Proposal]:
@@ -161,7 +161,7 @@ class Proposals:
             time_left_ms = int(1000 * max(0.0, max(proposal.deadline for proposal in batch) - core.now))
             core.send(leader, Forwarded(self._forward_id, time_left_ms, requests))
 
-    def answered(self, peer: str, message: ForwardAnswered) -> None:
+    def handle_forward_response(self, peer: str, message: ForwardAnswered) -> None:
         if peer != self._forwarded_to:
             return
         batch = self._forwards.pop(message.id, None)
@@ -191,7 +191,7 @@ class Proposals:
 
     def _respond(self, proposal: _Proposal, outcome: Outcome, results: list[bytes]) -> None:
         message = ForwardAnswered(proposal.forward_id, outcome, results)
-        self._core.answer(proposal.peer, proposal.generation, message)
+        self._core.respond(proposal.peer, proposal.generation, message)
 
     def lost_link(self, peer: str) -> None:
         """Handle a closed link: drop the queued proposals of `peer`, which it resends, and requeue ours."""

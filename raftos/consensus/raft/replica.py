@@ -49,10 +49,10 @@ from raftos.consensus.raft.messages import (
     VoteRequest,
 )
 from raftos.consensus.raft.proposals import Proposals, entry_payload
-from raftos.consensus.raft.replication import NOTICE_S, Replication
+from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S, Replication
 from raftos.consensus.raft.transfer import Transfer
 
-ANSWERS = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
+RESPONSES = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
 """Response types, which count only if the sender is in the current configuration.
 
 Requests and appends are accepted from any sender, because the sender may belong to a newer configuration that
@@ -124,19 +124,19 @@ class Replica:
         return {
             Append: self.following.append,
             Acknowledged: self._handle_acknowledged,
-            PreVote: self.elections.asked,
-            PreVoteAnswer: self.elections.answered,
-            VoteRequest: self.elections.requested,
-            VoteGranted: self.elections.granted,
+            PreVote: self.elections.handle_pre_vote,
+            PreVoteAnswer: self.elections.handle_pre_vote_response,
+            VoteRequest: self.elections.handle_vote_request,
+            VoteGranted: self.elections.handle_vote,
             StaleTerm: self._handle_stale_term,
             Confirm: self._handle_confirm,
-            Confirmed: self.barriers.confirmed,
-            BarrierAsked: self.barriers.asked,
+            Confirmed: self.barriers.handle_confirmed,
+            BarrierAsked: self.barriers.handle_index_request,
             BarrierAnswered: self._handle_read_index_response,
-            Forwarded: self.proposals.forwarded,
+            Forwarded: self.proposals.handle_forwarded,
             ForwardAnswered: self._handle_forward_response,
             TimeoutNow: self.elections.timeout_now,
-            SnapshotOffered: self.following.offered,
+            SnapshotOffered: self.following.handle_snapshot_offer,
             Removed: self._handle_removed,
         }
 
@@ -167,7 +167,7 @@ class Replica:
         core.engine.unlinked(peer)
         self.replication.unlinked(peer)
         self.proposals.lost_link(peer)
-        self.barriers.forget_question(peer)
+        self.barriers.lost_link(peer)
         if core.engine.leader == peer and not core.is_leader:
             self.elections.lost_leader()
 
@@ -188,7 +188,7 @@ class Replica:
 
     def _should_drop(self, peer: str, message: Message) -> bool:
         """Whether to drop a non-member's message: any response, and everything from a removed member."""
-        return self.core.rules.members_only and (type(message) in ANSWERS or self.core.is_gone(peer))
+        return self.core.rules.members_only and (type(message) in RESPONSES or self.core.is_removed(peer))
 
     def propose(self, now: float, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
         """Propose `requests`. The call completes with `(token, [result, ...])` or `(token, error)`."""
@@ -210,13 +210,13 @@ class Replica:
         Proposals are paused meanwhile, so the transfer is aborted after at most `Timings.fallback_s`.
         """
         self.core.now = now
-        self.handover.ask(token, target, deadline)
+        self.handover.request(token, target, deadline)
 
     def change(self, now: float, token: Hashable, change: Change, deadline: float) -> None:
         """Change the membership; leader only. The call completes with `(token, log index)` or an error."""
         self.core.now = now
-        self.changes.is_paused = self.handover.is_under_way
-        self.changes.ask(token, change, deadline)
+        self.changes.is_paused = self.handover.is_in_progress
+        self.changes.request(token, change, deadline)
         self._tick_needed = True  # Removing a voter shrinks the quorum, which may commit more entries.
 
     def snapshot_made(self, now: float, index: int, term: int, size_bytes: int) -> None:
@@ -248,11 +248,11 @@ class Replica:
             self._adopt_time(time_ms)
         self.barriers.applied(index)
 
-    def hearing(self, now: float, peer: str, generation: int) -> None:
+    def receiving(self, now: float, peer: str, generation: int) -> None:
         """Record that a large message from `peer` is still arriving, which shows that the peer is alive."""
         self.core.now = now
         if self.core.links.get(peer) == generation:
-            self.following.receives(peer)
+            self.following.receiving(peer)
 
     def synced(self, now: float) -> bool:
         """Release the messages that waited for a journal sync. Returns whether `step` has more work to do."""
@@ -285,11 +285,11 @@ class Replica:
         if first or not core.is_leader or stamp_ms > self.cluster_time_ms(core.now):
             self._time_ms, self._time_at = stamp_ms, core.now
 
-    def see_clock(self, now: float, wall_ms: int) -> None:
+    def set_wall_clock(self, now: float, wall_ms: int) -> None:
         """Record the wall clock, which entries carry for display. Call periodically, as it may jump."""
         self._wall_ms, self._wall_at = wall_ms, now
 
-    def troubled(self, now: float, trouble: str | None) -> None:
+    def set_trouble(self, now: float, trouble: str | None) -> None:
         """Record why this member cannot persist entries (such as a full disk), or None once it can again.
 
         A leader that cannot persist steps down by moving to the next term, so that another member can be
@@ -311,8 +311,8 @@ class Replica:
         self.proposals.expire()
         self.barriers.expire()
         # Not `core.leader`, which may still name this member after it was deposed.
-        self.handover.drive(self._reachable_leader())
-        self.changes.is_paused = self.handover.is_under_way
+        self.handover.advance(self._reachable_leader())
+        self.changes.is_paused = self.handover.is_in_progress
         self.changes.tick()
         self._check_removed()
 
@@ -330,11 +330,11 @@ class Replica:
         if self.proposals.waiting:
             wall_ms = self._wall_ms + int((now - self._wall_at) * 1000)
             self.proposals.stamp = (self.cluster_time_ms(now), wall_ms) if self._knows_time() else None
-        self.proposals.pump()
-        self.barriers.pump()
-        self.changes.pump()
+        self.proposals.advance()
+        self.barriers.advance()
+        self.changes.advance()
         self._queue_committed()
-        self.replication.conclude()
+        self.replication.flush()
         if self._unsynced_since is None and self._journal.position > self._journal.synced_position:
             self._unsynced_since = now
 
@@ -376,7 +376,7 @@ class Replica:
             return True
         if self.watching or core.now - self._called_at < core.timings.election_s:
             return True
-        delay_s = NOTICE_S if journal.synced_index == journal.last_index else SYNCING_DELAY_S
+        delay_s = COMMIT_NOTICE_DELAY_S if journal.synced_index == journal.last_index else SYNCING_DELAY_S
         return not 0 < core.now - self._queued_at < delay_s
 
     def _reachable_leader(self) -> str | None:
@@ -384,7 +384,7 @@ class Replica:
         if core.is_leader:
             return core.member_id
         leader = core.engine.leader
-        return leader if leader in core.links and self.elections.hears_leader else None
+        return leader if leader in core.links and self.elections.has_live_leader else None
 
     # Message handlers.
 
@@ -402,18 +402,18 @@ class Replica:
 
     def _handle_confirm(self, peer: str, message: Confirm) -> None:
         if message.term < self.core.term and self.core.rules.read_match_term:
-            self.core.promise(peer, StaleTerm(self.core.term))
-        self.barriers.confirm(peer, message)
+            self.core.send_after_sync(peer, StaleTerm(self.core.term))
+        self.barriers.handle_confirm(peer, message)
 
     def _handle_read_index_response(self, peer: str, message: BarrierAnswered) -> None:
         if message.index == 0:
             self._forget_leader(peer)
-        self.barriers.answered(peer, message)
+        self.barriers.handle_index_response(peer, message)
 
     def _handle_forward_response(self, peer: str, message: ForwardAnswered) -> None:
         if message.outcome == Outcome.NOT_LEADER:
             self._forget_leader(peer)
-        self.proposals.answered(peer, message)
+        self.proposals.handle_forward_response(peer, message)
 
     def _handle_removed(self, peer: str, message: Removed) -> None:
         """Handle a peer's notice that this member was removed; the entry itself may never arrive.
@@ -425,11 +425,11 @@ class Replica:
         """
         core = self.core
         is_later = core.configuration_index <= message.index or message.term > core.term
-        if is_later or not core.is_configuration_agreed:
+        if is_later or not core.is_configuration_committed:
             self._expel(message.index)
 
     def _check_removed(self) -> None:
-        if self.core.is_gone(self.core.member_id):
+        if self.core.is_removed(self.core.member_id):
             self._expel(self.core.configuration_index)
 
     def _expel(self, index: int) -> None:

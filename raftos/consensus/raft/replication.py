@@ -20,7 +20,7 @@ from raftos.consensus.raft.guard import FIRST_INDEX
 from raftos.consensus.raft.messages import Acknowledged, Append, Entry, SnapshotOffered
 from raftos.consensus.raft.progress import FollowerProgress, ProgressTracker
 
-NOTICE_S = 0.005
+COMMIT_NOTICE_DELAY_S = 0.005
 """How long a new commit index may wait to be piggybacked on another message to the same follower."""
 
 
@@ -31,7 +31,7 @@ class Replication:
         self._core = core
         self._log = core.journal
         self._progress = ProgressTracker(core.timings.append_bytes)
-        self._waiting: dict[str, None] = {}
+        self._awaiting_sync: dict[str, None] = {}
         """An ordered set of the followers that acknowledged entries which the leader has not synced yet."""
         self._behind: dict[str, None] = {}
         """An ordered set of the followers that have responded and have more entries to receive."""
@@ -41,9 +41,9 @@ class Replication:
         self._announced_commit = 0
         """The commit index that has been sent to every connected follower."""
 
-    def answers(self, peer: str) -> bool:
+    def is_responsive(self, peer: str) -> bool:
         """Whether `peer` has responded to this leader within the check-quorum timeout."""
-        return self._core.now - self._follower(peer).answered_at < self._core.timings.fallback_s
+        return self._core.now - self._follower(peer).responded_at < self._core.timings.fallback_s
 
     def matched(self, peer: str) -> int:
         """The last index that `peer` acknowledged in this term."""
@@ -54,7 +54,7 @@ class Replication:
         self._progress.linked(peer)
 
     def unlinked(self, peer: str) -> None:
-        self._waiting.pop(peer, None)
+        self._awaiting_sync.pop(peer, None)
         self._behind.pop(peer, None)
         self._watching.discard(peer)
 
@@ -140,7 +140,7 @@ class Replication:
         if not self._counts(message):
             return False
         follower = self._follower(peer)
-        follower.answered_at = self._core.now
+        follower.responded_at = self._core.now
         was_full = follower.full
         follower.acknowledged(message)
         may_send = was_full or not message.success
@@ -169,14 +169,14 @@ class Replication:
         core = self._core
         part, more = guard.durable_part(message, self._log.synced_index, core.rules)
         if more:
-            self._waiting[peer] = None
+            self._awaiting_sync[peer] = None
         core.engine.acknowledged(core.now, peer, part, core.rules)
         return part.next_index - 1 > core.engine.commit_index
 
     @property
     def has_waiting(self) -> bool:
         """Whether any acknowledgements are deferred until the leader's journal is synced."""
-        return bool(self._waiting)
+        return bool(self._awaiting_sync)
 
     def count_waiting(self) -> bool:
         """Pass the deferred acknowledgements to the engine. Returns whether entries may now be committed.
@@ -184,9 +184,9 @@ class Replication:
         Each follower's match index is used, since its latest response may be a heartbeat's with a lower
         index.
         """
-        if not self._waiting:
+        if not self._awaiting_sync:
             return False
-        waiting, self._waiting = self._waiting, {}
+        waiting, self._awaiting_sync = self._awaiting_sync, {}
         if not self._core.is_leader:
             return False
         term = self._core.term
@@ -199,7 +199,7 @@ class Replication:
 
     # The end of a step.
 
-    def conclude(self) -> None:
+    def flush(self) -> None:
         """Send further entries to the followers that responded, and announce a new commit index."""
         if self._behind:
             behind, self._behind = self._behind, {}
@@ -207,11 +207,11 @@ class Replication:
                 for peer in behind:
                     if peer in self._core.followers:
                         self._send(peer, {})
-        if self.has_news:
+        if self.has_unannounced_commit:
             self._announce_commit()
 
     @property
-    def has_news(self) -> bool:
+    def has_unannounced_commit(self) -> bool:
         """Whether the leader has a commit index that it has not yet sent to all followers."""
         return self._core.is_leader and self._core.commit_index != self._announced_commit
 
@@ -219,14 +219,14 @@ class Replication:
         core, commit = self._core, self._core.commit_index
         if commit != self._latest_commit:
             self._latest_commit, self._latest_commit_at = commit, core.now
-        is_late = core.now - self._latest_commit_at >= NOTICE_S
+        is_late = core.now - self._latest_commit_at >= COMMIT_NOTICE_DELAY_S
         if not (is_late or self._watching or core.output.frames):
             return
         addressed = {peer for peer, _, _ in core.output.frames}
         all_notified = True
         for peer in self._linked_followers():
             follower = self._follower(peer)
-            if follower.told >= commit or follower.full:
+            if follower.sent_commit >= commit or follower.full:
                 continue
             if is_late or peer in self._watching or peer in addressed:
                 self._send(peer, {})

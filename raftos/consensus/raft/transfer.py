@@ -25,7 +25,7 @@ class _Transfer:
     token: Hashable
     target: str
     deadline: float
-    told: bool = False
+    timeout_now_sent: bool = False
 
 
 class Transfer:
@@ -38,10 +38,10 @@ class Transfer:
         self._current: _Transfer | None = None
 
     @property
-    def is_under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         return self._current is not None
 
-    def ask(self, token: Hashable, target: str | None, deadline: float) -> None:
+    def request(self, token: Hashable, target: str | None, deadline: float) -> None:
         """Start a transfer. The call completes with `(token, new leader id)` or an error."""
         core = self._core
         if target == core.member_id and core.is_leader:
@@ -71,7 +71,7 @@ class Transfer:
         linked = [voter for voter in self._core.others if voter in self._core.links]
         return max(linked, key=lambda voter: (self._replication.matched(voter), voter))
 
-    def drive(self, leader: str | None) -> None:
+    def advance(self, leader: str | None) -> None:
         """Send `TimeoutNow` once the target has caught up, or finish. `leader` is the known leader."""
         transfer, core = self._current, self._core
         if transfer is None:
@@ -80,9 +80,9 @@ class Transfer:
             self._end(transfer, leader)
         elif core.now >= transfer.deadline:
             self._end(transfer, self._timeout_error(transfer.target))
-        elif core.is_leader and not transfer.told and self._is_caught_up(transfer.target):
+        elif core.is_leader and not transfer.timeout_now_sent and self._is_caught_up(transfer.target):
             core.send(transfer.target, TimeoutNow(core.term))
-            transfer.told = True
+            transfer.timeout_now_sent = True
 
     def _is_caught_up(self, target: str) -> bool:
         return self._replication.matched(target) == self._core.journal.last_index

@@ -89,12 +89,12 @@ class Source(Protocol):
     def read(self, size: int, /) -> bytes: ...
 
 
-def _checked(content: bytes, seed: int = 0) -> tuple[bytes, int]:
+def _with_checksum(content: bytes, seed: int = 0) -> tuple[bytes, int]:
     checksum = crc32(content, seed)
     return content + _INTEGER.pack(checksum), checksum
 
 
-def _start(header: Header) -> tuple[bytes, int]:
+def _encode_start(header: Header) -> tuple[bytes, int]:
     """Encode the preamble and header. Also returns the checksum that seeds each record's checksum."""
     payload = msgspec.msgpack.encode(header)
     if len(payload) > MAX_HEADER_BYTES or not 0 < header.raw_bytes <= MAX_RAW_BYTES:
@@ -102,13 +102,13 @@ def _start(header: Header) -> tuple[bytes, int]:
             f"a snapshot of {header.raw_bytes} bytes with a header of {len(payload)} cannot be written; "
             f"allowed are {MAX_RAW_BYTES} and {MAX_HEADER_BYTES}"
         )
-    preamble, seed = _checked(_PREAMBLE.pack(_MAGIC, FORMAT))
-    head, seed = _checked(_INTEGER.pack(len(payload)) + payload, seed)
+    preamble, seed = _with_checksum(_PREAMBLE.pack(_MAGIC, FORMAT))
+    head, seed = _with_checksum(_INTEGER.pack(len(payload)) + payload, seed)
     return preamble + head, seed
 
 
 def _record(kind: int, number: int, raw_bytes: int, packed: bytes, seed: int) -> bytes:
-    head, checksum = _checked(_HEAD.pack(kind, number, raw_bytes, len(packed)), seed)
+    head, checksum = _with_checksum(_HEAD.pack(kind, number, raw_bytes, len(packed)), seed)
     return b"".join((head, packed, _INTEGER.pack(crc32(packed, checksum))))
 
 
@@ -117,7 +117,7 @@ def encoded(header: Header, pieces: Iterable[bytes]) -> Iterator[bytes]:
 
     Raises SnapshotFailed if `pieces` do not add up to `header.raw_bytes`.
     """
-    start, seed = _start(header)
+    start, seed = _encode_start(header)
     yield start
     digest = blake2b(digest_size=DIGEST_BYTES)
     raw_bytes = chunks = 0

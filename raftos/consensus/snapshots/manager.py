@@ -83,7 +83,7 @@ class SnapshotIo(Protocol):
     def remove_segments(self, names: list[str]) -> None:
         """Have the disk thread remove journal segments."""
 
-    def exchange(self, path: Path, stored: Stored) -> None:
+    def restore_state(self, path: Path, stored: Stored) -> None:
         """Replace the state machine's state with the file at `path`, and reset the log to the snapshot."""
 
     def now(self) -> float: ...
@@ -94,14 +94,14 @@ def extract(snapshots: SnapshotStore, stored: Stored, folder: Path) -> Path:
 
     Raises CorruptSnapshot, SnapshotFailed or StartupError, leaving no file behind.
     """
-    refuse_unreadable(stored)
+    require_readable(stored)
     header = stored.header
     return restore_file(
         snapshots.pieces(stored.name), folder, index=header.index, state_hash=header.state_hash
     )
 
 
-def refuse_unreadable(stored: Stored) -> None:
+def require_readable(stored: Stored) -> None:
     """Raise StartupError if this version cannot read the snapshot. Call it before replacing any data."""
     header = stored.header
     if why := unreadable(header.state_format):
@@ -136,7 +136,7 @@ class HeldSnapshot:
 
 
 @dataclass(frozen=True)
-class Waiting:
+class _SnapshotRequest:
     """A pending request for a snapshot that includes entry `index`."""
 
     index: int
@@ -160,7 +160,12 @@ class SnapshotManager:
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
         self.snapshot_transfer = SnapshotTransfer(
-            snapshots, world.send, world.work, self._arrived, self._on_snapshot_lost, piece_bytes=piece_bytes
+            snapshots,
+            world.send,
+            world.work,
+            self._on_downloaded,
+            self._on_snapshot_lost,
+            piece_bytes=piece_bytes,
         )
         self._io = world
         self._snapshots = snapshots
@@ -172,8 +177,8 @@ class SnapshotManager:
         self._first = first
         """The encoded bootstrap configuration; None on a member that joined an existing cluster."""
         self._version = version
-        self._making = False
-        self._waiting: list[Waiting] = []
+        self._creating = False
+        self._waiting: list[_SnapshotRequest] = []
         self._deferred_trim_index: int | None = None
         """The state's durable index, while compaction waits for an installation's log reset to sync."""
         self._distrust: str | None = None
@@ -196,9 +201,9 @@ class SnapshotManager:
 
     def received(self, peer: str, generation: int, message: SnapshotWanted | SnapshotPiece) -> None:
         if isinstance(message, SnapshotPiece):
-            self.snapshot_transfer.piece(self._io.now(), peer, generation, message)
+            self.snapshot_transfer.receive_piece(self._io.now(), peer, generation, message)
         else:
-            self.snapshot_transfer.wanted(self._io.now(), peer, generation, message)
+            self.snapshot_transfer.serve_piece(self._io.now(), peer, generation, message)
 
     def distrust(self, sentence: str) -> None:
         """Mark the state as permanently corrupt, so that a snapshot being written is discarded."""
@@ -210,14 +215,14 @@ class SnapshotManager:
         self.snapshot_transfer.tick(now, self._replica.replication.matched)
         if self._deferred_trim_index is not None:
             self._trim(self._deferred_trim_index)
-        if not self._making and now >= self._not_before and self._is_due(now):
-            self._make()
-        elif self._machine.space.should_reclaim and not self._making and now >= self._reclaim_at:
+        if not self._creating and now >= self._not_before and self._is_due(now):
+            self._create()
+        elif self._machine.space.should_reclaim and not self._creating and now >= self._reclaim_at:
             self._reclaim_at = now + 1.0
             if self._snapshots.newest is not None:
-                self._forget()
+                self._compact()
 
-    def want(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
+    def request(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
         """Call `done` with a snapshot that includes the applied entry `index`, or with an error.
 
         An existing snapshot is verified and reused if it is recent enough.
@@ -253,9 +258,9 @@ class SnapshotManager:
             self._on_snapshot_lost()
 
     def _wait_for_new(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
-        self._waiting.append(Waiting(index, done))
-        if not self._making:
-            self._make()
+        self._waiting.append(_SnapshotRequest(index, done))
+        if not self._creating:
+            self._create()
 
     # Creating a snapshot.
 
@@ -281,11 +286,11 @@ class SnapshotManager:
         mark = self._journal.mark_at(index)
         return mark.payload if mark else self._first
 
-    def _make(self) -> None:
+    def _create(self) -> None:
         if problem := self._machine.try_save():
             self._on_create_failed(NotReady(problem))
             return
-        self._making = True
+        self._creating = True
         self._io.work(lambda: self._machine.copy_to(self._copy), self._on_copied)
 
     def _on_copied(self, copied: Copied | RaftosError) -> None:
@@ -353,21 +358,21 @@ class SnapshotManager:
         log.info("made a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
         self._notify_replica(stored)
         self._complete_requests(stored)
-        self._forget()
+        self._compact()
 
     def _complete_requests(self, stored: Stored | None) -> None:
-        self._making = False
+        self._creating = False
         self._created_at = self._io.now()
         waiting, self._waiting = self._waiting, []
         for each in waiting:
             if stored is not None and stored.header.index >= each.index:
                 each.done(stored)
             else:
-                self.want(each.index, each.done)
+                self.request(each.index, each.done)
 
     def _on_create_failed(self, error: RaftosError) -> None:
         log.error("creating a snapshot failed", reason=error.message)
-        self._making = False
+        self._creating = False
         self._not_before = self._io.now() + RETRY_S
         waiting, self._waiting = self._waiting, []
         for each in waiting:
@@ -378,12 +383,12 @@ class SnapshotManager:
         self._replica.snapshot_lost(self._io.now())
         if self._snapshots.newest is not None:
             self._notify_replica(self._snapshots.newest)
-        if not self._making:
-            self._make()
+        if not self._creating:
+            self._create()
 
     # Compaction.
 
-    def _forget(self) -> None:
+    def _compact(self) -> None:
         self._io.work(self._prune_and_sync, self._trim)
 
     def _prune_and_sync(self) -> int:
@@ -416,30 +421,30 @@ class SnapshotManager:
 
     # Installing a snapshot.
 
-    def _arrived(self, stored: Stored) -> None:
+    def _on_downloaded(self, stored: Stored) -> None:
         """Extract the state from a downloaded snapshot on the thread, if it is still needed."""
         if not self._replica.wants_snapshot(stored.header.index):
             self.snapshot_transfer.installed()
             return
-        self._io.work(lambda: self._extract(stored), lambda path: self._extracted(stored, path))
+        self._io.work(lambda: self._extract(stored), lambda path: self._install(stored, path))
 
     def _extract(self, stored: Stored) -> Path:
         return extract(self._snapshots, stored, self._machine.folder)
 
-    def _extracted(self, stored: Stored, path: Path | RaftosError) -> None:
+    def _install(self, stored: Stored, path: Path | RaftosError) -> None:
         """Swap in the extracted state and reset the log, unless the member has caught up meanwhile."""
         if isinstance(path, RaftosError):
-            self._defer(stored, path)
+            self._on_extract_failed(stored, path)
             return
         if self._replica.wants_snapshot(stored.header.index):
-            self._io.exchange(path, stored)
+            self._io.restore_state(path, stored)
             self._notify_replica(stored)
-            self._forget()
+            self._compact()
         else:
             self._io.work(lambda: path.unlink(missing_ok=True), lambda _: None)
         self.snapshot_transfer.installed()
 
-    def _defer(self, stored: Stored, error: RaftosError) -> None:
+    def _on_extract_failed(self, stored: Stored, error: RaftosError) -> None:
         """Report a failed extraction and retry later. The file is downloaded again only if it is corrupt."""
         log.error("the snapshot cannot be extracted", reason=error.message)
         self._install_error = (

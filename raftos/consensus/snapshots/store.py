@@ -74,7 +74,7 @@ class SnapshotStore:
         self._storage = storage
         self._cluster_id = cluster_id
         self._lock = threading.Lock()
-        self._kept: dict[str, Stored] = {}
+        self._snapshots: dict[str, Stored] = {}
         self._damaged: dict[str, str] = {}
         self._pins: Counter[str] = Counter()
         self._incoming: Incoming | None = None
@@ -96,7 +96,7 @@ class SnapshotStore:
             except CorruptSnapshot as error:
                 self._damaged[name] = error.message
             else:
-                self._kept[name] = Stored(name, header, self._storage.size(name))
+                self._snapshots[name] = Stored(name, header, self._storage.size(name))
 
     def _require_own(self, name: str, header: Header) -> None:
         if header.cluster_id != self._cluster_id:
@@ -119,7 +119,7 @@ class SnapshotStore:
     def all(self) -> list[Stored]:
         """Return the stored snapshots, newest first."""
         with self._lock:
-            return sorted(self._kept.values(), reverse=True, key=lambda stored: stored.name)
+            return sorted(self._snapshots.values(), reverse=True, key=lambda stored: stored.name)
 
     @property
     def damaged(self) -> Mapping[str, str]:
@@ -130,10 +130,10 @@ class SnapshotStore:
     def pin(self, name: str) -> Pin:
         """Protect a snapshot from deletion until the pin is released. Raises SnapshotFailed if it is gone."""
         with self._lock:
-            if name not in self._kept:
+            if name not in self._snapshots:
                 raise SnapshotFailed(f"the snapshot {name} was deleted; use the newest one")
             self._pins[name] += 1
-            return Pin(self, self._kept[name])
+            return Pin(self, self._snapshots[name])
 
     def release(self, name: str) -> None:
         """Undo one `pin`. Called by `Pin.release`."""
@@ -150,7 +150,7 @@ class SnapshotStore:
             to_delete = [name for name in snapshots[max(1, count) :] if not self._pins[name]]
             to_delete += [name for name in self._damaged if snapshots and name < snapshots[0]]
             for name in to_delete:
-                self._forget(name)
+                self._unlist(name)
         self._remove(to_delete)
         return to_delete
 
@@ -159,13 +159,13 @@ class SnapshotStore:
         with self._lock:
             if self._pins[name]:
                 raise SnapshotFailed(f"the snapshot {name} is being read; discard it later")
-            known = name in self._kept or name in self._damaged
-            self._forget(name)
+            known = name in self._snapshots or name in self._damaged
+            self._unlist(name)
         if known:
             self._remove([name])
 
-    def _forget(self, name: str) -> None:
-        self._kept.pop(name, None)
+    def _unlist(self, name: str) -> None:
+        self._snapshots.pop(name, None)
         self._damaged.pop(name, None)
 
     def _remove(self, names: Iterable[str]) -> None:
@@ -231,8 +231,8 @@ class SnapshotStore:
                 f"a snapshot of cluster {header.cluster_id!r} among those of {self._cluster_id!r}"
             )
         with self._lock:
-            if name in self._kept:
-                return self._kept[name]
+            if name in self._snapshots:
+                return self._snapshots[name]
         partial = name + _PARTIAL
         try:
             size_bytes = self._write_partial(partial, header, pieces)
@@ -263,11 +263,11 @@ class SnapshotStore:
             if self._pins[name]:
                 # A snapshot of the same state exists and is being read, so keep that one.
                 self._storage.remove(partial)
-                return self._kept[name]
+                return self._snapshots[name]
             self._storage.rename(partial, name)
-            is_new = name not in self._kept
+            is_new = name not in self._snapshots
             if not is_new:  # A crash leaves either the old or the new file, and both are complete.
-                self._kept[name] = stored
+                self._snapshots[name] = stored
         try:
             self._storage.sync_directory()
         except OSError:
@@ -276,7 +276,7 @@ class SnapshotStore:
             raise
         with self._lock:
             self._damaged.pop(name, None)
-            self._kept[name] = stored
+            self._snapshots[name] = stored
         return stored
 
     def _clean_up(self, name: str) -> None:

@@ -37,7 +37,7 @@ from raftos.consensus.snapshots import CorruptSnapshot, Incoming, Pin, SnapshotS
 from raftos.errors import RaftosError
 
 PIECE_BYTES = 2**20
-PIECES_UNDER_WAY = 4
+MAX_PIECES_IN_FLIGHT = 4
 FETCH_BYTES_PER_S = 80 * 10**6
 BURST_S = 0.1
 """The rate limiter's burst allowance, in seconds of transfer. Ticks can be half of this apart."""
@@ -56,10 +56,10 @@ log = structlog.get_logger("raftos.consensus")
 @dataclass
 class _Fetch:
     offer: Offer
-    heard_at: float
+    active_at: float
     """The time at which a piece was last requested or received."""
     incoming: Incoming | None = None
-    asked: int = 0
+    requested_bytes: int = 0
     """The file offset up to which pieces have been requested."""
     due_at: float = -math.inf
     """The earliest time at which the rate limit allows the next request."""
@@ -67,7 +67,7 @@ class _Fetch:
     """The number of pieces waiting for the local disk. While there are any, the leader is not stalled."""
     is_whole: bool = False
 
-    def is_getting_on(self, now: float, newer: Offer) -> bool:
+    def should_continue(self, now: float, newer: Offer) -> bool:
         """Whether to finish this download although the same leader offers a newer snapshot.
 
         The leader may create snapshots faster than they download, so always switching might never finish.
@@ -77,15 +77,15 @@ class _Fetch:
         return (
             is_same_link
             and offer.index < newer.index
-            and (self.writing > 0 or now - self.heard_at < STALLED_S)
+            and (self.writing > 0 or now - self.active_at < STALLED_S)
         )
 
-    def is_forsaken(self, now: float) -> bool:
+    def has_timed_out(self, now: float) -> bool:
         """Whether the leader has sent nothing for SERVING_S while this member was waiting for it."""
         is_waiting = self.incoming is not None and not self.writing and not self.is_whole
-        return is_waiting and now - self.heard_at > SERVING_S
+        return is_waiting and now - self.active_at > SERVING_S
 
-    def is_of(self, peer: str, generation: int, index: int, term: int) -> bool:
+    def matches(self, peer: str, generation: int, index: int, term: int) -> bool:
         offer = self.offer
         return (peer, generation, index, term) == (offer.peer, offer.generation, offer.index, offer.term)
 
@@ -93,7 +93,7 @@ class _Fetch:
 @dataclass
 class _Serving:
     pin: Pin
-    asked_at: float
+    requested_at: float
     reading: set[tuple[int, int]] = field(default_factory=set)
     """(link generation, offset) of the pieces being read, so that a repeated request is served only once."""
     is_sent: bool = False
@@ -105,7 +105,7 @@ class _Serving:
     @property
     def ends_at(self) -> float:
         installing_s = 0.0 if self.is_installed else self.pin.stored.header.raw_bytes / INSTALLED_BYTES_PER_S
-        return self.asked_at + SERVING_S + installing_s
+        return self.requested_at + SERVING_S + installing_s
 
 
 class SnapshotTransfer:
@@ -154,9 +154,9 @@ class SnapshotTransfer:
         elif fetch is None:
             self._start_download(offer)
         elif not _is_same(fetch.offer, offer):
-            if not fetch.is_getting_on(now, offer):
+            if not fetch.should_continue(now, offer):
                 self._start_download(offer)
-        elif fetch.offer != offer or (now - fetch.heard_at >= STALLED_S and not fetch.writing):
+        elif fetch.offer != offer or (now - fetch.active_at >= STALLED_S and not fetch.writing):
             fetch.offer = offer
             self._resume(fetch)
 
@@ -185,39 +185,41 @@ class SnapshotTransfer:
     def _resume(self, fetch: _Fetch) -> None:
         """Request the missing pieces again, after a reconnection or a stall."""
         if fetch.incoming is not None:
-            fetch.asked = fetch.incoming.received
-            self._ask(fetch)
+            fetch.requested_bytes = fetch.incoming.received
+            self._request_pieces(fetch)
 
     def _on_started(self, fetch: _Fetch, incoming: Incoming | RaftosError) -> None:
         if isinstance(incoming, RaftosError):
             self._abort(fetch, incoming)
         elif self._fetch is fetch:
             fetch.incoming = incoming
-            self._ask(fetch)
+            self._request_pieces(fetch)
         else:
             self._abandon(incoming)
 
-    def _ask(self, fetch: _Fetch) -> None:
+    def _request_pieces(self, fetch: _Fetch) -> None:
         assert fetch.incoming is not None
         offer = fetch.offer
-        limit = min(offer.size_bytes, fetch.incoming.received + PIECES_UNDER_WAY * self._piece_bytes)
+        limit = min(offer.size_bytes, fetch.incoming.received + MAX_PIECES_IN_FLIGHT * self._piece_bytes)
         fetch.due_at = max(fetch.due_at, self._now - BURST_S)
-        while fetch.asked < limit and fetch.due_at <= self._now:
-            self._send(offer.peer, offer.generation, SnapshotWanted(offer.index, offer.term, fetch.asked))
-            fetch.heard_at = self._now
-            fetch.asked += self._piece_bytes
+        while fetch.requested_bytes < limit and fetch.due_at <= self._now:
+            self._send(
+                offer.peer, offer.generation, SnapshotWanted(offer.index, offer.term, fetch.requested_bytes)
+            )
+            fetch.active_at = self._now
+            fetch.requested_bytes += self._piece_bytes
             fetch.due_at += self._piece_bytes / FETCH_BYTES_PER_S
 
-    def piece(self, now: float, peer: str, generation: int, message: SnapshotPiece) -> None:
+    def receive_piece(self, now: float, peer: str, generation: int, message: SnapshotPiece) -> None:
         """Write a piece of the current download to disk. Pieces of any other snapshot or link are dropped."""
         self._now = now
         fetch = self._fetch
-        if fetch is None or not fetch.is_of(peer, generation, message.index, message.index_term):
+        if fetch is None or not fetch.matches(peer, generation, message.index, message.index_term):
             return
         incoming = fetch.incoming
         if incoming is None or fetch.is_whole:
             return
-        fetch.heard_at = now
+        fetch.active_at = now
         if message.data:
             fetch.writing += 1
             write = lambda: incoming.write(message.offset, message.data)  # noqa: E731 - named for readability
@@ -232,7 +234,7 @@ class SnapshotTransfer:
         if isinstance(received, RaftosError):
             self._abort(fetch, received)
         elif received < fetch.offer.size_bytes:
-            self._ask(fetch)
+            self._request_pieces(fetch)
         else:
             assert fetch.incoming is not None
             fetch.is_whole = True
@@ -265,7 +267,7 @@ class SnapshotTransfer:
 
     # The leader's side.
 
-    def wanted(self, now: float, peer: str, generation: int, message: SnapshotWanted) -> None:
+    def serve_piece(self, now: float, peer: str, generation: int, message: SnapshotWanted) -> None:
         """Send the requested piece to a follower, or an empty piece if the snapshot is unavailable."""
         self._now = now
         name = snapshot_name(message.index, message.index_term)
@@ -308,7 +310,7 @@ class SnapshotTransfer:
             pin = self._store.pin(name)
             self._stop_serving(peer)
             serving = self._serving[peer] = _Serving(pin, self._now)
-        serving.asked_at = self._now
+        serving.requested_at = self._now
         return serving
 
     def _on_read_error(self, peer: str, serving: _Serving, error: RaftosError, *, again: bool) -> None:
@@ -345,15 +347,17 @@ class SnapshotTransfer:
         """Request more pieces and expire idle transfers. `matched` returns a follower's match index."""
         self._now = now
         fetch = self._fetch
-        if fetch is not None and fetch.is_forsaken(now):
+        if fetch is not None and fetch.has_timed_out(now):
             self._abort(fetch, "no member offers it any more")
         elif fetch is not None and fetch.incoming is not None and not fetch.is_whole:
-            self._ask(fetch)
+            self._request_pieces(fetch)
         for peer, serving in list(self._serving.items()):
             if serving.reading:
-                serving.asked_at = now  # The follower is waiting for this member's disk, so it is not idle.
+                serving.requested_at = (
+                    now  # The follower is waiting for this member's disk, so it is not idle.
+                )
             elif not serving.is_installed and matched(peer) >= serving.pin.stored.header.index:
-                serving.asked_at, serving.is_installed = now, True
+                serving.requested_at, serving.is_installed = now, True
             elif now > serving.ends_at:
                 self._stop_serving(peer)
 

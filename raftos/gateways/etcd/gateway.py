@@ -26,7 +26,7 @@ import msgspec
 import structlog
 
 from raftos.api.http.connection import Request, Shortcut
-from raftos.api.http.responses import Response, StreamAnswer
+from raftos.api.http.responses import Response, StreamResponse
 from raftos.errors import (
     Conflict,
     Denied,
@@ -40,7 +40,7 @@ from raftos.errors import (
 )
 from raftos.gateways.etcd import wire
 from raftos.gateways.etcd.errors import NoToken, refusal
-from raftos.gateways.etcd.watch import Watching
+from raftos.gateways.etcd.watch import Watches
 from raftos.member.auth.access import AccessService
 from raftos.member.health.alarms import CORRUPT, NO_SPACE
 from raftos.member.member import Member
@@ -65,7 +65,7 @@ OPEN = {"cluster/member/list", "auth/authenticate"}
 """Routes that ignore the token. Patroni lists members before it logs in, and after an outage it does so with
 an expired token.
 """
-OPENED = Identity("etcd", "user", principal=ANONYMOUS)
+OPEN_IDENTITY = Identity("etcd", "user", principal=ANONYMOUS)
 """The identity of every client of a listener with `etcd_open`."""
 
 Json = dict[str, Any]
@@ -92,8 +92,8 @@ class Gateway:
         self._is_open = is_open
         self._has_caught_up = False
         """Whether a linearizable read has succeeded since startup. Like etcd, serve no stale reads before."""
-        self._watches = Watching(member, self._header)
-        self._cluster = _number(member.config.cluster_id)
+        self._watches = Watches(member, self._header)
+        self._cluster = _etcd_id(member.config.cluster_id)
         self._routes: dict[str, tuple[type[msgspec.Struct], Handler]] = {
             "kv/range": (wire.RangeRequest, self._range),
             "kv/put": (wire.PutRequest, self._put),
@@ -149,7 +149,7 @@ class Gateway:
         self._member.rate_limiter.admit(who)
         if name == "watch":
             run = await self._watches.begin(wire.read_stream(request.body, wire.WatchRequest), who, deadline)
-            return StreamAnswer(200, b"", run=run)
+            return StreamResponse(200, b"", run=run)
         if name == "lease/keepalive":
             leases = wire.read_stream(request.body, wire.LeaseRequest)
             renewed = await asyncio.gather(*(self._renew(lease, who, deadline) for lease in leases))
@@ -163,7 +163,7 @@ class Gateway:
             host = (request.header(b"host") or "").rpartition(":")[0].strip("[]")
             if b"origin" in request.headers or host not in {"127.0.0.1", "localhost", "::1"}:
                 raise Denied("etcdserver: permission denied: web pages may not use this listener")
-            return self._member.credentials.with_grants(OPENED)
+            return self._member.credentials.with_grants(OPEN_IDENTITY)
         if name in OPEN:
             return Identity("", address=request.remote)
         token = (request.header(b"authorization") or "").removeprefix("Bearer ")
@@ -193,7 +193,7 @@ class Gateway:
                 await asyncio.sleep(RETRY_S)
             is_first = False
 
-    async def _ask(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
+    async def _query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
         is_stale = stale and self._has_caught_up
         [found] = await self._member.query(who, [query], "stale" if is_stale else "linearizable", deadline)
         if isinstance(found, RaftosError):
@@ -203,10 +203,10 @@ class Gateway:
 
     def _header(self, revision: int) -> Json:
         status = self._member.consensus.status()
-        return wire.filled(
+        return wire.encode_fields(
             {
                 "cluster_id": self._cluster,
-                "member_id": _number(self._member.config.member_id),
+                "member_id": _etcd_id(self._member.config.member_id),
                 "revision": revision,
                 "raft_term": status.term,
             }
@@ -215,13 +215,13 @@ class Gateway:
     # Keys
 
     async def _range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Json:
-        found = await self._ask(
-            who, etcd.Range(**wire.finding(request)), deadline, stale=request.serializable
+        found = await self._query(
+            who, etcd.Range(**wire.range_fields(request)), deadline, stale=request.serializable
         )
         return wire.outcome(found, self._header(found.revision))[1]
 
     async def _put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Json:
-        return await self._run_single_op(who, wire.putting(request), deadline)
+        return await self._run_single_op(who, wire.put_step(request), deadline)
 
     async def _delete(self, request: wire.DeleteRangeRequest, who: Identity, deadline: float) -> Json:
         return await self._run_single_op(
@@ -248,11 +248,13 @@ class Gateway:
     async def _grant(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
         lease = request.ID or secrets.randbelow(2**62) + 1
         made = await self._commit(who, etcd.Grant(lease, request.TTL), etcd.Lease, deadline)
-        return wire.filled({"header": self._header(made.revision), "ID": made.id, "TTL": made.ttl_s})
+        return wire.encode_fields({"header": self._header(made.revision), "ID": made.id, "TTL": made.ttl_s})
 
     async def _renew(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
         lease = await self._commit(who, etcd.Renew(request.ID), etcd.Lease, deadline)
-        return wire.filled({"header": self._header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s})
+        return wire.encode_fields(
+            {"header": self._header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s}
+        )
 
     async def _revoke(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
         done = await self._commit(who, etcd.Revoke(request.ID), etcd.Reached, deadline)
@@ -260,8 +262,8 @@ class Gateway:
 
     async def _lease(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
         now_ms = self._member.consensus.cluster_time_ms()
-        lease: etcd.Lease = await self._ask(who, etcd.ShowLease(request.ID, now_ms), deadline)
-        return wire.filled(
+        lease: etcd.Lease = await self._query(who, etcd.ShowLease(request.ID, now_ms), deadline)
+        return wire.encode_fields(
             {
                 "header": self._header(lease.revision),
                 "ID": lease.id,
@@ -272,9 +274,9 @@ class Gateway:
         )
 
     async def _leases(self, _: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
-        found: etcd.Leases = await self._ask(who, etcd.ListLeases(), deadline)
-        leases = [wire.filled({"ID": each}) for each in found.ids]
-        return wire.filled({"header": self._header(found.revision), "leases": leases})
+        found: etcd.Leases = await self._query(who, etcd.ListLeases(), deadline)
+        leases = [wire.encode_fields({"ID": each}) for each in found.ids]
+        return wire.encode_fields({"header": self._header(found.revision), "leases": leases})
 
     # The cluster
 
@@ -289,12 +291,12 @@ class Gateway:
         if status.leader_id is None:
             raise Unavailable("etcdserver: no leader")
         size_bytes = self._member.machine.tallies["state.bytes"]
-        return wire.filled(
+        return wire.encode_fields(
             {
                 "header": self._header(self._member.machine.tallies[etcd.REVISION] + 1),
                 "version": VERSION,
                 "dbSize": size_bytes,
-                "leader": _number(status.leader_id),
+                "leader": _etcd_id(status.leader_id),
                 "raftIndex": status.commit_index,
                 "raftTerm": status.term,
                 "raftAppliedIndex": status.applied_index,
@@ -311,11 +313,11 @@ class Gateway:
             for each in self._member.alarms()
             if each.alarm in ALARMS and request.alarm in {0, "NONE", each.alarm, ALARMS[each.alarm]}
         ]
-        return wire.filled({"alarms": found})
+        return wire.encode_fields({"alarms": found})
 
     def _member_id(self, name: str) -> str:
         ids = {record.name: member_id for member_id, record in self._member.roster.records().items()}
-        return str(_number(ids.get(name, name)))
+        return str(_etcd_id(ids.get(name, name)))
 
     async def _members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Json:
         """List this member and all others that have announced an etcd listener."""
@@ -349,6 +351,6 @@ def _json(value: Json) -> Response:
     return Response(200, msgspec.json.encode(value))
 
 
-def _number(name: str) -> int:
+def _etcd_id(name: str) -> int:
     """Derive an etcd-style id from a name: 64 bits, nonzero, and stable across restarts."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") | 1

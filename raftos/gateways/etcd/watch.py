@@ -37,7 +37,7 @@ _DUPLICATE = {"canceled": True, "cancel_reason": "mvcc: duplicate watch ID provi
 Header = Callable[[int], dict[str, Any]]
 
 
-class Watching:
+class Watches:
     """Serves all watches of one etcd listener."""
 
     def __init__(self, member: Member, header: Header) -> None:
@@ -117,7 +117,9 @@ class Watching:
         return list(watches.values())
 
     def _send(self, outlet: Outlet, watch: wire.WatchCreate, revision: int, **fields: Any) -> None:
-        response = wire.filled({"header": self._header(revision), "watch_id": watch.watch_id, **fields})
+        response = wire.encode_fields(
+            {"header": self._header(revision), "watch_id": watch.watch_id, **fields}
+        )
         outlet.write(chunk(msgspec.json.encode({"result": response}) + b"\n"))
 
     async def _follow(self, outlet: Outlet, watch: wire.WatchCreate, who: Identity, revision: int) -> bool:

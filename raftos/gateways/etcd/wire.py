@@ -190,7 +190,7 @@ def _one_of(names: Mapping[str, int], value: Named, choices: Sequence[Any]) -> A
     return choices[index]
 
 
-def finding(request: RangeRequest) -> Json:
+def range_fields(request: RangeRequest) -> Json:
     """Convert a range request to the fields that `etcd.Find` and `etcd.Range` share."""
     return {
         "key": request.key,
@@ -208,7 +208,7 @@ def finding(request: RangeRequest) -> Json:
     }
 
 
-def putting(request: PutRequest) -> etcd.Put:
+def put_step(request: PutRequest) -> etcd.Put:
     return etcd.Put(
         request.key, request.value, request.lease, request.prev_kv, request.ignore_value, request.ignore_lease
     )
@@ -232,9 +232,9 @@ def transaction(request: TxnRequest) -> etcd.Txn:
 
     def step(each: Operation, depth: int) -> etcd.Step:
         if each.request_put is not None:
-            return putting(each.request_put)
+            return put_step(each.request_put)
         if each.request_range is not None:
-            return etcd.Find(**finding(each.request_range))
+            return etcd.Find(**range_fields(each.request_range))
         if (delete := each.request_delete_range) is not None:
             return etcd.Remove(delete.key, delete.range_end, delete.prev_kv)
         if each.request_txn is not None:
@@ -264,7 +264,7 @@ def _compare(request: CompareRequest) -> etcd.Compare:
 # Encoding responses
 
 
-def filled(fields: Json) -> Json:
+def encode_fields(fields: Json) -> Json:
     """Encode fields as etcd does: numbers as strings, with zero, empty and false values omitted."""
     return {name: _encode_value(value) for name, value in fields.items() if value or value == {}}
 
@@ -274,7 +274,7 @@ def _encode_value(value: Any) -> Any:
 
 
 def pair(found: etcd.Pair) -> Json:
-    return filled(
+    return encode_fields(
         {
             "key": found.key,
             "create_revision": found.created,
@@ -292,18 +292,18 @@ def _pairs(found: Iterable[etcd.Pair]) -> list[Json]:
 
 def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Json | None = None) -> tuple[str, Json]:
     """Encode one operation's result; return its field name in a transaction response, and the response."""
-    head = filled({"revision": found.revision}) if header is None else header
+    head = encode_fields({"revision": found.revision}) if header is None else header
     match found:
         case etcd.Found():
             fields = {"kvs": _pairs(found.pairs), "more": found.more, "count": found.count}
-            return "response_range", filled({"header": head, **fields})
+            return "response_range", encode_fields({"header": head, **fields})
         case etcd.Wrote():
-            return "response_put", filled(
+            return "response_put", encode_fields(
                 {"header": head, "prev_kv": pair(found.prev) if found.prev else None}
             )
         case etcd.Removed():
             fields = {"deleted": found.count, "prev_kvs": _pairs(found.prev)}
-            return "response_delete_range", filled({"header": head, **fields})
+            return "response_delete_range", encode_fields({"header": head, **fields})
 
 
 def done(result: etcd.Done, header: Json) -> Json:
@@ -318,7 +318,7 @@ def done(result: etcd.Done, header: Json) -> Json:
             else dict([outcome(each)])
             for each in branch.outcomes
         ]
-        return filled({"header": head, "succeeded": branch.succeeded, "responses": responses})
+        return encode_fields({"header": head, "succeeded": branch.succeeded, "responses": responses})
 
     return encode_branch(0, header)
 
@@ -326,8 +326,12 @@ def done(result: etcd.Done, header: Json) -> Json:
 def change(found: etcd.Change, *, prev: bool) -> Json:
     """Encode one watch event. A delete event carries only the key and the revision."""
     is_delete = found.pair.version == 0
-    kv = filled({"key": found.pair.key, "mod_revision": found.pair.mod}) if is_delete else pair(found.pair)
-    return filled(
+    kv = (
+        encode_fields({"key": found.pair.key, "mod_revision": found.pair.mod})
+        if is_delete
+        else pair(found.pair)
+    )
+    return encode_fields(
         {
             "type": "DELETE" if is_delete else None,
             "kv": kv,

@@ -75,7 +75,7 @@ class Body:
             )
         self._md5 = hashlib.md5(usedforsecurity=False)
         trailer = self._headers.get("x-amz-trailer", "").strip().lower().removeprefix(checksums.PREFIX)
-        expected = checksums.wanted(self._headers)
+        expected = checksums.declared_checksum(self._headers)
         self._name = (
             expected.algorithm if expected else trailer if trailer in checksums.NAMES else algorithm.lower()
         )
@@ -88,7 +88,7 @@ class Body:
         except ConnectionResetError as error:
             raise S3Error("IncompleteBody", _INCOMPLETE) from error
 
-    def look(self, content: memoryview) -> None:
+    def update_hashes(self, content: memoryview) -> None:
         self._md5.update(content)
         if self._checksum is not None:
             self._checksum.update(content)
@@ -111,7 +111,7 @@ class Body:
         trailers = self._chunks.trailers if self._chunks else {}
         if self._headers.get("x-amz-trailer", "").strip().lower() not in {"", *trailers}:
             raise S3Error("MalformedTrailerError", "the trailing checksum is missing")
-        expected = checksums.wanted({**self._headers, **trailers})
+        expected = checksums.declared_checksum({**self._headers, **trailers})
         if expected and self.checksum.get(checksums.PREFIX + expected.algorithm) != expected.value:
             raise S3Error("BadDigest", f"the body does not match the declared {expected.algorithm}")
 
@@ -122,7 +122,7 @@ class Body:
     @property
     def checksum(self) -> dict[str, str]:
         """The body's checksum as S3 headers; empty if none was computed."""
-        return checksums.shown(self._name, self._checksum.digest()) if self._checksum else {}
+        return checksums.as_headers(self._name, self._checksum.digest()) if self._checksum else {}
 
 
 def _decode_md5(text: str) -> bytes:

@@ -25,7 +25,7 @@ from raftos.state.domains import files
 
 Value = TypeVar("Value")
 
-KEPT = (
+STORED_HEADERS = (
     "content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires",
 )  # fmt: skip
 """Standard headers that are stored with an object and returned unchanged, like user metadata."""
@@ -81,7 +81,7 @@ class Call:
         if self.key:
             self.who.grants.require("write", "files", self.path)
 
-    async def ask(self, query: Query) -> Any:
+    async def query(self, query: Query) -> Any:
         """Run a linearizable query as the client. Raises RaftosError."""
         member = self.space.member
         deadline = time.monotonic() + member.config.request_timeout_ms / 1000
@@ -90,7 +90,7 @@ class Call:
             raise found
         return found
 
-    async def do(self, command: Command, answer: type[Value]) -> Value:
+    async def commit(self, command: Command, answer: type[Value]) -> Value:
         """Commit a command as the client, and return its result. Raises RaftosError."""
         return await self.files.uploads.submit(self.who, command, answer)
 
@@ -103,7 +103,7 @@ class Call:
             found = await self.files.groups.ask_cached(query)
         except NotFound:
             try:
-                found = await self.ask(query)
+                found = await self.query(query)
             except NotFound:
                 found = None
         if found is None or found.kind != "folder":
@@ -115,7 +115,7 @@ class Call:
         if key.endswith("/"):
             return await self._open_folder(bucket, key)
         try:
-            opened = await self.ask(files.Open(path_of(bucket, key)))
+            opened = await self.query(files.Open(path_of(bucket, key)))
         except (NotFound, Conflict, InvalidInput):
             await self.require_bucket(bucket)
             raise S3Error("NoSuchKey", f"there is no object {key}", 404) from None
@@ -125,7 +125,7 @@ class Call:
     async def _open_folder(self, bucket: str, key: str) -> files.Opened:
         """Present an explicitly created folder as an empty object of version 0."""
         await self.require_bucket(bucket)
-        found = (await self.ask(files.Walk(f"/{bucket}", prefix=key, limit=1))).items
+        found = (await self.query(files.Walk(f"/{bucket}", prefix=key, limit=1))).items
         if not found or found[0].name != key:
             raise S3Error("NoSuchKey", f"there is no object {key}", 404)
         return files.Opened(
@@ -151,9 +151,9 @@ class Call:
             if len(page) < MAX_ROWS:
                 return found
 
-    def described(self) -> dict[str, str]:
+    def stored_headers(self) -> dict[str, str]:
         """Return the request's headers that are stored with the object. Raises S3Error."""
-        found = {name: value for name in KEPT if (value := self.header(name)) is not None}
+        found = {name: value for name in STORED_HEADERS if (value := self.header(name)) is not None}
         if "content-encoding" in found:
             # `aws-chunked` describes the transfer, not the stored object.
             codings = [each.strip() for each in found.pop("content-encoding").split(",")]
@@ -165,7 +165,7 @@ class Call:
             raise S3Error("MetadataTooLarge", f"metadata is limited to {MAX_META_BYTES} bytes in total")
         return found | meta
 
-    def refuse_what_is_not_there(self) -> None:
+    def reject_unsupported_headers(self) -> None:
         """Raise S3Error if a header requests an unsupported feature, rather than ignoring it silently."""
         for name in (header.decode("latin-1") for header in self.request.headers):
             # Harmless: there are no tags to copy.
@@ -190,7 +190,7 @@ def etag_of(headers: Mapping[str, str], sha256: str) -> str:
     return headers.get("etag") or f"{sha256[:32]}-1"
 
 
-def names(condition: str, etag: str) -> bool:
+def matches_etag(condition: str, etag: str) -> bool:
     """Whether a comma-separated list of ETags, quoted or not, contains `etag` or `*`."""
     return any(each.strip().strip('"') in {"*", etag} for each in condition.split(","))
 
@@ -199,13 +199,13 @@ def document(root: str, children: list[Element], headers: str = "", status: int 
     return Response(status, render(root, children), XML, headers)
 
 
-def told(value: str) -> str:
+def encode_header_value(value: str) -> str:
     """Encode a header value as UTF-8 bytes in a Latin-1 string. Raises S3Error for CR, LF or NUL."""
     if "\r" in value or "\n" in value or "\0" in value:
         raise S3Error("InvalidArgument", "a header cannot contain line breaks")
     return value.encode().decode("latin-1")
 
 
-def lines(headers: Mapping[str, str]) -> str:
+def header_lines(headers: Mapping[str, str]) -> str:
     """Format response headers as CRLF-terminated lines. Raises S3Error."""
-    return "".join(f"{name}: {told(value)}\r\n" for name, value in headers.items())
+    return "".join(f"{name}: {encode_header_value(value)}\r\n" for name, value in headers.items())

@@ -58,7 +58,7 @@ def begin(name: str) -> Digest:
     return _Crc(name) if name in _MODELS else hashlib.new(name, usedforsecurity=False)
 
 
-def shown(name: str, digest: bytes) -> dict[str, str]:
+def as_headers(name: str, digest: bytes) -> dict[str, str]:
     """Format a full-object checksum as S3 headers."""
     return {PREFIX + name: b64encode(digest).decode(), TYPE: FULL}
 
@@ -78,7 +78,7 @@ class DeclaredChecksum(NamedTuple):
     value: str
 
 
-def wanted(headers: Mapping[str, str]) -> DeclaredChecksum | None:
+def declared_checksum(headers: Mapping[str, str]) -> DeclaredChecksum | None:
     """Return the algorithm and value of the checksum in a request's headers, or None. Raises S3Error."""
     found = [
         DeclaredChecksum(name.removeprefix(PREFIX), value)
@@ -92,7 +92,7 @@ def wanted(headers: Mapping[str, str]) -> DeclaredChecksum | None:
     return found[0] if found else None
 
 
-def agreed(headers: Mapping[str, str]) -> dict[str, str]:
+def multipart_options(headers: Mapping[str, str]) -> dict[str, str]:
     """Validate a new multipart upload's checksum algorithm and type, and return them as headers.
 
     Raises S3Error.
@@ -112,7 +112,7 @@ def agreed(headers: Mapping[str, str]) -> dict[str, str]:
     return {ALGORITHM: name.upper(), TYPE: kind}
 
 
-def together(begun: Mapping[str, str], parts: Sequence[tuple[int, Mapping[str, str]]]) -> dict[str, str]:
+def combine(begun: Mapping[str, str], parts: Sequence[tuple[int, Mapping[str, str]]]) -> dict[str, str]:
     """Combine the checksums of parts, given as (size, headers); empty if any part has no checksum."""
     name = begun.get(ALGORITHM, "").lower()
     values = [headers.get(PREFIX + name, "") for _, headers in parts]
@@ -126,4 +126,4 @@ def together(begun: Mapping[str, str], parts: Sequence[tuple[int, Mapping[str, s
     model, whole = _model(name), int.from_bytes(digests[0], "big")
     for (size_bytes, _), each in zip(parts[1:], digests[1:], strict=True):
         whole = model.combine(whole, int.from_bytes(each, "big"), size_bytes)
-    return shown(name, whole.to_bytes(_CRC_BYTES[name], "big"))
+    return as_headers(name, whole.to_bytes(_CRC_BYTES[name], "big"))

@@ -30,7 +30,7 @@ class S3Error(RaftosError):
         self.status = status
 
 
-def not_there(what: str) -> S3Error:
+def not_implemented(what: str) -> S3Error:
     """Build the 501 error for an S3 feature that is not supported."""
     return S3Error("NotImplemented", f"{what}; the S3 guide lists the differences", 501)
 

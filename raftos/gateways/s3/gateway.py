@@ -24,8 +24,8 @@ from raftos.api.http.responses import Response
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.gateways.s3 import get, listing, multipart, sigv4, write
-from raftos.gateways.s3.call import Call, Space, document, lines
-from raftos.gateways.s3.errors import S3Error, not_there, refusal
+from raftos.gateways.s3.call import Call, Space, document, header_lines
+from raftos.gateways.s3.errors import S3Error, not_implemented, refusal
 from raftos.gateways.s3.upload_listing import list_uploads, uploads_in
 from raftos.gateways.s3.xml import XML
 from raftos.member.member import Member
@@ -46,7 +46,7 @@ async def create_bucket(call: Call) -> Response:
     """CreateBucket. The bucket retains no deleted or overwritten objects, as S3 clients expect."""
     call.allow("files.mkdir")
     if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
-        raise not_there("objects cannot be locked")
+        raise not_implemented("objects cannot be locked")
     if not _BUCKET.fullmatch(call.bucket):
         raise S3Error(
             "InvalidBucketName", "a bucket name must have 3 to 63 lowercase letters, digits, dots and hyphens"
@@ -54,10 +54,10 @@ async def create_bucket(call: Call) -> Response:
     if call.request.intake is not None:  # Discard the body: it may name a region, and any is accepted.
         await call.request.intake.fill(memoryview(bytearray(MAX_DOCUMENT_BYTES)))
     try:
-        await call.do(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
+        await call.commit(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
     except Conflict:
         raise S3Error("BucketAlreadyExists", "a file has this name", 409) from None
-    return Response(200, b"", XML, lines({"Location": f"/{call.bucket}"}))
+    return Response(200, b"", XML, header_lines({"Location": f"/{call.bucket}"}))
 
 
 async def delete_bucket(call: Call) -> Response:
@@ -66,20 +66,20 @@ async def delete_bucket(call: Call) -> Response:
     # List the uploads before deleting, so that those of a re-created bucket are not aborted.
     uploads = [each.upload async for each in uploads_in(call)]
     try:
-        await call.do(files.Remove(f"/{call.bucket}"), files.Removed)
+        await call.commit(files.Remove(f"/{call.bucket}"), files.Removed)
     except NotFound:
         raise S3Error("NoSuchBucket", f"there is no bucket {call.bucket}", 404) from None
     except Conflict:
         raise S3Error("BucketNotEmpty", "delete the objects of the bucket first", 409) from None
     for upload in uploads:
         with suppress(NotFound):
-            await call.do(files.Abandon(upload), files.Abandoned)
+            await call.commit(files.Abandon(upload), files.Abandoned)
     return Response(204, b"")
 
 
 async def head_bucket(call: Call) -> Response:
     await call.require_bucket()
-    return Response(200, b"", XML, lines({"x-amz-bucket-region": REGION}))
+    return Response(200, b"", XML, header_lines({"x-amz-bucket-region": REGION}))
 
 
 async def locate(call: Call) -> Response:
@@ -217,4 +217,4 @@ def _handler_of(call: Call) -> Handler:
         return handler
     if method == "GET" and subresource in UNSET:
         return partial(_report_unset, UNSET[subresource])
-    raise not_there(f"{method} of {subresource or 'this'} is not supported")
+    raise not_implemented(f"{method} of {subresource or 'this'} is not supported")

@@ -11,9 +11,18 @@ from email.utils import formatdate, parsedate_to_datetime
 from itertools import groupby
 
 from raftos.api.http.downloads import no_body, parse_range, with_body
-from raftos.api.http.responses import Response, StreamAnswer
+from raftos.api.http.responses import Response, StreamResponse
 from raftos.gateways.s3 import checksums
-from raftos.gateways.s3.call import KEPT, META, Call, document, etag_of, lines, names, told
+from raftos.gateways.s3.call import (
+    META,
+    STORED_HEADERS,
+    Call,
+    document,
+    encode_header_value,
+    etag_of,
+    header_lines,
+    matches_etag,
+)
 from raftos.gateways.s3.errors import S3Error, precondition
 from raftos.gateways.s3.listing import bounded
 from raftos.gateways.s3.xml import Element
@@ -36,9 +45,13 @@ async def read(call: Call) -> Response:
         "Content-Security-Policy": "sandbox",
     }
     if not check_conditions(call, etag, opened.modified_ms):
-        return Response(304, b"", OCTETS, lines(headers), no_store=False)
+        return Response(304, b"", OCTETS, header_lines(headers), no_store=False)
     status, start, stop, of_part = await _select_range(call, opened, headers)
-    stored = {name: value for name, value in opened.headers.items() if name in KEPT or name.startswith(META)}
+    stored = {
+        name: value
+        for name, value in opened.headers.items()
+        if name in STORED_HEADERS or name.startswith(META)
+    }
     stored |= _header_overrides(call)
     kind = stored.pop("content-type", OCTETS)
     if (call.header("x-amz-checksum-mode") or "").upper() == "ENABLED" and (
@@ -48,8 +61,8 @@ async def read(call: Call) -> Response:
         stored |= _checksum(opened.headers) and _checksum(
             {**opened.headers, **(of_part or {}), **_type(opened)}
         )
-    kind, header_text = told(kind), lines(headers | stored)
-    response = StreamAnswer(
+    kind, header_text = encode_header_value(kind), header_lines(headers | stored)
+    response = StreamResponse(
         status, b"", kind, header_text, no_store=False, run=no_body, size_bytes=stop - start
     )
     if call.request.method == "HEAD":
@@ -65,14 +78,14 @@ def check_conditions(call: Call, etag: str, modified_ms: int, prefix: str = "") 
     Raises S3Error if a precondition fails.
     """
     if (requested := call.header(f"{prefix}if-match")) is not None:
-        if not names(requested, etag):
+        if not matches_etag(requested, etag):
             raise precondition(f"the object has the ETag {etag} now")
     elif (
         since := _parse_http_date(call.header(f"{prefix}if-unmodified-since"))
     ) and modified_ms // 1000 > since:
         raise precondition("the object was modified after the given time")
     if (known := call.header(f"{prefix}if-none-match")) is not None:
-        return not names(known, etag)
+        return not matches_etag(known, etag)
     since = _parse_http_date(call.header(f"{prefix}if-modified-since"))
     return since is None or since > time.time() or modified_ms // 1000 > since
 
@@ -97,7 +110,7 @@ async def _select_range(
         return 206 if size_bytes else 200, start, stop, stored
     if (requested := call.header("range")) is None or (found := span(requested, size_bytes)) is None:
         return 200, 0, size_bytes, None
-    if (unchanged := call.header("if-range")) is not None and not names(
+    if (unchanged := call.header("if-range")) is not None and not matches_etag(
         unchanged, headers["ETag"].strip('"')
     ):
         return 200, 0, size_bytes, None
@@ -160,7 +173,7 @@ def _type(opened: files.Opened) -> dict[str, str]:
 
 def _header_overrides(call: Call) -> dict[str, str]:
     """Return the header overrides from `response-*` query parameters, which presigned links use."""
-    requested = {name: call.parameters.get(f"response-{name}") for name in KEPT}
+    requested = {name: call.parameters.get(f"response-{name}") for name in STORED_HEADERS}
     return {name: value for name, value in requested.items() if value is not None}
 
 
@@ -181,7 +194,7 @@ async def attributes(call: Call) -> Response:
     if "ObjectSize" in requested:
         found.append(("ObjectSize", opened.size_bytes))
     modified = formatdate(opened.modified_ms // 1000, usegmt=True)
-    return document("GetObjectAttributesResponse", found, lines({"Last-Modified": modified}))
+    return document("GetObjectAttributesResponse", found, header_lines({"Last-Modified": modified}))
 
 
 async def _part_page(call: Call, opened: files.Opened) -> list[Element]:

@@ -19,7 +19,7 @@ from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.xml import Element
 from raftos.state.domains import files
 
-MOST_KEYS = 1_000
+MAX_KEYS = 1_000
 _MAX_CHAR = "\U0010ffff"
 """The highest code point, which sorts after any other character of a key."""
 
@@ -49,7 +49,7 @@ class _Listing:
         self.call = call
         parameters = call.parameters
         self.prefix, self.delimiter = parameters.get("prefix", ""), parameters.get("delimiter", "")
-        self.limit = number_in(call, "max-keys", MOST_KEYS)
+        self.limit = number_in(call, "max-keys", MAX_KEYS)
         self._is_quoted = parameters.get("encoding-type") == "url"
 
     def name(self, text: str) -> str:
@@ -69,7 +69,7 @@ class _Listing:
 
     async def _walk(self, after: str, limit: int, *, deep: bool = True) -> files.FoundFiles:
         query = files.Walk(f"/{self.call.bucket}", self.prefix, after, deep=deep, limit=limit)
-        found = await self.call.ask(query)
+        found = await self.call.query(query)
         assert isinstance(found, files.FoundFiles)
         return found
 
@@ -89,7 +89,7 @@ class _Listing:
         groups: list[str] = []
         last, begun = "", after
         while True:
-            found = await self._walk(after, MOST_KEYS)
+            found = await self._walk(after, MAX_KEYS)
             for each in found.items:
                 if each.name <= after:
                     continue  # The key falls under the previous common prefix.
@@ -217,11 +217,11 @@ async def versions(call: Call) -> Response:
 
 async def buckets(call: Call) -> Response:
     """ListBuckets."""
-    limit = number_in(call, "max-buckets", MOST_KEYS) or MOST_KEYS
+    limit = number_in(call, "max-buckets", MAX_KEYS) or MAX_KEYS
     prefix, token = call.parameters.get("prefix", ""), call.parameters.get("continuation-token", "")
     after, found, more = token, list[files.Found](), True
     while more and len(found) <= limit:
-        page = await call.ask(files.Walk("/", prefix, after, deep=False))
+        page = await call.query(files.Walk("/", prefix, after, deep=False))
         # Top-level files are not buckets.
         found += [each for each in page.items if each.name.endswith("/")]
         after, more = page.items[-1].name if page.items else "", page.more

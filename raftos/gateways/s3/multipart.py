@@ -16,35 +16,35 @@ from raftos.errors import Conflict, NotFound
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.bodies import Body
-from raftos.gateways.s3.call import Call, document, lines
+from raftos.gateways.s3.call import Call, document, header_lines
 from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.get import span
 from raftos.gateways.s3.listing import moment, number_in, owner
-from raftos.gateways.s3.stream_copy import pour
-from raftos.gateways.s3.write import expected_version, lost, source_of
+from raftos.gateways.s3.stream_copy import copy_range
+from raftos.gateways.s3.write import conflict_error, expected_version, source_of
 from raftos.gateways.s3.xml import Document, Element, Malformed
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files
 
-LEAST_BYTES = 5 * 1024 * 1024
+MIN_PART_BYTES = 5 * 1024 * 1024
 """Minimum size of every part except the last."""
 
 
 async def create(call: Call) -> Response:
     """CreateMultipartUpload."""
     call.allow("files.begin")
-    call.refuse_what_is_not_there()
+    call.reject_unsupported_headers()
     await call.require_bucket()
     files.check_path(call.path, "key")
-    agreed = checksums.agreed(
+    agreed = checksums.multipart_options(
         {name: call.header(name) or "" for name in _CHECKSUM_OPTIONS if call.header(name)}
     )
     # Start the id with a timestamp: uploads are listed in id order, and S3 lists the oldest first.
     began = (time.time_ns() // 1000).to_bytes(7, "big")
     upload = began + os.urandom(files.UPLOAD_BYTES - len(began))
-    await call.do(files.Begin(upload, call.path, {**call.described(), **agreed}), files.BegunFile)
+    await call.commit(files.Begin(upload, call.path, {**call.stored_headers(), **agreed}), files.BegunFile)
     named: list[Element] = [("Bucket", call.bucket), ("Key", call.key), ("UploadId", upload.hex())]
-    return document("InitiateMultipartUploadResult", named, lines(agreed))
+    return document("InitiateMultipartUploadResult", named, header_lines(agreed))
 
 
 _CHECKSUM_OPTIONS = (checksums.ALGORITHM, checksums.TYPE)
@@ -62,7 +62,7 @@ async def _find_upload(call: Call) -> files.BegunFile:
         upload = bytes.fromhex(call.parameters["uploadId"])
         if len(upload) != files.UPLOAD_BYTES:
             raise _no_such_upload()
-        found = await call.ask(files.Begun(upload))
+        found = await call.query(files.Begun(upload))
     except (ValueError, NotFound):
         raise _no_such_upload() from None
     if found.path != call.path:
@@ -71,7 +71,7 @@ async def _find_upload(call: Call) -> files.BegunFile:
     return found
 
 
-def _number(call: Call) -> int:
+def _part_number(call: Call) -> int:
     text = call.parameters.get("partNumber", "")
     if not text.isdecimal() or not 1 <= int(text) <= files.MAX_PARTS:
         raise S3Error("InvalidArgument", f"partNumber must be from 1 to {files.MAX_PARTS}")
@@ -82,10 +82,10 @@ async def _commit_part(
     call: Call, begun: files.BegunFile, stored: Stored, headers: dict[str, str]
 ) -> files.FilePart:
     command = files.Part(
-        begun.upload, _number(call), stored.upload, stored.size_bytes, stored.sha256, headers
+        begun.upload, _part_number(call), stored.upload, stored.size_bytes, stored.sha256, headers
     )
     try:
-        return await call.do(command, files.FilePart)
+        return await call.commit(command, files.FilePart)
     except NotFound:
         raise _no_such_upload() from None
 
@@ -93,7 +93,7 @@ async def _commit_part(
 async def upload_part(call: Call) -> Response:
     """UploadPart."""
     call.allow("files.part")
-    _number(call)
+    _part_number(call)
     begun = await _find_upload(call)
     algorithm = begun.headers.get(checksums.ALGORITHM, "")
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run, algorithm)
@@ -103,15 +103,15 @@ async def upload_part(call: Call) -> Response:
         return await _commit_part(call, begun, stored, {"etag": body.etag, **body.checksum})
 
     await call.files.uploads.take_in(
-        call.path, body.size_bytes, body.fill, end, body.look, with_sha256=body.needs_sha256
+        call.path, body.size_bytes, body.fill, end, body.update_hashes, with_sha256=body.needs_sha256
     )
-    return Response(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
+    return Response(200, b"", headers=header_lines({"ETag": f'"{body.etag}"', **body.checksum}))
 
 
 async def copy_part(call: Call) -> Response:
     """UploadPartCopy: read a range of an object through this member, and store it as a part."""
     call.allow("files.part")
-    _number(call)
+    _part_number(call)
     begun = await _find_upload(call)
     source = await source_of(call)
     start, stop = 0, source.size_bytes
@@ -133,10 +133,10 @@ async def copy_part(call: Call) -> Response:
             digest.update(content)
 
     async def end(stored: Stored) -> files.FilePart:
-        known = checksums.shown(name, digest.digest()) if digest else {}
+        known = checksums.as_headers(name, digest.digest()) if digest else {}
         return await _commit_part(call, begun, stored, {"etag": md5.hexdigest(), **known})
 
-    part = await pour(call, source, start, stop, end, update_hashes, with_sha256=False)
+    part = await copy_range(call, source, start, stop, end, update_hashes, with_sha256=False)
     return document(
         "CopyPartResult",
         [
@@ -180,13 +180,13 @@ async def complete(call: Call) -> Response:
         if any(each.get(name, value) != value for name, value in checksums.elements(part.headers)):
             raise S3Error("InvalidPart", f"part {each['PartNumber']} does not match the declared checksum")
         parts.append(part)
-    if any(part.size_bytes < LEAST_BYTES for part in parts[:-1]):
-        raise S3Error("EntityTooSmall", f"all parts but the last must have at least {LEAST_BYTES} bytes")
+    if any(part.size_bytes < MIN_PART_BYTES for part in parts[:-1]):
+        raise S3Error("EntityTooSmall", f"all parts but the last must have at least {MIN_PART_BYTES} bytes")
     size_bytes = sum(part.size_bytes for part in parts)
     if call.header("x-amz-mp-object-size") not in {None, str(size_bytes)}:
         raise S3Error("InvalidRequest", f"the parts total {size_bytes} bytes, which is not the declared size")
-    checksum = checksums.together(begun.headers, [(part.size_bytes, part.headers) for part in parts])
-    declared = checksums.wanted(
+    checksum = checksums.combine(begun.headers, [(part.size_bytes, part.headers) for part in parts])
+    declared = checksums.declared_checksum(
         {name: call.header(name) or "" for name in _CHECKSUM_HEADERS if call.header(name)}
     )
     if declared and checksum.get(checksums.PREFIX + declared.algorithm) != declared.value:
@@ -197,13 +197,13 @@ async def complete(call: Call) -> Response:
     headers = {**kept, "etag": etag, "parts": begun.upload.hex(), **checksum}
     command = files.Join(begun.upload, tuple(part.content for part in parts), expected, headers=headers)
     try:
-        await call.do(command, files.Written)
+        await call.commit(command, files.Written)
     except NotFound:
         return await _completed_before(call)
     except Conflict as error:
         if await call.parts_of(begun.content) != uploaded:
             return await complete(call)  # A client retry has replaced a part in the meantime.
-        raise lost(error, with_condition=expected is not None) from None
+        raise conflict_error(error, with_condition=expected is not None) from None
     return _completion_response(call, headers)
 
 
@@ -237,7 +237,7 @@ async def abort(call: Call) -> Response:
     call.allow("files.abandon")
     begun = await _find_upload(call)
     try:
-        await call.do(files.Abandon(begun.upload), files.Abandoned)
+        await call.commit(files.Abandon(begun.upload), files.Abandoned)
     except NotFound:
         raise _no_such_upload() from None
     return Response(204, b"")
@@ -252,7 +252,7 @@ async def parts(call: Call) -> Response:
         if "part-number-marker" in call.parameters
         else 0
     )
-    page = (await call.ask(files.Parts(begun.content, after, MAX_ROWS))).items
+    page = (await call.query(files.Parts(begun.content, after, MAX_ROWS))).items
     shown = page[:limit]
     found: list[Element] = [
         ("Bucket", call.bucket),

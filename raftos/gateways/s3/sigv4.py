@@ -27,7 +27,7 @@ from raftos.gateways.s3.errors import S3Error
 ALGORITHM = "AWS4-HMAC-SHA256"
 UNSIGNED = "UNSIGNED-PAYLOAD"
 SKEW_S = 15 * 60
-LONGEST_S = 7 * 24 * 3600
+MAX_PRESIGNED_S = 7 * 24 * 3600
 """Maximum lifetime of a presigned URL."""
 
 _HEADER = re.compile(
@@ -181,7 +181,7 @@ def check_time(claim: Claim, now_s: float) -> None:
                 "clocks",
                 403,
             )
-    elif not 0 < claim.lasts_s <= LONGEST_S:
+    elif not 0 < claim.lasts_s <= MAX_PRESIGNED_S:
         raise S3Error("AccessDenied", "a presigned URL must expire in 1 second to 7 days", 403)
     elif not signed_s - SKEW_S <= now_s <= signed_s + claim.lasts_s:
         raise S3Error("AccessDenied", "the presigned URL has expired; request a new one", 403)

@@ -14,7 +14,7 @@ from raftos.state.domains import files
 Value = TypeVar("Value")
 
 
-async def pour(
+async def copy_range(
     call: Call,
     source: files.Opened,
     start: int,

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 
 from raftos.api.http.responses import Response
 from raftos.gateways.s3.call import Call, document
-from raftos.gateways.s3.listing import MOST_KEYS, encoded, moment, number_in, owner
+from raftos.gateways.s3.listing import MAX_KEYS, encoded, moment, number_in, owner
 from raftos.gateways.s3.xml import Element
 from raftos.state.domains import files
 
@@ -20,7 +20,7 @@ async def uploads_in(call: Call, prefix: str = "", first_key: str = "") -> Async
     query = files.Uploads(bucket + prefix, bucket + first_key)
     held: list[files.BegunFile] = []
     while True:
-        page = (await call.ask(query)).items
+        page = (await call.query(query)).items
         held = sorted([*held, *page], key=lambda each: (each.path, each.upload))
         unfinished = page[-1].path if len(page) == query.limit else None  # The next page may have more of it.
         for each in held:
@@ -38,7 +38,7 @@ async def list_uploads(call: Call) -> Response:
     prefix, delimiter, key_marker, id_marker = (
         call.parameters.get(name, "") for name in ("prefix", "delimiter", "key-marker", "upload-id-marker")
     )
-    limit = number_in(call, "max-uploads", MOST_KEYS)
+    limit = number_in(call, "max-uploads", MAX_KEYS)
     items: list[Element] = []
     last_key, last_id, is_truncated = key_marker, id_marker, False
     async for each in uploads_in(call, prefix, key_marker):

@@ -16,12 +16,12 @@ from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.files.upload import Stored, is_short
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.bodies import Body
-from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of, lines, names, path_of
-from raftos.gateways.s3.errors import S3Error, not_there, precondition, s3_error
+from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of, header_lines, matches_etag, path_of
+from raftos.gateways.s3.errors import S3Error, not_implemented, precondition, s3_error
 from raftos.gateways.s3.get import check_conditions
 from raftos.gateways.s3.listing import moment
 from raftos.gateways.s3.sigv4 import decoded
-from raftos.gateways.s3.stream_copy import pour
+from raftos.gateways.s3.stream_copy import copy_range
 from raftos.gateways.s3.xml import Document, Element, Malformed
 from raftos.levels import S3_KEYS_SINCE
 from raftos.rpc.base import MEMBER
@@ -34,27 +34,27 @@ COPY_ATTEMPTS = 5
 async def put(call: Call) -> Response:
     """PutObject."""
     call.allow("files.commit")
-    call.refuse_what_is_not_there()
+    call.reject_unsupported_headers()
     await call.require_bucket()
     if call.key.endswith("/"):
         body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
         await _make_folder(call, await body.fill(memoryview(bytearray(1))))
-        return Response(200, b"", headers=lines({"ETag": f'"{EMPTY_MD5}"'}))
+        return Response(200, b"", headers=header_lines({"ETag": f'"{EMPTY_MD5}"'}))
     files.check_path(call.path, "key")
     expected = await expected_version(call)
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
     try:
         await (_put_small if is_short(body.size_bytes) else _put_large)(call, body, expected)
     except Conflict as error:
-        raise lost(error, with_condition=expected is not None) from None
-    return Response(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
+        raise conflict_error(error, with_condition=expected is not None) from None
+    return Response(200, b"", headers=header_lines({"ETag": f'"{body.etag}"', **body.checksum}))
 
 
 async def _put_small(call: Call, body: Body, expected: int | None) -> None:
-    uploads, described = call.files.uploads, call.described()
+    uploads, described = call.files.uploads, call.stored_headers()
     assert body.size_bytes is not None
     async with uploads.reading(body.size_bytes, body.fill) as content:
-        body.look(content)
+        body.update_hashes(content)
         sha256 = hashlib.sha256(content).hexdigest()
         body.check(Stored(b"", len(content), sha256, 0))
         headers = {**described, "etag": body.etag, **body.checksum}
@@ -63,7 +63,7 @@ async def _put_small(call: Call, body: Body, expected: int | None) -> None:
 
 
 async def _put_large(call: Call, body: Body, expected: int | None) -> None:
-    described = call.described()
+    described = call.stored_headers()
 
     async def end(stored: Stored) -> files.Written:
         body.check(stored)
@@ -72,12 +72,12 @@ async def _put_large(call: Call, body: Body, expected: int | None) -> None:
         command = files.Commit(
             stored.upload, call.path, stored.size_bytes, stored.sha256, now, headers=headers
         )
-        return await call.do(command, files.Written)
+        return await call.commit(command, files.Written)
 
-    await call.files.uploads.take_in(call.path, body.size_bytes, body.fill, end, body.look)
+    await call.files.uploads.take_in(call.path, body.size_bytes, body.fill, end, body.update_hashes)
 
 
-def lost(error: Conflict, *, with_condition: bool) -> S3Error:
+def conflict_error(error: Conflict, *, with_condition: bool) -> S3Error:
     """Convert a conflict at commit time to an S3 error: PreconditionFailed if the write was conditional."""
     if with_condition:
         return precondition(error.message)
@@ -87,12 +87,14 @@ def lost(error: Conflict, *, with_condition: bool) -> S3Error:
 async def _make_folder(call: Call, size_bytes: int) -> None:
     """Create a folder for a key that ends in `/`, which is how S3 clients represent empty folders."""
     if call.header("if-match") or call.header("if-none-match"):
-        raise not_there("conditional writes are not supported for folders")
+        raise not_implemented("conditional writes are not supported for folders")
     if size_bytes:
         raise S3Error("InvalidArgument", "a key that ends in `/` is a folder, and must have an empty body")
     path = call.path.removesuffix("/")
     is_enabled = call.space.member.machine.level >= S3_KEYS_SINCE
-    await call.do(files.Mkdir(path, keep_parents=False) if is_enabled else files.Mkdir(path), files.Status)
+    await call.commit(
+        files.Mkdir(path, keep_parents=False) if is_enabled else files.Mkdir(path), files.Status
+    )
 
 
 async def expected_version(call: Call) -> int | None:
@@ -110,9 +112,9 @@ async def expected_version(call: Call) -> int | None:
             raise
         return 0
     etag = etag_of(opened.headers, opened.sha256)
-    if if_match is not None and not names(if_match, etag):
+    if if_match is not None and not matches_etag(if_match, etag):
         raise precondition(f"the object has the ETag {etag} now")
-    if if_none_match is not None and names(if_none_match, etag):
+    if if_none_match is not None and matches_etag(if_none_match, etag):
         raise precondition("the object exists already")
     return opened.version
 
@@ -141,7 +143,7 @@ async def source_of(call: Call) -> files.Opened:
 async def copy(call: Call) -> Response:
     """CopyObject."""
     call.allow("files.copy")
-    call.refuse_what_is_not_there()
+    call.reject_unsupported_headers()
     await call.require_bucket()
     files.check_path(call.path.removesuffix("/"), "key")
     algorithm = (call.header(checksums.ALGORITHM) or "").lower()
@@ -154,7 +156,7 @@ async def copy(call: Call) -> Response:
         if source.path == call.path and not replaces and not algorithm:
             raise S3Error("InvalidRequest", "copying an object to itself requires new metadata")
         kept = {name: value for name, value in source.headers.items() if _is_derived(name)}
-        headers = {**call.described(), **kept} if replaces else source.headers
+        headers = {**call.stored_headers(), **kept} if replaces else source.headers
         try:
             headers = await _copy(call, source, expected, headers, algorithm)
         except NotFound:
@@ -162,7 +164,7 @@ async def copy(call: Call) -> Response:
                 raise
             continue  # The source was replaced meanwhile.
         except Conflict as error:
-            raise lost(error, with_condition=expected is not None) from None
+            raise conflict_error(error, with_condition=expected is not None) from None
         break
     modified, etag = moment(int(time.time() * 1000)), etag_of(headers, source.sha256)
     return document(
@@ -188,7 +190,7 @@ async def _copy(
     if algorithm or not source.version or files.copies_of(source.group) < policy.copies:
         return await _rewrite(call, source, expected, headers, algorithm)
     changed = None if headers == source.headers else headers
-    await call.do(
+    await call.commit(
         files.Copy(source.path, call.path, source.version, expected, headers=changed), files.Written
     )
     return headers
@@ -209,14 +211,14 @@ async def _rewrite(
         if algorithm:
             kept = {name: value for name, value in kept.items() if not _is_derived(name)}
             kept["etag"] = digests["md5"].digest().hex()
-            kept |= checksums.shown(algorithm, digests[algorithm].digest())
+            kept |= checksums.as_headers(algorithm, digests[algorithm].digest())
         command = files.Commit(
             stored.upload, call.path, stored.size_bytes, stored.sha256, expected, headers=kept
         )
-        await call.do(command, files.Written)
+        await call.commit(command, files.Written)
         return kept
 
-    return await pour(call, source, 0, source.size_bytes, end, update_hashes)
+    return await copy_range(call, source, 0, source.size_bytes, end, update_hashes)
 
 
 # Deletions
@@ -224,7 +226,7 @@ async def _rewrite(
 
 async def delete(call: Call) -> Response:
     """DeleteObject: succeeds even if the object does not exist."""
-    call.refuse_what_is_not_there()
+    call.reject_unsupported_headers()
     if call.parameters.get("versionId", "null") != "null":
         raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
     await call.require_bucket()
@@ -232,7 +234,7 @@ async def delete(call: Call) -> Response:
     try:
         await _delete(call, call.key, expected)
     except Conflict as error:
-        raise lost(error, with_condition=expected is not None) from None
+        raise conflict_error(error, with_condition=expected is not None) from None
     await _keep_bucket(call)
     return Response(204, b"")
 
@@ -241,9 +243,9 @@ async def _delete(call: Call, key: str, expected: int | None = None) -> None:
     path = path_of(call.bucket, key)
     try:
         if key.endswith("/"):
-            await call.do(files.Loosen(path.removesuffix("/")), files.Loosened)
+            await call.commit(files.Loosen(path.removesuffix("/")), files.Loosened)
         else:
-            await call.do(files.Remove(path, expect_version=expected, only_file=True), files.Removed)
+            await call.commit(files.Remove(path, expect_version=expected, only_file=True), files.Removed)
     except NotFound:
         pass
 
@@ -252,7 +254,7 @@ async def _keep_bucket(call: Call) -> None:
     """Re-create the bucket if it was an implicit folder, which is deleted with its last file."""
     folder = path_of(call.bucket, "")
     try:
-        await call.ask(files.Stat(folder))
+        await call.query(files.Stat(folder))
     except NotFound:
         # The caller's grant may cover only a part of the bucket.
         await call.files.uploads.submit(MEMBER, files.Mkdir(folder), files.Status)

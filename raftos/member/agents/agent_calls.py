@@ -21,9 +21,9 @@ from raftos.errors import UNDECODABLE, InvalidInput, NoQuorum, RaftosError, Unav
 from raftos.rpc.agents import Errand, Return, Returned
 from raftos.rpc.base import Identity
 
-ERRAND = b"errand"
+CALL_PREFIX = b"errand"
 """Prefix of the peer message that forwards a call to the leader; a space and (agent id, call) follow."""
-AGAIN_S = 0.3
+RESEND_INTERVAL_S = 0.3
 
 ForwardCall = Callable[[str, Errand], Awaitable[None]]
 """The leader's function that forwards a call to an agent, given its id. Raises Unavailable."""
@@ -40,7 +40,7 @@ class AgentCaller:
         self._reply_to = reply_to
         self._consensus = consensus
         self._forward: ForwardCall | None = None
-        self._open: dict[str, asyncio.Future[Return]] = {}
+        self._pending: dict[str, asyncio.Future[Return]] = {}
 
     def led_by(self, forward: ForwardCall) -> None:
         """Set the function that forwards calls to agents while this member is the leader."""
@@ -53,7 +53,7 @@ class AgentCaller:
         """
         call = Errand(secrets.token_hex(16), verb, body, self._reply_to)
         outcome: asyncio.Future[Return] = asyncio.get_running_loop().create_future()
-        self._open[call.id] = outcome
+        self._pending[call.id] = outcome
         until_s, reason = time.monotonic() + timeout_s, "it is not responding"
         try:
             while not outcome.done() and (left_s := until_s - time.monotonic()) > 0:
@@ -61,9 +61,9 @@ class AgentCaller:
                     await self._send(agent_id, call)
                 except RaftosError as error:
                     reason = error.message
-                await asyncio.wait([outcome], timeout=min(AGAIN_S, left_s))
+                await asyncio.wait([outcome], timeout=min(RESEND_INTERVAL_S, left_s))
         finally:
-            del self._open[call.id]
+            del self._pending[call.id]
         if not outcome.done():
             raise Unavailable(reason)
         returned = outcome.result()
@@ -78,8 +78,8 @@ class AgentCaller:
         if leader_id == self._member_id:
             await self._forward_as_leader(agent_id, call)
         else:
-            body = b"%b %b" % (ERRAND, _encode((agent_id, call)))
-            await self._consensus.ask(leader_id, body, AGAIN_S)
+            body = b"%b %b" % (CALL_PREFIX, _encode((agent_id, call)))
+            await self._consensus.ask(leader_id, body, RESEND_INTERVAL_S)
 
     async def _forward_as_leader(self, agent_id: str, call: Errand) -> None:
         if self._forward is None:
@@ -95,9 +95,9 @@ class AgentCaller:
         await self._forward_as_leader(agent_id, call)
         return b""
 
-    async def returned(self, outcome: Return, _who: Identity, _deadline: float) -> Returned:
+    async def accept_result(self, outcome: Return, _who: Identity, _deadline: float) -> Returned:
         """Accept a call's result from an agent, and wake the caller if it is still waiting."""
-        future = self._open.get(outcome.id)
+        future = self._pending.get(outcome.id)
         if future is None or future.done():
             return Returned(awaited=False)
         future.set_result(outcome)

@@ -31,14 +31,14 @@ from raftos.state.limits import check_count, check_name, check_number
 
 ASK = b"agents"
 """Prefix of the peer message that carries heartbeats to the leader; a space and the heartbeats follow."""
-NEWS = b"news"
+UPDATES_PREFIX = b"news"
 """Prefix of the peer message in which the leader sends updates for long-polling agents."""
-GATHER_S = 0.05
+BATCH_DELAY_S = 0.05
 BUSY_BATCH_DELAY_S = 0.005
 """Batching delay for agents with tasks. It is shorter because updates cannot reach them meanwhile."""
 RETRY_S = 0.05
-ANSWER_S = 2.0
-MOST_UNDER_WAY = 2
+LEADER_TIMEOUT_S = 2.0
+MAX_IN_FLIGHT = 2
 MAX_BATCH_HEARTBEATS = 500
 """Maximum heartbeats in one message to the leader."""
 MAX_ID_BYTES = 256
@@ -78,7 +78,7 @@ class CallQueue:
         return tuple(call for expiry_s, call in calls.values() if now_s < expiry_s)
 
 
-class Waiting(msgspec.Struct, eq=False):
+class PendingHeartbeat(msgspec.Struct, eq=False):
     """A heartbeat in flight, with futures for the leader's response and for a later update."""
 
     sync: Sync
@@ -86,12 +86,12 @@ class Waiting(msgspec.Struct, eq=False):
     news: asyncio.Future[Told]
     is_interactive: bool = False
 
-    def gather_s(self) -> float:
+    def batch_delay_s(self) -> float:
         """Return how long this heartbeat may be delayed to batch it with others."""
         sync = self.sync
         if self.is_interactive or sync.ends or sync.starts or sync.about or not sync.wait_ms:
             return 0.0
-        return BUSY_BATCH_DELAY_S if sync.held else GATHER_S
+        return BUSY_BATCH_DELAY_S if sync.held else BATCH_DELAY_S
 
 
 class AgentRelay:
@@ -106,10 +106,10 @@ class AgentRelay:
         """Returns the scheduler's view of the nodes; empty unless this member is the leader."""
         self.metrics: Callable[[], Iterable[Metric]] = tuple
         """The scheduler's metrics for nodes and tasks."""
-        self._waiting: dict[str, Waiting] = {}
+        self._waiting: dict[str, PendingHeartbeat] = {}
         """Each connected agent's latest heartbeat, by agent id."""
         self._queues: dict[str, CallQueue] = {}
-        self._unsent: list[Waiting] = []
+        self._unsent: list[PendingHeartbeat] = []
         self._in_flight: set[asyncio.Task[None]] = set()
         self._flush_timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
@@ -133,11 +133,13 @@ class AgentRelay:
         check_sync(sync)
         loop = asyncio.get_running_loop()
         answer_at = loop.time() + sync.wait_ms / 1000  # Time spent waiting for a leader counts.
-        pending = Waiting(sync, loop.create_future(), loop.create_future(), sync.agent in self._queues)
+        pending = PendingHeartbeat(
+            sync, loop.create_future(), loop.create_future(), sync.agent in self._queues
+        )
         self._release(sync.agent, Told())
         self._waiting[sync.agent] = pending
         self._unsent.append(pending)
-        self._flush_within(pending.gather_s())
+        self._flush_within(pending.batch_delay_s())
         try:
             async with asyncio.timeout_at(loop.time() + deadline - time.monotonic()):
                 response = await pending.answered
@@ -154,7 +156,7 @@ class AgentRelay:
         if queue := self._queues.get(sync.agent):
             response = msgspec.structs.replace(response, errands=queue.take(loop.time()))
         response = msgspec.structs.replace(response, cluster_id=self._cluster_id)
-        return merged(response, pending.news.result()) if pending.news.done() else response
+        return merge_update(response, pending.news.result()) if pending.news.done() else response
 
     def _release(self, agent_id: str, update: Told) -> None:
         """End the agent's long poll, if it has one, with this update."""
@@ -165,7 +167,7 @@ class AgentRelay:
     # Sending to the leader
 
     def _flush_within(self, delay_s: float) -> None:
-        if len(self._in_flight) >= MOST_UNDER_WAY:
+        if len(self._in_flight) >= MAX_IN_FLIGHT:
             return  # The next batch is sent when one of those in flight completes.
         loop = asyncio.get_running_loop()
         due_s = loop.time() + delay_s
@@ -182,16 +184,16 @@ class AgentRelay:
         batch, self._unsent = self._unsent[:MAX_BATCH_HEARTBEATS], self._unsent[MAX_BATCH_HEARTBEATS:]
         batch = [pending for pending in batch if not pending.answered.done()]
         if batch:
-            task = asyncio.get_running_loop().create_task(self._ask(batch), name="agents")
+            task = asyncio.get_running_loop().create_task(self._send_batch(batch), name="agents")
             self._in_flight.add(task)
             task.add_done_callback(self._on_batch_done)
 
     def _on_batch_done(self, task: asyncio.Task[None]) -> None:
         self._in_flight.discard(task)
         if self._unsent:
-            self._flush_within(min(pending.gather_s() for pending in self._unsent))
+            self._flush_within(min(pending.batch_delay_s() for pending in self._unsent))
 
-    async def _ask(self, batch: list[Waiting]) -> None:
+    async def _send_batch(self, batch: list[PendingHeartbeat]) -> None:
         try:
             responses = await self._request_leader([pending.sync for pending in batch])
         except RaftosError:
@@ -210,7 +212,7 @@ class AgentRelay:
         if leader_id == self._member_id:
             return await self._handle_as_leader(syncs, self._member_id)
         request = asyncio.create_task(
-            self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), ANSWER_S)
+            self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), LEADER_TIMEOUT_S)
         )
         try:
             # A frozen leader keeps its connections open, so the request would only end with its timeout.
@@ -283,7 +285,7 @@ def check_sync(sync: Sync) -> None:
                 raise InvalidInput(f"{item.task!r} is not a task id, such as 812 or 812.17") from None
 
 
-def merged(response: Told, update: Told) -> Told:
+def merge_update(response: Told, update: Told) -> Told:
     """Merge a later update into a heartbeat response."""
     return msgspec.structs.replace(
         response,

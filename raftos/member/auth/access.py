@@ -88,7 +88,7 @@ class AccessService:
         loop = asyncio.get_running_loop()
         async with self._address_locks.setdefault(address, asyncio.Lock()):
             is_right = await loop.run_in_executor(
-                self._thread, passwords.is_right, request.password, password_hash
+                self._thread, passwords.verify, request.password, password_hash
             )
         if not is_right:
             raise Unauthorized("invalid user name or password")

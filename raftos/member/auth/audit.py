@@ -68,7 +68,7 @@ class Audit:
                 "audit entries were rejected and are lost", count=len(note.entries), reason=outcome.message
             )
 
-    async def sum_up(self) -> None:
+    async def record_rejections(self) -> None:
         """Record how many requests were rejected since the previous call. Call this once a minute."""
         for kind, count in dict(self._refused).items():
             if more := count - self._reported[kind]:

@@ -79,7 +79,7 @@ class Authorizer:
 
     def still_allow(self, who: Identity, name: str, request: msgspec.Struct | None = None) -> Identity:
         """Recheck the caller of a stream, and return its current identity. Raises as `allow`, NotReady."""
-        known = self._credentials.renewed(who)
+        known = self._credentials.refresh(who)
         if known is None:
             raise Unauthorized(
                 "this login is no longer valid; log in again, or ask an admin for another token"

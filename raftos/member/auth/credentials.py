@@ -25,7 +25,7 @@ from raftos.state.domains.tasks.owners import TaskCredential
 if TYPE_CHECKING:
     from raftos.security.jwt import Signer
 
-MAX_REMEMBERED = 10_000
+MAX_CACHED = 10_000
 
 Find = Callable[[str], Credential | None]
 
@@ -77,12 +77,12 @@ class Credentials:
         """Return the identity of a token, or None if this member does not recognize it."""
         cached = self._identities.get(token)
         if cached is None and (cached := self._verify(token)) is not None:
-            if len(self._identities) >= MAX_REMEMBERED:
+            if len(self._identities) >= MAX_CACHED:
                 self._identities.clear()
             self._identities[token] = cached
         return cached
 
-    def renewed(self, who: Identity) -> Identity | None:
+    def refresh(self, who: Identity) -> Identity | None:
         """Return an earlier identity with its current role and grants, or None if its login has ended."""
         if who.attempt is not None:
             current = self._task_identity(who.attempt[0])
@@ -132,7 +132,7 @@ class Credentials:
             if found is None and login != keys.ADMINISTRATOR:
                 return None
             who = self._identity(found, login) if found else HOLDER
-            if len(self._signers) >= MAX_REMEMBERED:
+            if len(self._signers) >= MAX_CACHED:
                 self._signers.clear()
             cached = who, tuple(keys.s3_secret(secret, login) for secret in self.secrets)
             self._signers[access_key] = cached

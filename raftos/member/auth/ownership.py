@@ -31,7 +31,7 @@ from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, agent_level, name_of, task_of
 from raftos.state.domains.tasks.lifecycle import Kept
 from raftos.state.domains.tasks.queries import submission_of, submission_of_key
-from raftos.state.limits import MOST_COLUMN
+from raftos.state.limits import MAX_COLUMN
 from raftos.state.tally import enabled_level
 
 TaskCommand = Submit | Extend | Cancel | Retry
@@ -66,7 +66,7 @@ def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:
 
 def check_id_range(command: Cancel | Retry) -> None:
     """Raises NotFound for a well-formed id that SQLite cannot hold, which would be a fault in apply."""
-    if task_of(command.id) > MOST_COLUMN:
+    if task_of(command.id) > MAX_COLUMN:
         raise NotFound(f"there is no task {command.id}")
 
 

@@ -43,9 +43,9 @@ from raftos.state.limits import check_name, check_number, check_text
 MAX_BEACONS = 10_000
 MAX_NAMES = 1_000
 """Maximum beacons per topic, so that a listing fits in one response."""
-MAX_TOLD = 200
+MAX_PER_MESSAGE = 200
 """Maximum beacons per peer message, so that it does not delay consensus traffic on the same link."""
-GATHER_S = 0.05
+BATCH_DELAY_S = 0.05
 BEAT_S = 2.0
 SEND_TIMEOUT_S = 1.0
 
@@ -113,7 +113,7 @@ class Beacons:
         self._incarnation = os.urandom(8)
         self._counter = time.time_ns() // 1_000
         self._topics: dict[str, dict[str, Beacon]] = {}
-        self._kept = 0
+        self._count = 0
         self._own: dict[tuple[str, str], Beacon] = {}
         """Beacons announced by this member's clients, oldest first."""
         self._peers: dict[str, _Peer] = {}
@@ -121,7 +121,7 @@ class Beacons:
         self._send_timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
-        return self._kept
+        return self._count
 
     def announce(self, topic: str, name: str, state: str, ttl_ms: int) -> None:
         """Publish `state` under a name for `ttl_ms` milliseconds, replacing the name's previous beacon.
@@ -169,12 +169,12 @@ class Beacons:
 
     def _has_room(self, topic: str, name: str) -> bool:
         names = self._topics.get(topic, {})
-        return name in names or (self._kept < MAX_BEACONS and len(names) < MAX_NAMES)
+        return name in names or (self._count < MAX_BEACONS and len(names) < MAX_NAMES)
 
     def _put(self, beacon: Beacon) -> None:
         self._drop(beacon.topic, beacon.name)
         self._topics.setdefault(beacon.topic, {})[beacon.name] = beacon
-        self._kept += 1
+        self._count += 1
         if beacon.origin == self._member_id:
             self._own[beacon.topic, beacon.name] = beacon
 
@@ -182,7 +182,7 @@ class Beacons:
         names = self._topics.get(topic, {})
         if names.pop(name, None) is None:
             return
-        self._kept -= 1
+        self._count -= 1
         self._own.pop((topic, name), None)
         if not names:
             del self._topics[topic]
@@ -234,7 +234,7 @@ class Beacons:
 
     def _schedule_send(self) -> None:
         if self._send_timer is None:
-            self._send_timer = asyncio.get_running_loop().call_later(GATHER_S, self._send_to_peers)
+            self._send_timer = asyncio.get_running_loop().call_later(BATCH_DELAY_S, self._send_to_peers)
 
     def _send_to_peers(self) -> None:
         self._send_timer = None
@@ -273,7 +273,7 @@ class Beacons:
         """Return the beacons that the peer has not acknowledged, oldest first, up to one message's worth."""
         acked_counter = self._peers.get(peer_id, _Peer()).counter
         unacked = list(takewhile(lambda beacon: beacon.counter > acked_counter, reversed(self._own.values())))
-        return unacked[-MAX_TOLD:][::-1]
+        return unacked[-MAX_PER_MESSAGE:][::-1]
 
     def close(self) -> None:
         """Stop sending beacons to peers."""

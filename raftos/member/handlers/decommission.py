@@ -20,10 +20,12 @@ from raftos.state.command import Query
 from raftos.state.domains import files
 from raftos.state.domains.files.queries import any_chunk
 
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 
 
-def left(member_id: str, groups: Sequence[files.GroupHolders], stores: Mapping[str, StoreReport]) -> str:
+def removal_blocker(
+    member_id: str, groups: Sequence[files.GroupHolders], stores: Mapping[str, StoreReport]
+) -> str:
     """Return the reason why the member cannot be removed yet, or an empty string if it can."""
     held = sum(member_id in group.holders for group in groups)
     if held:
@@ -40,12 +42,12 @@ def left(member_id: str, groups: Sequence[files.GroupHolders], stores: Mapping[s
     return f"{missing} chunks are still to be copied" if missing else ""
 
 
-async def empty(member: Member, member_id: str, name: str, deadline: float) -> None:
+async def drain_store(member: Member, member_id: str, name: str, deadline: float) -> None:
     """Mark a member's store as leaving, and wait until its chunks are replicated elsewhere.
 
     Raises Moving at the deadline, or Unavailable.
     """
-    stores: files.Keepers = await _ask(member, files.Stores(), deadline)
+    stores: files.Keepers = await _query(member, files.Stores(), deadline)
     store = next((each for each in stores.items if each.member == member_id), None)
     _, has_chunks = await member.read_at_once(any_chunk)  # Includes chunks of unfinished uploads.
     if store is None or len(stores.items) == 1 or not has_chunks:
@@ -54,20 +56,20 @@ async def empty(member: Member, member_id: str, name: str, deadline: float) -> N
         leaving = files.Enroll(store.member, store.zone, store.capacity_bytes, leaving=True)
         await member.submit_own(leaving, deadline)
     while True:
-        groups: files.AllGroups = await _ask(member, files.Groups(), deadline)
+        groups: files.AllGroups = await _query(member, files.Groups(), deadline)
         reports = {each: report.store for each, report in (await member.reports()).items() if report.store}
-        reason = left(member_id, groups.items, reports)
+        reason = removal_blocker(member_id, groups.items, reports)
         if not reason:
             return
-        if deadline - time.monotonic() < 2 * LOOK_S:
+        if deadline - time.monotonic() < 2 * POLL_INTERVAL_S:
             raise Moving(
                 f"{name} still has files: {reason}. Copying continues, so retry later; --force abandons the "
                 "files, and restarting the member cancels its removal"
             )
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _ask(member: Member, query: Query, deadline: float) -> Any:
+async def _query(member: Member, query: Query, deadline: float) -> Any:
     [result] = await member.query(MEMBER, [query], "linearizable", deadline)
     if isinstance(result, RaftosError):
         raise result

@@ -40,7 +40,7 @@ from raftos.errors import (
     StartupError,
     Unavailable,
 )
-from raftos.member.handlers.decommission import empty
+from raftos.member.handlers.decommission import drain_store
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.cluster import (
@@ -65,7 +65,7 @@ from raftos.state.domains.access import Use
 RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
 
-REST_S = 0.5
+TRANSFER_PAUSE_S = 0.5
 """Pause between attempts to transfer leadership, which lets writes proceed: each attempt blocks them."""
 
 
@@ -128,12 +128,12 @@ class MembershipService:
         if found.role != "none":
             if not request.force:
                 await self._check_fault_tolerance(found)
-                await empty(self._member, found.id, found.name, deadline)
+                await drain_store(self._member, found.id, found.name, deadline)
             await self._transfer_leadership(found, deadline)
             await self._change(configuration.Remove(found.id), deadline)
         is_known = found.id in self._member.roster.all_records()
         if is_known:
-            await self._forget(found.id, deadline)
+            await self._delete_record(found.id, deadline)
         return _change_response(found, "none", changed=found.role != "none" or is_known)
 
     # Steps of a membership change.
@@ -155,7 +155,7 @@ class MembershipService:
         )
         announced.validate()
         try:
-            owner = await self._ask(members.Get(name=newcomer.name), deadline)
+            owner = await self._query(members.Get(name=newcomer.name), deadline)
         except NotFound:
             owner = None
         if owner is not None:
@@ -190,14 +190,14 @@ class MembershipService:
             try:
                 await self._member.roster.transfer(None, deadline)
             except (Unavailable, Busy) as error:
-                rest_s = REST_S if isinstance(error, Busy) else RETRY_S
+                rest_s = TRANSFER_PAUSE_S if isinstance(error, Busy) else RETRY_S
                 if deadline - time.monotonic() < rest_s:
                     raise
                 await asyncio.sleep(rest_s)
             # The transfer may have succeeded before this member learns of the new leader.
             await asyncio.sleep(RETRY_S)
 
-    async def _forget(self, member_id: str, deadline: float) -> None:
+    async def _delete_record(self, member_id: str, deadline: float) -> None:
         try:
             await self._member.submit_own(members.Forget(member_id), deadline)
         except Unavailable:
@@ -228,7 +228,7 @@ class MembershipService:
         for known in (*(item for item in items if item.id == target), *items):
             if target in {known.id, known.name}:
                 return known
-        removed: members.RemovedMembers = await self._ask(members.ListRemoved(), deadline)
+        removed: members.RemovedMembers = await self._query(members.ListRemoved(), deadline)
         for gone in removed.items:
             if target in {gone.id, gone.name}:
                 return _non_member(gone.id, gone.name)
@@ -255,7 +255,7 @@ class MembershipService:
             endpoint=known.endpoint if known else "",
         )
 
-    async def _ask(self, query: Query, deadline: float) -> Any:
+    async def _query(self, query: Query, deadline: float) -> Any:
         """Run a linearizable query. Raises the query's error, or Unavailable."""
         [result] = await self._member.query(MEMBER, [query], "linearizable", deadline)
         if isinstance(result, RaftosError):

@@ -286,7 +286,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
 )
 
 
-class Heard:
+class LagTracker:
     """The leader's latest reports, and how long each member has lagged. `now_s` must be monotonic."""
 
     def __init__(self, config: Config) -> None:

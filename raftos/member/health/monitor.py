@@ -23,7 +23,7 @@ from raftos.config import Config
 from raftos.consensus import base
 from raftos.consensus.base import Consensus, Role
 from raftos.errors import UNDECODABLE, RaftosError, Unavailable
-from raftos.member.health.alarms import LEADERLESS, AlarmInputs, Heard, raised
+from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised
 from raftos.member.health.reports import (
     Judgement,
     Reading,
@@ -76,11 +76,11 @@ class ClusterMonitor:
         self._records = records
         self._on_verdict = heed
         self._last_judgement = Judgement({}, {})
-        self.heard = Heard(config)
+        self.lag_tracker = LagTracker(config)
 
     # Polling.
 
-    def everyone(self) -> tuple[str, ...]:
+    def member_ids(self) -> tuple[str, ...]:
         """Return the ids of all voters and learners."""
         status = self._consensus.status()
         return (*status.voters, *status.learners)
@@ -88,12 +88,12 @@ class ClusterMonitor:
     async def readings(self) -> dict[str, Reading]:
         """Poll all members, and return the reports that arrive within 300 ms, including this member's."""
         own = self._config.member_id
-        others = [each for each in self.everyone() if each != own]
-        responses = await asyncio.gather(*map(self._ask, others))
+        others = [each for each in self.member_ids() if each != own]
+        responses = await asyncio.gather(*map(self._poll, others))
         found = {each: reading for each, reading in zip(others, responses, strict=True) if reading}
         return {own: Reading(self._report()), **found}
 
-    async def _ask(self, member_id: str) -> Reading | None:
+    async def _poll(self, member_id: str) -> Reading | None:
         sent_ms, sent_s = wall_ms(), time.monotonic()
         try:
             report = decode_report(await self._consensus.ask(member_id, ASK_REPORT, ASK_TIMEOUT_S))
@@ -105,7 +105,7 @@ class ClusterMonitor:
     def stores(self) -> dict[str, StoreReport]:
         """On the leader, return the chunk store reports from the last poll, by member id."""
         own = self._config.member_id
-        found = {each: reading.report.store for each, reading in self.heard.readings.items()}
+        found = {each: reading.report.store for each, reading in self.lag_tracker.readings.items()}
         return {each: store for each, store in {**found, own: self._report().store}.items() if store}
 
     # Status and alarms.
@@ -121,7 +121,7 @@ class ClusterMonitor:
         records = self._records()
         nodes = [
             self._node_view(each, newest.leader_id, reports.get(each), records.get(each))
-            for each in dict.fromkeys((*self.everyone(), *records))
+            for each in dict.fromkeys((*self.member_ids(), *records))
         ]
         leader = reports.get(newest.leader_id or "")
         loads = leader.machines.loads if leader else {}
@@ -159,16 +159,16 @@ class ClusterMonitor:
         """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""
         status = self._consensus.status()
         own = self._config.member_id
-        if status.role == Role.LEADER and self.heard.readings:
+        if status.role == Role.LEADER and self.lag_tracker.readings:
             report = self._report()
-            readings = {**self.heard.readings, own: Reading(report)}
+            readings = {**self.lag_tracker.readings, own: Reading(report)}
             return raised(
                 self._alarm_inputs(
                     self._records(),
                     readings,
                     voters=status.voters,
                     clock=own,
-                    lagging=self.heard.lagging,
+                    lagging=self.lag_tracker.lagging,
                     failing=report.machines.failing,
                 )
             )
@@ -186,7 +186,7 @@ class ClusterMonitor:
         failing: Mapping[str, str] = MappingProxyType({}),
     ) -> AlarmInputs:
         reports = {member_id: reading.report for member_id, reading in readings.items()}
-        member_ids = set(self.everyone())
+        member_ids = set(self.member_ids())
         return AlarmInputs(
             config=self._config,
             tallies=self._machine.tallies,
@@ -238,7 +238,7 @@ class ClusterMonitor:
     async def receive(self) -> dict[str, Report]:
         """Run the leader's poll: collect reports, track lag, and notify members whose state has diverged."""
         readings = await self.readings()
-        self.heard.note(readings, time.monotonic(), self.everyone())
+        self.lag_tracker.note(readings, time.monotonic(), self.member_ids())
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         judgement = judge(reports, self._consensus.status().voters)
         if judgement != self._last_judgement and (judgement.wrong or judgement.suspects):

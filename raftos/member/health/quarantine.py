@@ -43,15 +43,15 @@ class Quarantine:
         self.lost: str | None = self._load()
         """A message that says why the state is untrusted and what to do; None while the state is healthy."""
 
-    def lose(self, reason: str) -> None:
+    def mark_corrupt(self, reason: str) -> None:
         """Mark the state as corrupt. Only the first reason is retained."""
         if self.lost is None:
             self.lost = _message(reason)
             self._unwritten = Record(reason)
             _log.critical("the state of this member is not to be trusted", reason=reason)
-        self.keep()
+        self.persist()
 
-    def keep(self) -> None:
+    def persist(self) -> None:
         """Write the verdict to disk, unless it is already written."""
         if (
             self._file is not None

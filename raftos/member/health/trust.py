@@ -46,14 +46,14 @@ class StateTrust:
 
     def distrust(self, reason: str) -> None:
         """Stop serving, also after a restart."""
-        self._quarantine.lose(reason)
+        self._quarantine.mark_corrupt(reason)
         if self._quarantine.lost is not None:
             self._consensus.distrust(self._quarantine.lost)
 
     def persist(self) -> None:
         """Record the verdict, if the disk could not be written before."""
         if self.lost:
-            self._quarantine.keep()
+            self._quarantine.persist()
 
     async def receive_verdict(self, peer_id: str, content: bytes) -> bytes:
         try:

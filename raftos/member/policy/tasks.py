@@ -13,7 +13,7 @@ from raftos.state.domains.sessions import ListSessions, SessionPage
 from raftos.state.domains.sessions import queries as sessions
 from raftos.state.domains.tasks import queries, summaries
 from raftos.state.domains.tasks.spec import NUMBER_BITS, check_id
-from raftos.state.limits import MOST_COLUMN, shown
+from raftos.state.limits import MAX_COLUMN, shown
 
 
 def check_submitter(who: Identity, _request: object) -> None:
@@ -54,7 +54,7 @@ def summarize(db: sqlite3.Connection, who: Identity, query: summaries.Summarize)
 def owned(db: sqlite3.Connection, principal: str, ids: list[str]) -> list[bool]:
     """Whether each of these valid task ids belongs to the principal."""
     number = _number(db, principal)
-    submissions = [min(tasks.task_of(each) >> NUMBER_BITS, MOST_COLUMN) for each in ids]
+    submissions = [min(tasks.task_of(each) >> NUMBER_BITS, MAX_COLUMN) for each in ids]
     is_own = {each: queries.is_owner(db, number, each) for each in set(submissions)}
     return [is_own[each] for each in submissions]
 

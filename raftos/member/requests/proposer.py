@@ -36,7 +36,7 @@ from raftos.state.command import (
     format_request_id,
     is_ok,
 )
-from raftos.state.dedup import REFUSED_AFTER_MS
+from raftos.state.dedup import REJECT_AFTER_MS
 
 Write = tuple[bytes | None, Command]
 """A 16-byte request id, or None to generate one, and its command."""
@@ -83,7 +83,7 @@ class Proposer:
             results = await self._propose_encoded(encoded, deadline)
         except RaftosError as error:
             return [error] * len(requests)
-        return [result if is_ok(result) else refusal_of(result) for result in results]
+        return [result if is_ok(result) else error_of_result(result) for result in results]
 
     async def _propose_encoded(self, encoded: list[bytes], deadline: float) -> list[bytes]:
         if self._lone_write_in_flight:
@@ -114,7 +114,7 @@ class Proposer:
     def _was_too_old(self, request_id: bytes, asked_at: float) -> bool:
         """Whether the id had already expired at `asked_at`, judging by the current cluster time."""
         then_ms = self._consensus.cluster_time_ms() - int((time.monotonic() - asked_at) * 1000)
-        return created_ms(request_id) < then_ms - REFUSED_AFTER_MS
+        return created_ms(request_id) < then_ms - REJECT_AFTER_MS
 
 
 def _with_id(outcome: Outcome, request_id: bytes) -> Outcome:
@@ -125,7 +125,7 @@ def _with_id(outcome: Outcome, request_id: bytes) -> Outcome:
     return outcome
 
 
-def refusal_of(result: bytes) -> RaftosError:
+def error_of_result(result: bytes) -> RaftosError:
     """Convert an encoded result other than `Ok` to an error."""
     match decode_result(result):
         case Rejected(code=code, message=message):
@@ -136,7 +136,7 @@ def refusal_of(result: bytes) -> RaftosError:
             return Fault(f"{ok!r} is not an error result")
 
 
-async def unsettled(
+async def settle_uploads(
     settle: Settle, uploads: Mapping[int, Command], batch: Sequence[Write], deadline: float
 ) -> dict[int, RaftosError]:
     """Wait until the uploads' chunks are replicated, and return the errors of those that fail, by index."""

@@ -98,7 +98,7 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         folder.set_aside()
     if (config := folder.config()) is not None:
         await _check_secret(start, access, config)
-        config = folder.addressed(config)
+        config = folder.update_addresses(config)
     else:
         config = await _bootstrap(start, secrets, folder, port, certificates, access)
     if (restore := folder.pending_restore()) is not None:
@@ -123,9 +123,9 @@ async def _bootstrap(
         server.start()
         try:
             if folder.is_removed:
-                await bootstrapper.sit_out()
+                await bootstrapper.wait_if_removed()
             folder.discard_interrupted_restore()
-            config = await bootstrapper.seek()
+            config = await bootstrapper.discover()
             await server.drain()
             return config
         finally:
@@ -176,7 +176,7 @@ class Bootstrapper:
     async def close(self) -> None:
         await self._seeds.close()
 
-    async def sit_out(self) -> None:
+    async def wait_if_removed(self) -> None:
         """Reset a removed member if this is a new incarnation of its host; otherwise wait forever."""
         if self._start.incarnation and not self._folder.belonged_in_this_incarnation():
             self._folder.forget()
@@ -187,7 +187,7 @@ class Bootstrapper:
         )
         await asyncio.Event().wait()
 
-    async def seek(self) -> Config:
+    async def discover(self) -> Config:
         """Poll the seeds until this member belongs to a cluster. Raises StartupError."""
         self._own_id = self._folder.own_id()
         while True:
@@ -212,7 +212,7 @@ class Bootstrapper:
                 return await self._create_cluster(voters)
             case decision.Follow(member):
                 voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in member.founders)
-                return self._folder.settle(member.cluster, member.cluster_id, voters, joined=False)
+                return self._folder.save_membership(member.cluster, member.cluster_id, voters, joined=False)
             case decision.Join(hosts):
                 return await self._join(hosts)
         return None
@@ -225,7 +225,7 @@ class Bootstrapper:
             self._wait(f"it is restoring the state from {restore.target}")
             config = self._folder.new_config(cluster, cluster_id, self._own_id, voters, joined=False)
             await asyncio.to_thread(restore_state, restore, self._folder, config)
-        return self._folder.settle(cluster, cluster_id, voters, joined=False)
+        return self._folder.save_membership(cluster, cluster_id, voters, joined=False)
 
     def _wait(self, reason: str) -> None:
         if reason != self.reason:
@@ -268,7 +268,7 @@ class Bootstrapper:
             for each in joined.items
             if each.role != "none" and each.peer_address and each.id != self._own_id
         )
-        return self._folder.settle(joined.cluster, joined.cluster_id, others, joined=True)
+        return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:
         """Whether the member with this member's name has the same address and is gone, so may be replaced."""
@@ -302,5 +302,5 @@ class Bootstrapper:
                 known = (await core.ask(MEMBERS, ShowMembers())).items
                 if not any(each.id == self._own_id and each.role != "none" for each in known):
                     # This id was removed before it ever ran. Ids are never reused, and it has no data.
-                    self._own_id = self._folder.mint()
+                    self._own_id = self._folder.generate_id()
             raise

@@ -92,7 +92,7 @@ class Folder:
     def must_rejoin(self) -> bool:
         return (self._path / rejoin.REQUEST_FILE).exists()
 
-    def belongs(self) -> None:
+    def record_incarnation(self) -> None:
         """Record that the member belongs to its cluster in the host's current incarnation."""
         if not self.belonged_in_this_incarnation():
             with self._writing():
@@ -117,22 +117,24 @@ class Folder:
         try:
             return str(msgspec.json.decode(file.read_bytes(), type=dict[str, str])["id"])
         except FileNotFoundError:
-            return self.mint()
+            return self.generate_id()
         except (OSError, KeyError, msgspec.MsgspecError) as error:
             raise StartupError(f"cannot read {file}: {error}; remove it to generate a new id") from error
 
-    def mint(self) -> str:
+    def generate_id(self) -> str:
         """Generate and save a new member id. The directory must have no journal."""
         minted = secrets.token_hex(8)
         with self._writing():
             write_json(self._path / "seat.json", {"id": minted})
         return minted
 
-    def settle(self, cluster: str, cluster_id: str, voters: tuple[Voter, ...], *, joined: bool) -> Config:
+    def save_membership(
+        self, cluster: str, cluster_id: str, voters: tuple[Voter, ...], *, joined: bool
+    ) -> Config:
         """Durably save the configuration that makes this directory a member's, and return it."""
         config = self.new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
-        self.belongs()
-        return self.addressed(config)
+        self.record_incarnation()
+        return self.update_addresses(config)
 
     def preview(self) -> Config:
         """The settings that this member will run with; ids are empty before bootstrap. Writes nothing."""
@@ -165,7 +167,7 @@ class Folder:
         )
         return rejoin.with_storage_settings(config, self._path)
 
-    def addressed(self, config: Config) -> Config:
+    def update_addresses(self, config: Config) -> Config:
         """Apply this start's addresses and paths to the configuration, and save it if it changed."""
         updated = self._with_options(config)
         if updated != config or not self.config_file.exists():
@@ -225,7 +227,7 @@ class Folder:
         with self._writing():
             self._drop_config()
             self._delete_membership()
-        self.mint()
+        self.generate_id()
         with self._writing():
             (self.data / REMOVED).unlink()
             sync_folder(self.data)
@@ -236,7 +238,7 @@ class Folder:
             make_folder(self.data)
             self._drop_config()
             rejoin.set_aside(self.data, self.own_id())
-            self.mint()
+            self.generate_id()
             (self._path / rejoin.REQUEST_FILE).unlink()
             sync_folder(self._path)
 

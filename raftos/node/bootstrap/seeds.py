@@ -15,7 +15,7 @@ from raftos.errors import RaftosError, Unreachable
 from raftos.node.bootstrap.decision import Answers
 from raftos.rpc.cluster import SEED, Seed
 
-ANSWER_S = 1.0
+QUERY_TIMEOUT_S = 1.0
 """The timeout of one seed query or DNS lookup; the next round retries."""
 
 _decode = msgspec.json.Decoder(Seed).decode
@@ -48,7 +48,7 @@ class SeedClient:
             return {}
         host, port = split_address(self._start.service)
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
                 found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (OSError, TimeoutError) as error:
             why = getattr(error, "strerror", None) or "the lookup timed out"
@@ -62,7 +62,7 @@ class SeedClient:
         if pool is None:
             pool = self._pools[host] = Pool((f"https://{host}",), self._access.token, self._trust)
         try:
-            response = await pool.send(pool.pick(), Request("GET", SEED.route), ANSWER_S)
+            response = await pool.send(pool.pick(), Request("GET", SEED.route), QUERY_TIMEOUT_S)
             return _decode(response.body)
         except RaftosError as error:
             return error

@@ -22,8 +22,8 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 
 PACE_S = 0.005
 WRITES = 200
-Strike = Callable[[Cluster, Member], None]
-STRIKES: dict[str, tuple[Strike, Strike]] = {
+Action = Callable[[Cluster, Member], None]
+FAULTS: dict[str, tuple[Action, Action]] = {
     "killed": (Cluster.kill, Cluster.start),
     "paused": (Cluster.pause, Cluster.resume),
 }
@@ -61,10 +61,10 @@ class SteadyClient(Load):
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-@pytest.mark.parametrize("fate", STRIKES)
+@pytest.mark.parametrize("fate", FAULTS)
 def test_steady_writes_survive_leader_loss(cluster: Cluster, fate: str, seed: int) -> None:
     """No write fails, is lost or is duplicated, either when the leader fails or when it returns."""
-    inject, undo = STRIKES[fate]
+    inject, undo = FAULTS[fate]
     with SteadyClient(cluster) as steady:
         steady.progress(WRITES)
         moment(seed)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import pytest
 
 from tests.cluster.harness.daemons import Cluster
-from tests.cluster.harness.faults import OF_FIVE, PROCESS_FAULTS, Arena, Fault, inject_all
+from tests.cluster.harness.faults import FIVE_MEMBER_FAULTS, PROCESS_FAULTS, Arena, Fault, inject_all
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -41,4 +41,4 @@ def test_random_process_faults(cluster: Cluster, seed: int) -> None:
 @pytest.mark.parametrize("idle", [5], indirect=True)
 def test_five_members_tolerate_two_failures(idle: Cluster) -> None:
     idle.start()
-    run(idle, 6, MORE, OF_FIVE)
+    run(idle, 6, MORE, FIVE_MEMBER_FAULTS)

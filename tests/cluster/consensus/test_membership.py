@@ -156,7 +156,7 @@ def test_removal_that_would_lose_quorum_is_rejected(growing: Growing) -> None:
 
 
 @pytest.mark.nightly
-def test_addresses_may_change_over_a_restart_of_all(growing: Growing) -> None:
+def test_cluster_restarts_on_different_ports(growing: Growing) -> None:
     growing.ok("dev", "add")
     growing.ok("kv", "put", "a", "1")
     before = growing.member("n4")

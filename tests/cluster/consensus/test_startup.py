@@ -80,10 +80,10 @@ class Used:
         other.write_text(json.dumps(json.loads(self.config_file.read_text()) | changes))
         return other
 
-    def refuses(self, config: Path | None = None, *, same_bytes: bool = False) -> str:
+    def fails_to_start(self, config: Path | None = None, *, same_bytes: bool = False) -> str:
         """Assert that the daemon fails to start and leaves its data unchanged; return the error message."""
         before, content = tree_of(self.data_dir), content_of(self.state.parent)
-        message = refusal(config or self.config_file)
+        message = startup_error(config or self.config_file)
         changed = set(dict(before.items() ^ tree_of(self.data_dir).items()))
         if not same_bytes:
             changed -= {f"state/{self.state.name}", f"state/{self.state.name}-wal"}
@@ -101,7 +101,7 @@ class Used:
             assert client.kv.get("kept").value == b"1"
 
 
-def refusal(config: Path) -> str:
+def startup_error(config: Path) -> str:
     """Run the daemon, assert that it exits with 1 and a one-line error, and return that line."""
     done = subprocess.run(
         [sys.executable, "-m", "raftos", "--config", str(config)],
@@ -149,9 +149,9 @@ def test_second_daemon_on_one_data_directory_is_rejected(used: Used) -> None:
     """The first daemon is paused so that its files stay unchanged, and works afterwards."""
     used.works_again()
     used.cluster.pause(used.member)
-    assert "another daemon uses the data directory" in used.refuses()
+    assert "another daemon uses the data directory" in used.fails_to_start()
     other = used.configure(api_address="127.0.0.1:0", peer_address="127.0.0.1:0")
-    assert "another daemon uses the data directory" in used.refuses(other)
+    assert "another daemon uses the data directory" in used.fails_to_start(other)
     used.cluster.resume(used.member)
     with used.cluster.client() as client:
         assert client.kv.put("kept", "2").version == 2
@@ -162,15 +162,15 @@ def test_second_daemon_on_one_data_directory_is_rejected(used: Used) -> None:
 def test_port_in_use_is_reported(used: Used, port: str) -> None:
     number = getattr(used.member, port)
     with socket.create_server(("127.0.0.1", number)):
-        assert str(number) in used.refuses()
+        assert str(number) in used.fails_to_start()
     used.works_again()
 
 
 def test_file_in_place_of_data_directory_is_reported(used: Used, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("precious")
-    assert str(file) in used.refuses(used.configure(data_dir=str(file)))
-    assert str(file) in used.refuses(used.configure(data_dir=str(file / "data")))
+    assert str(file) in used.fails_to_start(used.configure(data_dir=str(file)))
+    assert str(file) in used.fails_to_start(used.configure(data_dir=str(file / "data")))
     assert file.read_text() == "precious"
 
 
@@ -179,7 +179,7 @@ def test_read_only_data_directory_is_reported(used: Used, tmp_path: Path) -> Non
     """A read-only mount is the only way to deny writes to root."""
     folder = tmp_path / "read-only"
     with mounted(folder, "ro"):
-        message = used.refuses(used.configure(data_dir=str(folder)))
+        message = used.fails_to_start(used.configure(data_dir=str(folder)))
         assert "Read-only file system" in message
         assert list(folder.iterdir()) == []
 
@@ -192,7 +192,7 @@ def test_new_member_reports_a_full_disk(used: Used, spare_kib: int) -> None:
     with mounted(used.data_dir, "size=1m"):
         filler = used.data_dir / "filler"
         fill(filler, spare_bytes=spare_kib * 1024)
-        assert str(used.data_dir) in refusal(used.config_file)
+        assert str(used.data_dir) in startup_error(used.config_file)
         filler.unlink()
         used.cluster.start()
         used.cluster.kill(used.member)
@@ -202,7 +202,7 @@ def test_new_member_reports_a_full_disk(used: Used, spare_kib: int) -> None:
 def test_empty_replacement_disk_is_rejected(used: Used) -> None:
     """With its disk unmounted or replaced, the member would start without its log and votes."""
     with mounted(used.data_dir, "size=4m"):
-        assert "the journal of this member is missing" in refusal(used.config_file)
+        assert "the journal of this member is missing" in startup_error(used.config_file)
     used.works_again()
 
 
@@ -244,7 +244,7 @@ def test_corrupt_journal_is_rejected(used: Used, part: float) -> None:
     written = len(content.rstrip(b"\0"))
     content[int(written * part)] ^= 0xFF
     used.journal.write_bytes(content)
-    message = used.refuses()
+    message = used.fails_to_start()
     assert used.journal.name in message
     assert "new id" in message
 
@@ -255,7 +255,7 @@ def test_missing_journal_is_rejected(used: Used) -> None:
     original = used.journal.read_bytes()
     segment = used.journal
     segment.unlink()
-    assert "the journal of this member is missing" in used.refuses()
+    assert "the journal of this member is missing" in used.fails_to_start()
     segment.write_bytes(original)
     used.works_again()
 
@@ -265,7 +265,7 @@ def test_data_directory_of_another_cluster_or_member_is_rejected(used: Used, fie
     config = json.loads(used.config_file.read_text())
     own = config["voters"][0]
     voters = [own, {**own, "id": "another", "name": "n9"}]
-    message = used.refuses(used.configure(voters=voters, **{field: "another"}))
+    message = used.fails_to_start(used.configure(voters=voters, **{field: "another"}))
     assert "belongs to" in message
     used.works_again()
 
@@ -273,14 +273,14 @@ def test_data_directory_of_another_cluster_or_member_is_rejected(used: Used, fie
 @stopped_or_killed
 def test_state_of_another_cluster_is_rejected(used: Used) -> None:
     change_state(used, "UPDATE machine SET cluster_id = 'another'")
-    assert "belongs to cluster 'another'" in used.refuses(same_bytes=True)
+    assert "belongs to cluster 'another'" in used.fails_to_start(same_bytes=True)
 
 
 def test_newer_data_directory_format_is_rejected(used: Used) -> None:
     identity = used.data_dir / "identity.json"
     original = identity.read_text()
     identity.write_text(json.dumps(json.loads(original) | {"format": 99, "and": "something new"}))
-    assert "format 99" in used.refuses()
+    assert "format 99" in used.fails_to_start()
     identity.write_text(original)
     used.works_again()
 
@@ -288,7 +288,7 @@ def test_newer_data_directory_format_is_rejected(used: Used) -> None:
 @stopped_or_killed
 def test_newer_state_format_is_rejected(used: Used) -> None:
     change_state(used, "UPDATE machine SET format = 99")
-    assert "format 99" in used.refuses(same_bytes=True)
+    assert "format 99" in used.fails_to_start(same_bytes=True)
 
 
 def change_state(used: Used, statement: str) -> None:
@@ -306,10 +306,10 @@ def test_missing_or_damaged_identity_is_rejected(used: Used) -> None:
     identity = used.data_dir / "identity.json"
     original = identity.read_bytes()
     identity.unlink()
-    assert "identity.json" in used.refuses()
+    assert "identity.json" in used.fails_to_start()
     for damaged in (b"", b"{}", b"\xff"):
         identity.write_bytes(damaged)
-        assert "identity.json" in used.refuses()
+        assert "identity.json" in used.fails_to_start()
     identity.write_bytes(original)
     used.works_again()
 
@@ -319,15 +319,15 @@ def test_missing_exposed_or_malformed_secret_is_rejected(used: Used) -> None:
     secret = used.cluster.dev.secret_file
     original = secret.read_text()
     secret.chmod(0o644)
-    assert f"chmod 600 {secret}" in used.refuses()
+    assert f"chmod 600 {secret}" in used.fails_to_start()
     secret.chmod(0o600)
     for wrong in ("", original[:-2], "zz" * 32):
         secret.write_text(wrong)
-        message = used.refuses()
+        message = used.fails_to_start()
         assert "32 bytes as hex" in message
         assert len(wrong) < 3 or wrong not in message
     secret.unlink()
-    assert str(secret) in used.refuses()
+    assert str(secret) in used.fails_to_start()
     secret.touch(mode=0o600)
     secret.write_text(original)
     used.works_again()
@@ -348,14 +348,14 @@ def test_missing_exposed_or_malformed_secret_is_rejected(used: Used) -> None:
     ],
 )
 def test_invalid_setting_is_named(used: Used, changes: dict[str, Any], says: str) -> None:
-    assert says in used.refuses(used.configure(**changes))
+    assert says in used.fails_to_start(used.configure(**changes))
 
 
 def test_unreadable_configuration_is_reported(used: Used) -> None:
     missing = used.config_file.with_name("missing.json")
-    assert str(missing) in used.refuses(missing)
+    assert str(missing) in used.fails_to_start(missing)
     other = used.configure()
     for text in ("", "{", "[]"):
         other.write_text(text)
-        assert str(other) in used.refuses(other)
-    assert str(used.config_file.parent) in used.refuses(used.config_file.parent)
+        assert str(other) in used.fails_to_start(other)
+    assert str(used.config_file.parent) in used.fails_to_start(used.config_file.parent)

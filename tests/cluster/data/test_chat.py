@@ -36,7 +36,7 @@ class ChatWriters:
         self._cluster = cluster
         self._stop = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
-        self.told: dict[str, int] = {}
+        self.acknowledged: dict[str, int] = {}
         """The sequence of each acknowledged message, by its text."""
         self.unknown: set[str] = set()
 
@@ -53,7 +53,7 @@ class ChatWriters:
 
     async def _say(self, client: AsyncClient, sender: str, text: str) -> None:
         try:
-            self.told[text] = (await client.chat.send(ROOM, text, sender=sender)).sequence
+            self.acknowledged[text] = (await client.chat.send(ROOM, text, sender=sender)).sequence
         except OutcomeUnknown:
             self.unknown.add(text)
         except Unavailable:
@@ -69,8 +69,10 @@ class ChatWriters:
         assert not self._thread.is_alive()
 
     def wait_for_more(self, count: int) -> None:
-        before = len(self.told)
-        wait_until(f"{count} more messages are acknowledged", lambda: len(self.told) >= before + count)
+        before = len(self.acknowledged)
+        wait_until(
+            f"{count} more messages are acknowledged", lambda: len(self.acknowledged) >= before + count
+        )
 
 
 def history_of(cluster: Cluster, member: Member) -> list[dict[str, Any]]:
@@ -102,8 +104,8 @@ def test_history_is_consistent_across_two_leader_crashes(cluster: Cluster) -> No
     assert [message["sequence"] for message in history] == list(range(1, len(history) + 1))
     sequences = {message["text"]: message["sequence"] for message in history}
     assert len(sequences) == len(history), "a message is there twice"
-    assert {text: sequences.get(text) for text in speakers.told} == speakers.told
-    assert sequences.keys() - speakers.told.keys() <= speakers.unknown
+    assert {text: sequences.get(text) for text in speakers.acknowledged} == speakers.acknowledged
+    assert sequences.keys() - speakers.acknowledged.keys() <= speakers.unknown
     assert len(history) >= 5 * BETWEEN_KILLS
 
 

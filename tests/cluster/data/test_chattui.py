@@ -52,7 +52,7 @@ def room(cluster: Cluster) -> Cluster:
     return cluster
 
 
-def lose(cluster: Cluster, chat: Terminal, victim: Member, text: str) -> None:
+def kill_and_post(cluster: Cluster, chat: Terminal, victim: Member, text: str) -> None:
     """Kill a member, post from the TUI and as bob, wait for both messages, and restart the member."""
     cluster.kill(victim)
     chat.type(text + ENTER)
@@ -67,9 +67,9 @@ def test_tui_survives_loss_of_its_member_and_the_leader(room: Cluster) -> None:
     with terminal(room, "general") as chat:
         chat.wait_for("hello, ada")
         victim = followed(room, chat)
-        lose(room, chat, victim, "first loss")
+        kill_and_post(room, chat, victim, "first loss")
         assert followed(room, chat, but=victim) is not victim
-        lose(room, chat, room.leader(), "second loss")
+        kill_and_post(room, chat, room.leader(), "second loss")
         followed(room, chat)
         chat.type(CTRL_Q)
         assert chat.end() == 0

@@ -31,15 +31,15 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 
 SEEDS = range(1, 6)
 CUTS = 100
-STRIKES = 4
-PATIENCE_S = 60.0
+FAULTS = 4
+TIMEOUT_S = 60.0
 
 
 async def until(what: str, condition: Callable[[], bool]) -> None:
     """`wait_until` for coroutines."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
-        assert time.monotonic() < deadline, f"not within {PATIENCE_S:g} s: {what}"
+        assert time.monotonic() < deadline, f"not within {TIMEOUT_S:g} s: {what}"
         await asyncio.sleep(0.02)
 
 
@@ -62,7 +62,7 @@ class Watching:
     async def reach(self, revision: int) -> None:
         await until(f"revision {revision} is received", lambda: (self.stream.position or 0) >= revision)
 
-    async def strike(self, number: int) -> None:
+    async def inject_fault(self, number: int) -> None:
         """Pause the watched member if `number` is odd; otherwise kill and restart it."""
         await until("a member is watched", lambda: self.stream.member is not None)
         victim = next(member for member in self._cluster.members if member.name == self.stream.member)
@@ -86,10 +86,10 @@ async def watch_under_faults(cluster: Cluster, seed: int) -> tuple[Writers, list
         watching = Watching(cluster, client, choice)
         listening = asyncio.create_task(watching.listen())
         with Writers(cluster, seed) as writers:
-            for number in range(STRIKES):
-                cuts = CUTS * (number + 1) // STRIKES
+            for number in range(FAULTS):
+                cuts = CUTS * (number + 1) // FAULTS
                 await until(f"{cuts} lines are cut", lambda: sum(line.cuts for line in lines) >= cuts)  # noqa: B023
-                await watching.strike(number)
+                await watching.inject_fault(number)
         for line in lines:
             line.calm = True
         newest = (await asyncio.to_thread(read_all_events, cluster, cluster.members[0]))[-1].revision

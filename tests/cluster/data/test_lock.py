@@ -58,7 +58,7 @@ with Client() as client, client.lock("sleeper", ttl_s=2) as held:
 """
 
 
-def started(cluster: Cluster, code: str, *arguments: str) -> subprocess.Popen[str]:
+def spawn_python(cluster: Cluster, code: str, *arguments: str) -> subprocess.Popen[str]:
     """Start a Python subprocess that runs `code`, with this cluster as its current context."""
     with cluster.environment():
         return subprocess.Popen(
@@ -68,7 +68,7 @@ def started(cluster: Cluster, code: str, *arguments: str) -> subprocess.Popen[st
 
 
 @contextmanager
-def ended(*processes: subprocess.Popen[str]) -> Iterator[None]:
+def killing(*processes: subprocess.Popen[str]) -> Iterator[None]:
     """Kill the processes when the block exits."""
     try:
         yield
@@ -80,8 +80,8 @@ def ended(*processes: subprocess.Popen[str]) -> Iterator[None]:
 
 def raftos(cluster: Cluster, *words: str) -> subprocess.CompletedProcess[str]:
     """Run a CLI command in a subprocess and wait for it to finish."""
-    process = started(cluster, RAFTOS, *words)
-    with ended(process):
+    process = spawn_python(cluster, RAFTOS, *words)
+    with killing(process):
         out, err = process.communicate(timeout=END_S)
     return subprocess.CompletedProcess(words, process.returncode, out, err)
 
@@ -105,8 +105,10 @@ def test_lock_stays_exclusive_across_a_leader_crash(cluster: Cluster, tmp_path: 
     def counted(number: int) -> Callable[[], bool]:
         return lambda: len(journal.read_text().splitlines()) >= number
 
-    workers = [started(cluster, COUNT, str(counter), str(journal), str(ROUNDS)) for _ in range(PROCESSES)]
-    with ended(*workers):
+    workers = [
+        spawn_python(cluster, COUNT, str(counter), str(journal), str(ROUNDS)) for _ in range(PROCESSES)
+    ]
+    with killing(*workers):
         wait_until("some have counted", counted(5))
         victim = cluster.leader()
         cluster.kill(victim)
@@ -124,8 +126,8 @@ def test_lock_stays_exclusive_across_a_leader_crash(cluster: Cluster, tmp_path: 
 @pytest.mark.nightly
 def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
     """The holder is paused past its lease and loses the lock, so its late write is rejected."""
-    sleeper = started(shared, PAUSED_HOLDER)
-    with ended(sleeper), shared.client() as client:
+    sleeper = spawn_python(shared, PAUSED_HOLDER)
+    with killing(sleeper), shared.client() as client:
         token = int(line_of(sleeper))
         sleeper.send_signal(signal.SIGSTOP)
         with client.lock("sleeper", wait_s=30) as held:
@@ -270,8 +272,8 @@ def test_command_is_not_run_without_the_lock(shared: Cluster, tmp_path: Path) ->
 def test_signal_during_command_startup_is_forwarded(shared: Cluster) -> None:
     """The command signals its parent immediately. If that killed raftos, it would run on without the lock."""
     script = "trap 'echo told; exit 3' TERM; kill -TERM $PPID; sleep 1; echo untold"
-    process = started(shared, RAFTOS, "lock", "acquire", "job", "--", "sh", "-c", script)
-    with ended(process):
+    process = spawn_python(shared, RAFTOS, "lock", "acquire", "job", "--", "sh", "-c", script)
+    with killing(process):
         assert line_of(process) == "told"
         assert process.wait(20) == 3
 
@@ -289,8 +291,8 @@ def test_signals_are_forwarded_and_lock_is_held_until_exit(shared: Cluster, numb
         "print('ready', flush=True)\n"
         "time.sleep(60)\n"
     )
-    process = started(shared, RAFTOS, "lock", "acquire", "job", "--", sys.executable, "-c", program)
-    with ended(process):
+    process = spawn_python(shared, RAFTOS, "lock", "acquire", "job", "--", sys.executable, "-c", program)
+    with killing(process):
         assert line_of(process) == "ready"
         process.send_signal(number)
         told = line_of(process)
@@ -306,8 +308,8 @@ def test_losing_the_lock_stops_the_command(shared: Cluster, stubborn: bool) -> N
     """It gets SIGTERM, then SIGKILL if it ignores that. The next holder is unaffected."""
     trap = "trap '' TERM; " if stubborn else "trap 'echo told; exit 0' TERM; "
     program = f"{trap}echo ready; while :; do sleep 0.1; done"
-    process = started(shared, RAFTOS, "lock", "acquire", "job", "--ttl", "1", "--", "sh", "-c", program)
-    with ended(process), shared.client() as client:
+    process = spawn_python(shared, RAFTOS, "lock", "acquire", "job", "--ttl", "1", "--", "sh", "-c", program)
+    with killing(process), shared.client() as client:
         assert line_of(process) == "ready"
         client.lock.release("job", client.lock.show("job").token)
         other = client.lock.acquire("job")
@@ -321,10 +323,10 @@ def test_losing_the_lock_stops_the_command(shared: Cluster, stubborn: bool) -> N
 
 @pytest.mark.nightly
 def test_lock_of_a_killed_holder_expires(shared: Cluster) -> None:
-    process = started(
+    process = spawn_python(
         shared, RAFTOS, "lock", "acquire", "job", "--ttl", "2", "--", "sh", "-c", "echo $$; read x"
     )
-    with ended(process), shared.client() as client:
+    with killing(process), shared.client() as client:
         command = int(line_of(process))
         token = client.lock.show("job").token
         process.kill()
@@ -373,7 +375,7 @@ def test_once_per_runs_the_command_once(shared: Cluster, tmp_path: Path) -> None
     """Of three concurrent runs, one executes the command, and all exit with 0."""
     ran = tmp_path / "ran"
     words = ["lock", "acquire", "nightly", "--once-per", "24h", "--", "sh", "-c", f"echo once >> {ran}"]
-    processes = [started(shared, RAFTOS, *words) for _ in range(3)]
+    processes = [spawn_python(shared, RAFTOS, *words) for _ in range(3)]
     assert [process.wait(END_S) for process in processes] == [0, 0, 0]
     for process in processes:
         process.communicate()

@@ -46,17 +46,17 @@ class DiskArena(Arena):
 @contextmanager
 def disk_fails(arena: DiskArena, victim: Member, *, sync: int = 0, write: int = 0) -> Iterator[None]:
     """Fail the member's disk and wait until it exits with a critical message; restart it after the block."""
-    deaths = last_words(arena.cluster, victim)
+    deaths = count_fatal_messages(arena.cluster, victim)
     arena.shimmed.of(victim).fail_syncs(sync)
     arena.shimmed.of(victim).fail_writes(write)
     wait_until(f"{victim.name} stops", lambda: not arena.cluster.is_running(victim))
-    assert last_words(arena.cluster, victim) == deaths + 1, "it ended without saying why"
+    assert count_fatal_messages(arena.cluster, victim) == deaths + 1, "it ended without saying why"
     yield
     arena.shimmed.of(victim).heal()
     arena.cluster.start(victim)
 
 
-def last_words(cluster: Cluster, member: Member) -> int:
+def count_fatal_messages(cluster: Cluster, member: Member) -> int:
     """Count the critical log messages with which the member stopped because of its disk."""
     entries = [json.loads(line) for line in cluster.log(member).splitlines() if line.startswith("{")]
     return sum(entry["level"] == "critical" and FATAL_MESSAGE in entry["event"] for entry in entries)
@@ -154,7 +154,7 @@ def test_idle_leader_exits_when_its_disk_fails(shimmed: ShimmedCluster, number: 
         client.kv.put("the last straw", "1")
         wait_until(f"{leader.name} stops", lambda: not shimmed.is_running(leader))
         assert client.kv.get("the last straw").version == 1
-    assert last_words(shimmed, leader) == 1
+    assert count_fatal_messages(shimmed, leader) == 1
     shimmed.of(leader).heal()
     shimmed.start(leader)
     shimmed.settle()
@@ -172,7 +172,7 @@ def test_member_exits_when_its_state_cannot_be_synced(tmp_path: Path) -> None:
             client.kv.put("the last straw", "1")
             wait_until(f"{leader.name} stops", lambda: not cluster.is_running(leader))
             assert client.kv.get("the last straw").version == 1
-        assert last_words(cluster, leader) == 1
+        assert count_fatal_messages(cluster, leader) == 1
         assert "cannot sync the state" in cluster.log(leader)
         cluster.of(leader).heal()
         cluster.start(leader)
@@ -200,7 +200,7 @@ def folder_of(arena: Arena, member: Member) -> Path:
     return arena.cluster.dev.home(member).data
 
 
-def says_full(cluster: Cluster, member: Member) -> bool:
+def reports_full_disk(cluster: Cluster, member: Member) -> bool:
     answer = cluster.ask(member, "/readyz")
     return answer is not None and answer.status == 503 and tells_of_full_disk(answer.body.decode())
 
@@ -212,7 +212,7 @@ def full(arena: Arena, *victims: Member) -> Iterator[None]:
     for filler in fillers:
         fill(filler)
     for victim in victims:
-        wait_until(f"{victim.name} says so", lambda victim=victim: says_full(arena.cluster, victim))  # type: ignore[misc]
+        wait_until(f"{victim.name} says so", lambda victim=victim: reports_full_disk(arena.cluster, victim))  # type: ignore[misc]
     yield
     for filler in fillers:
         filler.unlink()

@@ -18,7 +18,7 @@ from tests.unit.damaging import overwrite
 pytestmark = pytest.mark.nightly
 
 
-def spoil(cluster: Cluster, member: Member) -> None:
+def corrupt_state_hash(cluster: Cluster, member: Member) -> None:
     """Overwrite a stopped member's state hash, as if it had applied an entry differently."""
     db = sqlite3.connect(cluster.dev.home(member).data / "state" / FILE_NAME)
     db.execute("UPDATE machine SET state_hash = zeroblob(16)")
@@ -45,7 +45,7 @@ def test_diverged_member_stops_serving_across_restarts(cluster: Cluster) -> None
     others = [member for member in cluster.members if member is not corrupt]
     expected = [("CORRUPT", corrupt.name)]
     cluster.stop(corrupt)
-    spoil(cluster, corrupt)
+    corrupt_state_hash(cluster, corrupt)
     cluster.spawn(corrupt)
     for _ in range(2):
         wait_until("the corruption is detected", lambda: is_quarantined(cluster, corrupt))

@@ -38,10 +38,10 @@ def tight(idle: Cluster) -> Iterator[Member]:
 def fill_disk(cluster: Cluster, member: Member) -> None:
     """Fill the member's disk, and wait until the member reports that."""
     fill(cluster.dev.home(member).data / "filler")
-    wait_until(f"{member.name} says that its disk is full", lambda: says_full(cluster, member))
+    wait_until(f"{member.name} says that its disk is full", lambda: reports_full_disk(cluster, member))
 
 
-def says_full(cluster: Cluster, member: Member) -> bool:
+def reports_full_disk(cluster: Cluster, member: Member) -> bool:
     """Whether the member's full disk is reported both in its `/readyz` and in a peer's status."""
     answer = cluster.request(member, "/readyz")
     if answer.status == 200:
@@ -117,7 +117,7 @@ def test_member_recovers_after_filling_its_own_disk(idle: Cluster, tight: Member
     """The journal and the state use up the space, without a filler file."""
     with idle.client(*idle.members[1:]) as client, Writers(idle, 4) as writers:
         filled = 0
-        while not says_full(idle, tight):
+        while not reports_full_disk(idle, tight):
             filled += 1
             client.kv.put(f"large/{filled % 10}", bytes(100_000))
         writers.progress(WRITES)

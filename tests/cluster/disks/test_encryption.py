@@ -102,7 +102,7 @@ def started(folder, *options):
         finally:
             process.terminate()
             process.wait(30)
-            if supervisor := Home(folder).keeper():
+            if supervisor := Home(folder).supervisor():
                 supervisor.terminate()
                 psutil.wait_procs([supervisor], 10)
 

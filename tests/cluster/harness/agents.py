@@ -44,7 +44,7 @@ def isolated_agent(cluster, folder, name="agent", **variables):
     finally:
         process.terminate()
         process.wait(30)
-        if (supervisor := Home(folder).keeper()) is not None:
+        if (supervisor := Home(folder).supervisor()) is not None:
             with suppress(psutil.NoSuchProcess):
                 supervisor.terminate()
         for left in Path("/var/tmp").glob(f"raftos-{load_agent(config).member_id}*"):  # noqa: S108

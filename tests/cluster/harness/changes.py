@@ -85,7 +85,7 @@ class Guest:
         here = self._cluster.belongs(self.member)
         after_s = self._choice.uniform(-(LEAVING_S if here else ARRIVING_S), LATEST_S)
         with ThreadPoolExecutor(1) as thread:
-            change = thread.submit(self.go if here else self.come, max(0.0, after_s))
+            change = thread.submit(self.leave if here else self.join, max(0.0, after_s))
             try:
                 time.sleep(max(0.0, -after_s))
                 yield
@@ -95,7 +95,7 @@ class Guest:
                 raise
             change.result()
 
-    def come(self, after_s: float = 0) -> None:
+    def join(self, after_s: float = 0) -> None:
         """Join as a new member, start the daemon, and wait until it has a snapshot and is a voter."""
         time.sleep(after_s)
         member = self.member
@@ -103,7 +103,7 @@ class Guest:
         shutil.rmtree(self._cluster.dev.home(member).data, ignore_errors=True)
         self._cluster.configure(member, member_id=member.id)
         peer_address = f"{LOOPBACK}:{member.peer_port}"
-        self._ask(
+        self._retry(
             lambda client: client.members.add(
                 member.id, member.name, peer_address=peer_address, endpoint=member.endpoint
             )
@@ -111,14 +111,14 @@ class Guest:
         self._committed.set()
         self._cluster.spawn(member)
         self._cluster.members = [*self._hosts, member]
-        wait_until("the guest votes", lambda: self._ask(self._votes), CHANGE_S)
+        wait_until("the guest votes", lambda: self._retry(self._votes), CHANGE_S)
         assert self._has_snapshot(), "the guest became a voter before it received a snapshot"
 
-    def go(self, after_s: float = 0) -> None:
+    def leave(self, after_s: float = 0) -> None:
         """Remove the guest, even if no fault tolerance remains. Later faults no longer target it."""
         time.sleep(after_s)
         self._cluster.members = self._hosts
-        self._ask(lambda client: client.members.remove(self.member.id, force=True))
+        self._retry(lambda client: client.members.remove(self.member.id, force=True))
         self._committed.set()
 
     def _votes(self, client: Client) -> bool:
@@ -130,10 +130,12 @@ class Guest:
     def _check_serves(self) -> None:
         """Check that the guest serves a write and a read as a client's only endpoint."""
         self._cluster.wait_ready(self.member)
-        self._ask(lambda client: client.kv.put("guest", self.member.id), self.member)
-        assert self._ask(lambda client: client.kv.get("guest"), self.member).value.decode() == self.member.id
+        self._retry(lambda client: client.kv.put("guest", self.member.id), self.member)
+        assert (
+            self._retry(lambda client: client.kv.get("guest"), self.member).value.decode() == self.member.id
+        )
 
-    def _ask(self, what: Callable[[Client], T], of: Member | None = None) -> T:
+    def _retry(self, what: Callable[[Client], T], of: Member | None = None) -> T:
         """Run `what` with a client of the member `of`, or of a random host, retrying until it succeeds."""
         deadline = time.monotonic() + CHANGE_S
         while not self._aborted.is_set():

@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager, suppress
 from raftos_cli.dev.cluster import Member
 
 PIECE_BYTES = 512
-MOST_BYTES = 8_000
-MOST_S = 0.4
+MAX_BYTES = 8_000
+MAX_LIFETIME_S = 0.4
 HANDSHAKE = 4
 """The factor on both limits with TLS; without it few connections would survive the handshake."""
 
@@ -59,10 +59,12 @@ class Cutter:
         factor = HANDSHAKE if self.member.tls else 1
         there, back = await asyncio.open_connection("127.0.0.1", self.member.api_port)
         try:
-            async with asyncio.timeout(None if self.calm else self._choice.uniform(0, factor * MOST_S)):
+            async with asyncio.timeout(
+                None if self.calm else self._choice.uniform(0, factor * MAX_LIFETIME_S)
+            ):
                 async with asyncio.TaskGroup() as group:
                     group.create_task(self._pump(reader, back, 1 << 60))
-                    group.create_task(self._pump(there, writer, self._choice.randrange(factor * MOST_BYTES)))
+                    group.create_task(self._pump(there, writer, self._choice.randrange(factor * MAX_BYTES)))
         except (TimeoutError, ExceptionGroup):
             self.cuts += 1
         finally:

@@ -137,7 +137,7 @@ class Cluster:
     def close(self) -> None:
         self.kill(*self.dev.members)
         for member in self.dev.members:  # Service instances outlive their daemon.
-            if (supervisor := self.dev.home(member).keeper()) is not None:
+            if (supervisor := self.dev.home(member).supervisor()) is not None:
                 with suppress(psutil.NoSuchProcess):
                     supervisor.terminate()
 

@@ -243,7 +243,7 @@ PROCESS_FAULTS: dict[str, Fault[Arena]] = {
     "rolling restart": Fault(rolling_restart),
     "four quick deaths": Fault(quick_deaths),
 }
-OF_FIVE: dict[str, Fault[Arena]] = {
+FIVE_MEMBER_FAULTS: dict[str, Fault[Arena]] = {
     **PROCESS_FAULTS,
     "leader killed while a follower sleeps": Fault(leader_killed_and_follower_paused),
 }

@@ -20,11 +20,11 @@ import sys
 from contextlib import suppress
 
 RECONNECT_S = 5.0
-AT_ONCE = 100
+MAX_CONNECTING = 100
 """The maximum number of concurrent connection attempts; a full backlog would only measure the kernel."""
 
 
-async def stranger(
+async def run_client(
     kind: str, port: int, connecting: asyncio.Semaphore, connected: asyncio.Queue[None]
 ) -> None:
     while True:
@@ -52,8 +52,8 @@ async def drip(writer: asyncio.StreamWriter) -> None:
 
 
 async def main(kind: str, port: int, count: int) -> None:
-    connecting, connected = asyncio.Semaphore(AT_ONCE), asyncio.Queue[None]()
-    clients = [asyncio.create_task(stranger(kind, port, connecting, connected)) for _ in range(count)]
+    connecting, connected = asyncio.Semaphore(MAX_CONNECTING), asyncio.Queue[None]()
+    clients = [asyncio.create_task(run_client(kind, port, connecting, connected)) for _ in range(count)]
     for _ in clients:
         await connected.get()
     print("all are there", flush=True)

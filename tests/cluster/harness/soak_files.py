@@ -62,7 +62,7 @@ def wipe(cluster: Cluster, member: Member, rng: random.Random) -> None:
     shutil.rmtree(folder_of(cluster, member) / "chunks", ignore_errors=True)
 
 
-STRIKES: tuple[Callable[[Cluster, Member, random.Random], None], ...] = (kill, kill, pause, rot, wipe)
+FAULTS: tuple[Callable[[Cluster, Member, random.Random], None], ...] = (kill, kill, pause, rot, wipe)
 
 
 def soak(cluster: Cluster, seconds: float, seed: int, tell: Callable[[str], None] = lambda _: None) -> int:
@@ -75,7 +75,7 @@ def soak(cluster: Cluster, seconds: float, seed: int, tell: Callable[[str], None
     with FileWriters(cluster, seed) as writers:
         while time.monotonic() < until:
             writers.progress(5)
-            inject, member = rng.choice(STRIKES), rng.choice(cluster.members)
+            inject, member = rng.choice(FAULTS), rng.choice(cluster.members)
             tell(f"{writers.acknowledged} changes; {inject.__name__} {member.name}")
             at = rng.randrange(len(edited))
             edited = edited[:at] + b"inserted" + edited[at:]

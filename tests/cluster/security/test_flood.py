@@ -17,7 +17,7 @@ from tests.cluster.harness.daemons import running_cluster
 
 CONNECTIONS = 2_000
 ROUNDS = 3
-LOOK_S = 4.0
+MEASURE_S = 4.0
 MAX_SLOWDOWN = 3
 
 
@@ -36,7 +36,7 @@ def flood(kind: str, port: int) -> Iterator[None]:
 def p99_latency_ms(client: Client) -> float:
     """Return the 99th percentile latency in ms of sequential writes."""
     taken: list[float] = []
-    until = time.monotonic() + LOOK_S
+    until = time.monotonic() + MEASURE_S
     while (began := time.monotonic()) < until:
         client.kv.put("key", b"value")
         taken.append((time.monotonic() - began) * 1000)

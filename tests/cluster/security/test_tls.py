@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from raftos.client import contexts
 from raftos.client.http import trust
 from raftos.security import keys
-from raftos.security.tls import believing_anybody
+from raftos.security.tls import unverified
 from raftos_cli.dev.cluster import Member
 from raftos_cli.main import root
 from tests.cluster.harness.daemons import Cluster, running_cluster
@@ -38,7 +38,7 @@ def version_at(port: int) -> str | None:
     """Return the TLS version that a port negotiates with an unauthenticated client."""
     with (
         socket.create_connection(("127.0.0.1", port), timeout=10) as connection,
-        believing_anybody().wrap_socket(connection) as secured,
+        unverified().wrap_socket(connection) as secured,
     ):
         return secured.version()
 
@@ -46,7 +46,7 @@ def version_at(port: int) -> str | None:
 def restart_with_secrets(cluster: Cluster, *lines: str) -> None:
     """Write `lines` to the secret file, and restart the members one after another."""
     cluster.dev.secret_file.write_text("\n".join(lines))
-    cluster.dev.speak_tls()
+    cluster.dev.enable_tls()
     for member in cluster.members:
         cluster.stop(member)
         cluster.start(member)

@@ -15,7 +15,7 @@ from raftos.state.domains.tasks import Spec
 LIMIT_S = 20.0
 
 
-class Desk:
+class FakeCluster:
     """Implements the leader's side of `raftos/rpc/agents.py` for one agent."""
 
     def __init__(self, lease_ms: int = 4_000) -> None:

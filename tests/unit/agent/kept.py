@@ -22,18 +22,18 @@ from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 LIMIT_S = 20.0
 
 
-class Kept:
+class SupervisorHarness:
     """Starts commands under a supervisor, and waits for their events."""
 
     def __init__(self, folder: Path, kind: str = "cgroup") -> None:
         self.folder = folder
-        self.keeping = SupervisorClient(folder, self._on_event, kind=kind)
-        self.said: dict[str, list[Running | Ended]] = {}
+        self.client = SupervisorClient(folder, self._on_event, kind=kind)
+        self.events: dict[str, list[Running | Ended]] = {}
         self._updated = asyncio.Event()
         self._numbers = count(1)
 
     def _on_event(self, event: Running | Ended) -> None:
-        self.said.setdefault(event.run, []).append(event)
+        self.events.setdefault(event.run, []).append(event)
         self._updated.set()
 
     def start(self, *argv: str, lease_s: float = 60.0, **settings: Any) -> str:
@@ -42,14 +42,14 @@ class Kept:
             run, list(argv), settings.pop("environment", {}), scratch=str(self.folder / "work" / run),
             output=str(self.folder / "output" / run), until_s=boot_s() + lease_s, **settings,
         )  # fmt: skip
-        self.keeping.start(order)
+        self.client.start(order)
         return run
 
     async def wait(self, what: str, condition: Callable[[], Any]) -> Any:
         """Return the condition's value once it is true."""
         deadline = time.monotonic() + LIMIT_S
         while not (found := condition()):
-            assert time.monotonic() < deadline, f"{what}: {self.said}"
+            assert time.monotonic() < deadline, f"{what}: {self.events}"
             self._updated.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.02):
@@ -59,20 +59,22 @@ class Kept:
     async def pid(self, run: str) -> int:
         pid: int = await self.wait(
             f"{run} runs",
-            lambda: next((event.pid for event in self.said.get(run, ()) if isinstance(event, Running)), None),
+            lambda: next(
+                (event.pid for event in self.events.get(run, ()) if isinstance(event, Running)), None
+            ),
         )
         return pid
 
     async def end(self, run: str) -> End:
         end: End = await self.wait(
             f"{run} ended",
-            lambda: next((event.end for event in self.said.get(run, ()) if isinstance(event, Ended)), None),
+            lambda: next((event.end for event in self.events.get(run, ()) if isinstance(event, Ended)), None),
         )
         return end
 
     async def processes(self) -> list[int]:
         """The pids of the supervisor, its guard and its last guard, each the parent of the one before."""
-        supervisor = psutil.Process(await self.keeper())
+        supervisor = psutil.Process(await self.supervisor_pid())
         return [supervisor.pid, *(parent.pid for parent in supervisor.parents()[:2])]
 
     def printed(self, run: str, stream: int = STDOUT) -> bytes:
@@ -80,9 +82,9 @@ class Kept:
         pieces = reader.read()
         return b"".join(piece.data for piece in pieces if piece.stream == stream)
 
-    async def keeper(self) -> int:
+    async def supervisor_pid(self) -> int:
         """Wait for a supervisor to connect, and return its pid."""
-        here = await self.wait("a supervisor is connected", lambda: self.keeping.here)
+        here = await self.wait("a supervisor is connected", lambda: self.client.here)
         pid: int = here.pid
         return pid
 
@@ -95,14 +97,14 @@ class Kept:
 
 
 @asynccontextmanager
-async def kept(folder: Path, kind: str = "cgroup") -> AsyncIterator[Kept]:
+async def kept(folder: Path, kind: str = "cgroup") -> AsyncIterator[SupervisorHarness]:
     """Run a supervisor in this directory during the block, and stop it afterwards."""
-    harness = Kept(folder, kind)
-    running = asyncio.create_task(harness.keeping.run())
+    harness = SupervisorHarness(folder, kind)
+    running = asyncio.create_task(harness.client.run())
     try:
         yield harness
     finally:
-        here = harness.keeping.here
+        here = harness.client.here
         running.cancel()
         await asyncio.wait([running])
         if here is not None:
@@ -113,7 +115,7 @@ async def kept(folder: Path, kind: str = "cgroup") -> AsyncIterator[Kept]:
 
 def is_alive(pid: int) -> bool:
     """Whether the process exists and is not a zombie."""
-    return (found := procfs.seen(pid)) is not None and found.state != "Z"
+    return (found := procfs.read_stat(pid)) is not None and found.state != "Z"
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -17,7 +17,7 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.levels import LEVEL
 from raftos.rpc.agents import About, Load
 from raftos.state.features import required_level
-from tests.unit.agent.desk import Desk
+from tests.unit.agent.desk import FakeCluster
 from tests.unit.agent.kept import is_alive, until
 
 pytestmark = pytest.mark.timeout(60)
@@ -26,7 +26,7 @@ CORES = {"cpu": 2_000, "memory": 10**9}
 
 
 @asynccontextmanager
-async def agent(folder: Path, cluster: Desk) -> AsyncIterator[Agent]:
+async def agent(folder: Path, cluster: FakeCluster) -> AsyncIterator[Agent]:
     """Run an agent during the block. Its supervisor keeps running afterwards, as if the daemon had died."""
     settings = Settings(id="a", about=About("n1", capacity=CORES), work=folder / "work")
     instance = Agent(settings, cluster, folder, Load)
@@ -45,7 +45,7 @@ def pid_in(folder: Path) -> int:
 
 
 async def test_task_gets_its_environment_and_its_end_is_reported(tmp_path: Path) -> None:
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         script = (
             'test "$RAFTOS_TASK_ID $RAFTOS_TASK_ATTEMPT $RAFTOS_TASK_TOKEN" = "8 1 7" || exit 1;'
@@ -63,14 +63,14 @@ async def test_cleanup_does_not_follow_a_symlinked_work_directory(tmp_path: Path
     kept = tmp_path / "of others" / "folder"
     kept.mkdir(parents=True)
     (tmp_path / "work").symlink_to(kept.parent)
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         await until(lambda: cluster.syncs)
     assert kept.exists()
 
 
 async def test_task_waits_until_a_core_is_free(tmp_path: Path) -> None:
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster) as instance:
         for task in ("1", "2", "3"):
             cluster.submit(task, "sh", "-c", "while [ ! -e go ]; do sleep 0.02; done", cwd=str(tmp_path))
@@ -83,7 +83,7 @@ async def test_task_waits_until_a_core_is_free(tmp_path: Path) -> None:
 
 async def test_start_failure_is_attributed_to_task_or_node(tmp_path: Path) -> None:
     """A missing `cwd` is the task's fault; an unusable work directory is the node's."""
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         cluster.submit("1", "true", cwd="/nowhere")
         assert (await cluster.end("1")).started
@@ -96,7 +96,7 @@ async def test_start_failure_is_attributed_to_task_or_node(tmp_path: Path) -> No
 async def test_tasks_are_returned_if_the_supervisor_cannot_start(tmp_path: Path) -> None:
     """Otherwise the tasks would count as running for as long as no supervisor can start."""
     (tmp_path / "keeper.socket" / "in the way").mkdir(parents=True)
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         cluster.submit("1", "true")
         end = await cluster.end("1")
@@ -105,7 +105,7 @@ async def test_tasks_are_returned_if_the_supervisor_cannot_start(tmp_path: Path)
 
 
 async def test_restarted_agent_adopts_running_attempts(tmp_path: Path) -> None:
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         cluster.submit("1", "sh", "-c", "echo $$ >pid; sleep 1.5; exit 4", cwd=str(tmp_path))
         await until(lambda: pid_in(tmp_path))
@@ -118,7 +118,7 @@ async def test_restarted_agent_adopts_running_attempts(tmp_path: Path) -> None:
 
 async def test_partitioned_node_kills_tasks_by_lease_expiry(tmp_path: Path) -> None:
     """The lease counts from the last heartbeat that got a response."""
-    cluster = Desk(lease_ms=1_500)
+    cluster = FakeCluster(lease_ms=1_500)
     async with agent(tmp_path, cluster):
         cluster.submit(
             "1", "sh", "-c", "trap '' TERM; echo $$ >pid; while :; do sleep 0.05; done", cwd=str(tmp_path)
@@ -134,7 +134,7 @@ async def test_partitioned_node_kills_tasks_by_lease_expiry(tmp_path: Path) -> N
 
 async def test_stop_order_ends_cancelled_and_lost_tasks(tmp_path: Path) -> None:
     """A cancelled task gets SIGTERM and its end is reported; a lost one is killed and not reported."""
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster) as instance:
         for task in ("1", "2"):
             cluster.submit(
@@ -150,7 +150,7 @@ async def test_stop_order_ends_cancelled_and_lost_tasks(tmp_path: Path) -> None:
 
 async def test_tasks_of_a_killed_supervisor_are_reported_lost(tmp_path: Path) -> None:
     """A new supervisor then runs the next tasks."""
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster) as instance:
         cluster.submit("1", "sh", "-c", "echo $$ >pid; sleep 60", cwd=str(tmp_path))
         await until(lambda: pid_in(tmp_path))
@@ -164,7 +164,7 @@ async def test_tasks_of_a_killed_supervisor_are_reported_lost(tmp_path: Path) ->
 
 async def test_rejected_agent_backs_off(tmp_path: Path) -> None:
     """The name may stay taken for long, and each registration is a command in the log."""
-    cluster = Desk()
+    cluster = FakeCluster()
     cluster.refused = "the name 'n1' belongs to another machine; choose another name"
     async with agent(tmp_path, cluster):
         await until(lambda: cluster.syncs)
@@ -173,7 +173,7 @@ async def test_rejected_agent_backs_off(tmp_path: Path) -> None:
 
 
 async def test_lease_is_renewed_while_regular_heartbeats_hang(tmp_path):
-    class FrozenDesk(Desk):
+    class FrozenDesk(FakeCluster):
         async def ask(self, verb, wanted):
             if wanted.held and wanted.wait_ms:
                 await asyncio.Event().wait()
@@ -186,7 +186,7 @@ async def test_lease_is_renewed_while_regular_heartbeats_hang(tmp_path):
 
 
 async def test_new_fields_are_sent_only_once_the_cluster_accepts_them(tmp_path):
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         cluster.submit("1", "echo", "hi")
         await cluster.end("1")
@@ -199,7 +199,7 @@ async def test_new_fields_are_sent_only_once_the_cluster_accepts_them(tmp_path):
 
 async def test_exec_left_by_a_dead_supervisor_does_not_stop_the_agent(tmp_path):
     (tmp_path / "record").write_text('{"run":"exec-ab","boot":"earlier","kind":"tree"}\n')
-    cluster = Desk()
+    cluster = FakeCluster()
     async with agent(tmp_path, cluster):
         cluster.submit("1", "true")
         assert (await cluster.end("1")).exit_code == 0
@@ -207,13 +207,13 @@ async def test_exec_left_by_a_dead_supervisor_does_not_stop_the_agent(tmp_path):
 
 
 async def test_deeply_nested_leftovers_block_neither_startup_nor_cleanup(tmp_path):
-    cluster, work = Desk(), tmp_path / "work"
+    cluster, work = FakeCluster(), tmp_path / "work"
     nested = "d/" * 1_100
     try:
         async with agent(tmp_path, cluster) as instance:
             cluster.submit("1", "sh", "-c", f"mkdir -p {nested}; echo done")
             await until(lambda: instance.output_store._total)
-        cluster = Desk()
+        cluster = FakeCluster()
         async with agent(tmp_path, cluster):
             await until(lambda: cluster.syncs)
     finally:

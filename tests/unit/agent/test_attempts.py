@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftos.agent.attempts import MOST_RESULTS, Allocation, Attempts
+from raftos.agent.attempts import MAX_RESULT_CHARACTERS, Allocation, Attempts
 from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
 
@@ -33,40 +33,40 @@ def assigned(task: str, *, granted: bool = True, lost_after_ms: int | None = Non
     return Assigned(task=task, attempt=1, token=1, granted=granted, spec=spec)
 
 
-def machine(gpus: Sequence[int] = ()) -> tuple[Attempts, RecordingExecutor]:
+def make_attempts(gpus: Sequence[int] = ()) -> tuple[Attempts, RecordingExecutor]:
     executor = RecordingExecutor()
     return Attempts(executor, {"cpu": 2_000, "gpu": len(gpus)}, gpus), executor
 
 
 def test_lease_counts_from_heartbeat_send_time() -> None:
     """A task's own longer lease applies, and only attempts listed in the heartbeat are renewed."""
-    attempts, executor = machine()
-    attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 11)
+    attempts, executor = make_attempts()
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 11)
     assert executor.done == [("start", "1-1", (), 14.0)]
-    attempts.told(
+    attempts.apply_response(
         Sync(agent="a"), 11, Told(lease_ms=4_000, assigned=(assigned("2", lost_after_ms=60_000),)), 11
     )
     assert executor.done[1:] == [("start", "2-1", (), 59.0)]
-    attempts.told(Sync(agent="a", held=(Attempt("1", 1),)), 12, Told(lease_ms=4_000), 12)
+    attempts.apply_response(Sync(agent="a", held=(Attempt("1", 1),)), 12, Told(lease_ms=4_000), 12)
     assert executor.done[2:] == [("cover", {"1-1": 16.0})]
 
 
 def test_late_grant_waits_for_the_next_lease_renewal() -> None:
     """With its lease almost over, the command would be killed before doing any work."""
-    attempts, executor = machine()
-    attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 13.9)
+    attempts, executor = make_attempts()
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 13.9)
     assert executor.done == []
-    held, starts, _ = attempts.news()
+    held, starts, _ = attempts.report()
     assert (held, starts) == ((Attempt("1", 1),), ())
-    attempts.told(Sync(agent="a", held=held), 13.9, Told(lease_ms=4_000), 14)
+    attempts.apply_response(Sync(agent="a", held=held), 13.9, Told(lease_ms=4_000), 14)
     assert executor.done == [("start", "1-1", (), 17.9)]
 
 
 def test_gpu_is_allocated_to_one_task_at_a_time() -> None:
     """GPUs of attempts adopted from a previous daemon count as used."""
-    attempts, executor = machine(gpus=[0, 1, 2])
-    attempts.found("7-1", Allocation({"gpu": 1}, gpus=(1,)))
-    attempts.told(
+    attempts, executor = make_attempts(gpus=[0, 1, 2])
+    attempts.on_running("7-1", Allocation({"gpu": 1}, gpus=(1,)))
+    attempts.apply_response(
         Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1", gpu=1), assigned("2", gpu=1))), 10
     )
     assert executor.done == [("start", "1-1", (0,), 14.0), ("start", "2-1", (2,), 14.0)]
@@ -74,53 +74,53 @@ def test_gpu_is_allocated_to_one_task_at_a_time() -> None:
 
 def test_queued_task_is_returned_after_a_second() -> None:
     """The third task starts when the second ends; the fourth waits too long."""
-    attempts, executor = machine()
+    attempts, executor = make_attempts()
     tasks = tuple(assigned(str(number)) for number in range(1, 5))
-    attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
-    attempts.ended("2-1", Ended("2", 1, 0))
-    attempts.begin(10.5)
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
+    attempts.on_ended("2-1", Ended("2", 1, 0))
+    attempts.start_ready(10.5)
     assert [done[1] for done in executor.done] == ["1-1", "2-1", "3-1"]
-    attempts.told(Sync(agent="a", held=attempts.news()[0]), 11, Told(lease_ms=4_000), 11)
-    held, starts, ends = attempts.news()
+    attempts.apply_response(Sync(agent="a", held=attempts.report()[0]), 11, Told(lease_ms=4_000), 11)
+    held, starts, ends = attempts.report()
     assert (held, starts) == ((Attempt("1", 1), Attempt("3", 1)), ())
     assert ends == (Ended("2", 1, 0), Ended("4", 1, started=False))
 
 
 def test_task_stopped_while_waiting_never_starts() -> None:
     """The end of a cancelled attempt is reported until the leader acknowledges it."""
-    attempts, executor = machine()
+    attempts, executor = make_attempts()
     tasks = (assigned("1", granted=False), assigned("2", granted=False))
-    attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
-    attempts.told(Sync(agent="a"), 10, Told(stop=(Stop("1", 1, cancelled=True), Stop("2", 1))), 10)
-    assert attempts.news() == ((), (), (Ended("1", 1, reason="cancelled before it started"),))
-    attempts.told(Sync(agent="a"), 10, Told(noted=(Attempt("1", 1),)), 10)
-    assert attempts.news() == ((), (), ())
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
+    attempts.apply_response(Sync(agent="a"), 10, Told(stop=(Stop("1", 1, cancelled=True), Stop("2", 1))), 10)
+    assert attempts.report() == ((), (), (Ended("1", 1, reason="cancelled before it started"),))
+    attempts.apply_response(Sync(agent="a"), 10, Told(noted=(Attempt("1", 1),)), 10)
+    assert attempts.report() == ((), (), ())
     assert executor.done == [("forget", "1-1")]
 
 
 def test_large_results_are_split_across_heartbeats() -> None:
     """An oversized heartbeat would be rejected forever. Attempts not yet reported are listed as held."""
-    attempts, _ = machine()
+    attempts, _ = make_attempts()
     for number in range(100):
-        attempts.ended(f"{number}-1", Ended(str(number), 1, 0, result="x" * 65_000))
+        attempts.on_ended(f"{number}-1", Ended(str(number), 1, 0, result="x" * 65_000))
     reported: list[Ended] = []
-    while (report := attempts.news())[2]:
+    while (report := attempts.report())[2]:
         held, _, ends = report
         assert len(held) + len(ends) + len(reported) == 100
-        assert sum(len(end.result) for end in ends) <= MOST_RESULTS
+        assert sum(len(end.result) for end in ends) <= MAX_RESULT_CHARACTERS
         reported += ends
         noted = tuple(Attempt(end.task, end.attempt) for end in ends)
-        attempts.told(Sync(agent="a", held=held, ends=ends), 10, Told(noted=noted), 10)
+        attempts.apply_response(Sync(agent="a", held=held, ends=ends), 10, Told(noted=noted), 10)
     assert len(reported) == 100
 
 
 def test_granted_tasks_do_not_starve_an_earlier_one():
-    attempts, executor = machine()
+    attempts, executor = make_attempts()
     early = (assigned("3", granted=False), assigned("4", granted=False, cpu=2_000))
     tasks = (assigned("1"), assigned("2"), *early, assigned("5"), assigned("6", granted=False))
-    attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
-    assert [each.task for each in attempts.news()[1]] == ["3"]
-    attempts.told(Sync(agent="a"), 10, Told(granted=(Attempt("3", 1),)), 10)
-    attempts.ended("1-1", Ended("1", 1, 0))
-    attempts.begin(10)
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
+    assert [each.task for each in attempts.report()[1]] == ["3"]
+    attempts.apply_response(Sync(agent="a"), 10, Told(granted=(Attempt("3", 1),)), 10)
+    attempts.on_ended("1-1", Ended("1", 1, 0))
+    attempts.start_ready(10)
     assert [done[1] for done in executor.done] == ["1-1", "2-1", "3-1"]

@@ -1,6 +1,6 @@
 """`exec` sessions against a real keeper."""
 
-from raftos.agent.exec import MOST_SESSIONS, Sessions
+from raftos.agent.exec import MAX_EXEC_COMMANDS, ExecCommands
 from raftos.rpc.machines import Execute, Read, Write
 from tests.unit.agent.kept import kept, until
 
@@ -13,7 +13,7 @@ async def last_page(sessions, name):
 
 async def test_session_does_not_end_with_an_unrelated_task(tmp_path):
     async with kept(tmp_path) as machine:
-        sessions = Sessions(machine.keeping, None)
+        sessions = ExecCommands(machine.client, None)
         name = await sessions.start(Execute(node="n1", argv=("cat",)))
         await machine.end(machine.start("sh", "-c", "exit 7"))
         await sessions.write(Write(node="n1", session=name, at=0, end=True))
@@ -22,7 +22,7 @@ async def test_session_does_not_end_with_an_unrelated_task(tmp_path):
 
 async def test_keeper_forgets_a_dropped_session(tmp_path):
     async with kept(tmp_path) as machine:
-        sessions = Sessions(machine.keeping, None)
+        sessions = ExecCommands(machine.client, None)
         name = await sessions.start(Execute(node="n1", argv=("sleep", "60")))
         await until((tmp_path / "record").read_bytes)
         sessions.stop(name)
@@ -31,7 +31,7 @@ async def test_keeper_forgets_a_dropped_session(tmp_path):
 
 async def test_finished_sessions_do_not_block_new_ones(tmp_path):
     async with kept(tmp_path, "tree") as machine:
-        sessions = Sessions(machine.keeping, None)
-        for _ in range(MOST_SESSIONS + 1):
+        sessions = ExecCommands(machine.client, None)
+        for _ in range(MAX_EXEC_COMMANDS + 1):
             name = await sessions.start(Execute(node="n1", argv=("true",)))
             assert (await last_page(sessions, name)).exit_code == 0

@@ -12,7 +12,7 @@ from raftos.agent.output_store import OutputStore
 from raftos.errors import NotFound
 
 
-def printed(folder: Path, run: str, length: int) -> None:
+def write_output(folder: Path, run: str, length: int) -> None:
     writer = Writer(folder / run)
     writer.write(STDOUT, b"x" * length, 1_000)
     writer.close()
@@ -25,14 +25,14 @@ def test_oldest_output_is_evicted(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     spare = 10**9
     store = OutputStore(tmp_path, spare_bytes=lambda _: spare)
     for run in ("1-1", "2-1", "3-1"):
-        printed(tmp_path, run, 1_000)
+        write_output(tmp_path, run, 1_000)
         store.ended(run)
     with pytest.raises(NotFound, match="deleted to free space"):
         store.page("1-1", 0, 100)
     assert store.page("2-1", 0, 100)[1] == 1_000
     spare = -5_000
     store = OutputStore(tmp_path, spare_bytes=lambda _: spare)
-    store.find()
+    store.scan()
     with pytest.raises(NotFound):
         store.page("2-1", 0, 100)
     assert store.page("3-1", 0, 100)[1] == 1_000
@@ -44,9 +44,9 @@ def test_startup_scan_does_not_evict_output_of_running_commands(
     """Even on a full disk, because the command is still writing to those files."""
     monkeypatch.setattr(output_store, "MIN_BYTES", 0)
     for run in ("1-1", "2-1"):
-        printed(tmp_path, run, 1_000)
+        write_output(tmp_path, run, 1_000)
     store = OutputStore(tmp_path, spare_bytes=lambda _: -5_000)
-    store.find(lambda run: run == "1-1")
+    store.scan(lambda run: run == "1-1")
     assert store.page("1-1", 0, 100)[1] == 1_000
     with pytest.raises(NotFound):
         store.page("2-1", 0, 100)
@@ -57,12 +57,12 @@ def test_number_of_stored_outputs_is_limited(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(output_store, "MAX_RUNS", 3)
     store = OutputStore(tmp_path, spare_bytes=lambda _: 10**9)
     for number in range(10):
-        printed(tmp_path, f"{number}-1", 10)
+        write_output(tmp_path, f"{number}-1", 10)
         store.ended(f"{number}-1")
     assert sorted(folder.name for folder in tmp_path.iterdir()) == ["7-1", "8-1", "9-1"]
     store = OutputStore(tmp_path, spare_bytes=lambda _: 10**9)
     monkeypatch.setattr(output_store, "MAX_RUNS", 2)
-    store.find()
+    store.scan()
     assert store.page("8-1", 0, 100)[1] == 10
     assert not (tmp_path / "7-1").exists()
 

@@ -19,7 +19,7 @@ from raftos.agent.output import STDERR
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.run import boot_s
 from tests.cluster.harness.disks import fill, may_mount, mounted
-from tests.unit.agent.kept import Kept, is_alive, kept
+from tests.unit.agent.kept import SupervisorHarness, is_alive, kept
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -150,7 +150,7 @@ async def test_command_is_killed_when_its_lease_expires(tmp_path: Path, kind: st
         stubborn = harness.start(
             "sh", "-c", "trap 'echo told' TERM; while :; do sleep 0.05; done", lease_s=1.5
         )
-        harness.keeping.cover({covered: boot_s() + 60})
+        harness.client.cover({covered: boot_s() + 60})
         end = await harness.end(stubborn)
         assert (end.reason, end.exit_code) == ("lease", 137)
         assert end.ran_s < 1.7
@@ -173,7 +173,7 @@ async def test_supervisor_does_not_spin_during_a_grace_period(tmp_path: Path) ->
     async with kept(tmp_path) as harness:
         run = harness.start("sh", "-c", "trap '' TERM; while :; do sleep 0.2; done", time_limit_s=0.1)
         await harness.pid(run)
-        supervisor = psutil.Process(await harness.keeper())
+        supervisor = psutil.Process(await harness.supervisor_pid())
         await asyncio.sleep(0.5)
         before_s = sum(supervisor.cpu_times()[:2])
         await asyncio.sleep(1.0)
@@ -192,8 +192,8 @@ async def test_new_client_receives_the_state_of_running_commands(tmp_path: Path)
     async with kept(tmp_path) as harness:
         run = harness.start("sh", "-c", "sleep 0.5; exit 4")
         pid = await harness.pid(run)
-        successor = Kept(tmp_path)
-        running = asyncio.create_task(successor.keeping.run())
+        successor = SupervisorHarness(tmp_path)
+        running = asyncio.create_task(successor.client.run())
         assert await successor.pid(run) == pid
         assert (await successor.end(run)).exit_code == 4
         running.cancel()
@@ -209,7 +209,7 @@ async def test_no_process_outlives_a_killed_or_stopped_supervisor(
     async with kept(tmp_path, kind) as harness:
         run = harness.start("sh", "-c", "(setsid sh -c 'echo $$; exec sleep 60' &); sleep 60", lease_s=2.0)
         stray, pid = await harness.printed_pid(run), await harness.pid(run)
-        os.kill(await harness.keeper(), number)
+        os.kill(await harness.supervisor_pid(), number)
         end = await harness.end(run)
         assert (end.reason, end.exit_code) == ("lost", None)
         assert not is_alive(pid)
@@ -238,7 +238,7 @@ async def test_no_process_outlives_the_supervisor_and_its_guards(
 async def test_reused_pid_is_not_killed(tmp_path: Path) -> None:
     """The record has the bystander's pid, but a different start time."""
     with subprocess.Popen(["sleep", "60"]) as bystander:  # noqa: ASYNC220 - it does not block
-        process = procfs.seen(bystander.pid)
+        process = procfs.read_stat(bystander.pid)
         assert process is not None
         on_record = {
             "run": "7.1", "pid": bystander.pid, "ticks": process.started_ticks - 1, "boot": procfs.boot_id(),
@@ -274,7 +274,7 @@ async def test_stop_sends_sigterm_then_sigkill_after_the_grace_period(tmp_path: 
         stubborn = harness.start("sh", "-c", "trap '' TERM; echo; while :; do sleep 0.05; done")
         for run in (polite, stubborn):
             await harness.wait("it listens", (tmp_path / "output" / run).exists)
-            harness.keeping.stop(run, 0.5 if run == stubborn else 10)
+            harness.client.stop(run, 0.5 if run == stubborn else 10)
         assert [(await harness.end(run)).exit_code for run in (polite, stubborn)] == [5, 137]
 
 
@@ -303,7 +303,7 @@ async def test_gigabyte_of_output_does_not_delay_other_commands(tmp_path: Path) 
     async with kept(tmp_path) as harness:
         loud = harness.start("sh", "-c", "head -c 1000000000 /dev/zero")
         await harness.pid(loud)
-        while len(harness.said[loud]) == 1:
+        while len(harness.events[loud]) == 1:
             assert (await harness.end(harness.start("true"))).ran_s < 5
             await asyncio.sleep(0.2)
         assert (await harness.end(loud)).output_bytes == 10**9
@@ -314,7 +314,7 @@ async def test_gigabyte_of_output_does_not_delay_other_commands(tmp_path: Path) 
 async def test_ended_commands_hold_no_descriptors(tmp_path):
     async with kept(tmp_path) as harness:
         await harness.end(harness.start("true"))
-        supervisor = psutil.Process(await harness.keeper())
+        supervisor = psutil.Process(await harness.supervisor_pid())
         baseline = supervisor.num_fds()
         for run in [harness.start(program, "x") for program in ("echo", "no-such-command") * 10]:
             await harness.end(run)
@@ -325,7 +325,7 @@ async def test_ended_commands_hold_no_descriptors(tmp_path):
 async def test_commands_start_while_the_supervisor_has_over_1024_descriptors(tmp_path):
     async with kept(tmp_path) as harness:
         await harness.end(harness.start("true"))
-        resource.prlimit(await harness.keeper(), resource.RLIMIT_NOFILE, (4096, 4096))
+        resource.prlimit(await harness.supervisor_pid(), resource.RLIMIT_NOFILE, (4096, 4096))
         for run in [harness.start("sleep", "60") for _ in range(550)]:
             await harness.pid(run)
         run = harness.start("sh", "-c", "ulimit -n")
@@ -336,7 +336,7 @@ async def test_commands_start_while_the_supervisor_has_over_1024_descriptors(tmp
 async def test_running_out_of_descriptors_is_a_node_fault(tmp_path):
     async with kept(tmp_path) as harness:
         running = await harness.pid(harness.start("sleep", "60"))
-        resource.prlimit(await harness.keeper(), resource.RLIMIT_NOFILE, (66, 66))
+        resource.prlimit(await harness.supervisor_pid(), resource.RLIMIT_NOFILE, (66, 66))
         end = await harness.end(harness.start("true", folder="/"))
         assert (end.is_broken, end.exit_code) == (True, None)
         assert is_alive(running)
@@ -378,8 +378,8 @@ async def test_dropped_result_keeps_the_exit_code_and_has_a_reason(tmp_path):
 
 async def test_a_command_has_a_higher_oom_score_than_its_supervisor(tmp_path: Path) -> None:
     async with kept(tmp_path) as harness:
-        await harness.keeping.ready()
-        procfs.write(f"/proc/{await harness.keeper()}/oom_score_adj", "998")
+        await harness.client.ready()
+        procfs.write(f"/proc/{await harness.supervisor_pid()}/oom_score_adj", "998")
         pid = await harness.pid(harness.start("sleep", "60"))
         assert int(procfs.read(f"/proc/{pid}/oom_score_adj")) == 1000
 

@@ -53,7 +53,7 @@ class Response:
         return str(error["code"])
 
     @property
-    def sentence(self) -> str:
+    def message(self) -> str:
         return str(self.json["error"]["message"])
 
 

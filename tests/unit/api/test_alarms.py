@@ -38,7 +38,7 @@ def test_corrupt_member_reports_it_and_serves_no_requests(tmp_path: Path) -> Non
         api.member.distrust("the test says so")
         ready = await api.get("/readyz")
         assert (ready.status, ready.code) == (503, "not_ready")
-        assert "raftos dev rejoin" in ready.sentence
+        assert "raftos dev rejoin" in ready.message
         for target in ("/v1/kv/get?key=a", "/v1/kv/get?key=a&consistency=stale"):
             refused = await api.get(target)
             assert (refused.status, refused.code) == (503, "not_ready")

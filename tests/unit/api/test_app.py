@@ -122,7 +122,7 @@ def test_bad_input_is_rejected_by_name_and_changes_nothing(tmp_path: Path) -> No
             raw = body if isinstance(body, bytes) else json.dumps(body).encode()
             response = await api.request(method, target, raw)
             assert (response.status, response.code) == (status, code), (target, response.body)
-            assert named in response.sentence, (target, response.sentence)
+            assert named in response.message, (target, response.message)
         assert api.machine.revision == before
 
     run(tmp_path, scenario)
@@ -186,11 +186,11 @@ def test_consensus_failures_have_error_codes_and_stale_reads_work(tmp_path: Path
         api.cluster.outcome_unknown = True
         unknown = await api.post("/v1/kv/put", put)
         assert (unknown.status, unknown.code) == (504, "outcome_unknown")
-        assert "request_id" in unknown.sentence
+        assert "request_id" in unknown.message
         api.cluster.outcome_unknown = False
         api.consensus.trouble = "the disk is full"
         full = await api.post("/v1/kv/put", put)
-        assert (full.status, full.code, full.sentence) == (503, "not_ready", "the disk is full")
+        assert (full.status, full.code, full.message) == (503, "not_ready", "the disk is full")
         api.consensus.trouble = None
         api.cluster.cut("id-n2")
         api.cluster.cut("id-n3")
@@ -221,7 +221,7 @@ def test_readiness_requires_a_quorum_and_no_trouble(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         assert (await api.get("/readyz")).json == {"ready": True}
         api.consensus.trouble = "the disk is full"
-        assert (await api.get("/readyz")).sentence == "the disk is full"
+        assert (await api.get("/readyz")).message == "the disk is full"
         api.consensus.trouble = None
         api.cluster.cut("id-n1")
         response = await api.get("/readyz")
@@ -237,11 +237,11 @@ def test_joining_or_stopping_member_is_not_ready(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         whole = api.cluster.configuration
         api.cluster.configuration = Configuration((Peer("id-n1", "", Standing.JOINING), *whole.peers[1:]))
-        assert "gets its vote" in (await api.get("/readyz")).sentence
+        assert "gets its vote" in (await api.get("/readyz")).message
         api.cluster.configuration = whole
         assert (await api.get("/readyz")).status == 200
         api.member.is_stopping = True
-        assert (await api.get("/readyz")).sentence == "this member is stopping"
+        assert (await api.get("/readyz")).message == "this member is stopping"
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
@@ -298,7 +298,7 @@ def test_failed_transfer_reports_the_name_instead_of_the_id(tmp_path: Path) -> N
         api.cluster.cut("id-n3")
         refused = await api.post("/v1/leader/transfer", {"target": "n3"})
         assert refused.code == "conflict"
-        assert refused.sentence == "n3 is not connected; the leader is unchanged"
+        assert refused.message == "n3 is not connected; the leader is unchanged"
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
@@ -337,7 +337,7 @@ def test_bug_in_a_write_returns_a_fault(tmp_path: Path, monkeypatch: pytest.Monk
         monkeypatch.setattr(api.member, "submit", broken)
         response = await api.post("/v1/kv/put", {"key": "a", "value": "1"})
         assert (response.status, response.code) == (500, "fault")
-        assert "inside" not in response.sentence
+        assert "inside" not in response.message
         assert (await api.get("/livez")).status == 200
 
     run(tmp_path, scenario)
@@ -353,7 +353,7 @@ def test_bug_in_a_query_returns_a_fault(tmp_path: Path, monkeypatch: pytest.Monk
         monkeypatch.setattr(api.member.reads._loop_reader, "query", broken)
         fault = await asyncio.wait_for(api.get("/v1/kv/get?key=a"), 5)
         assert (fault.status, fault.code) == (500, "fault")
-        assert "inside" not in fault.sentence
+        assert "inside" not in fault.message
         assert fault.headers.get("connection") != "close"
 
     run(tmp_path, scenario)

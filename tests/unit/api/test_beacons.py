@@ -86,7 +86,7 @@ def test_invalid_announcement_is_rejected(
     async def scenario(api: Api) -> None:
         refused = await api.post("/v1/beacons", {**ADA, **change})
         assert (refused.status, refused.code) == (status, "invalid" if status == 400 else "too_large")
-        assert word in refused.sentence
+        assert word in refused.message
 
     run(tmp_path, scenario)
 

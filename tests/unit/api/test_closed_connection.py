@@ -7,7 +7,7 @@ from contextlib import suppress
 import uvloop
 
 from raftos.api.http.connection import Connection
-from raftos.api.http.responses import json_answer
+from raftos.api.http.responses import json_response
 from raftos.security.acceptor import Acceptor, bind
 
 
@@ -17,7 +17,7 @@ def test_response_to_an_aborted_connection_is_dropped_without_an_error():
             connection.abort()
             with suppress(asyncio.CancelledError):  # As when a result and a cancellation coincide.
                 await asyncio.sleep(1)
-            return json_answer({})
+            return json_response({})
 
         connection = Connection(answer, set())
         ours, theirs = socket.socketpair()

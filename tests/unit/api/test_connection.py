@@ -20,7 +20,7 @@ from raftos.api.http.connection import (
     Request,
     chunk,
 )
-from raftos.api.http.responses import Outlet, Response, StreamAnswer
+from raftos.api.http.responses import Outlet, Response, StreamResponse
 from tests.unit.agent.kept import until
 from tests.unit.api.harness import Peer
 
@@ -245,7 +245,7 @@ def stream(scenario: Scenario, run: Callable[[Outlet], Awaitable[None]]) -> None
     """Run a scenario against a server that streams every response with `run`."""
 
     async def answer(_request: Request) -> Response:
-        return StreamAnswer(200, b"", "text/plain", run=run)
+        return StreamResponse(200, b"", "text/plain", run=run)
 
     serve(scenario, answer)
 
@@ -359,12 +359,12 @@ def test_slow_and_idle_clients_time_out() -> None:
             await asyncio.sleep(0.05)
             [connection] = connections
             for now_s in range(int(limit_s) + 1):
-                connection.look(1_000 + now_s)
+                connection.check_timeouts(1_000 + now_s)
                 if begin:
                     writer.write(b"x")
                 await asyncio.sleep(0.001)
             assert connections == {connection}
-            connection.look(1_000 + limit_s + 1)
+            connection.check_timeouts(1_000 + limit_s + 1)
             assert answer in await reader.read(12)
             writer.close()
             connection.abort()
@@ -373,7 +373,7 @@ def test_slow_and_idle_clients_time_out() -> None:
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         await asyncio.sleep(0.05)
         for now_s in (1_000, 2_000):
-            next(iter(connections)).look(now_s)
+            next(iter(connections)).check_timeouts(now_s)
         assert (await reader.read(12)).endswith(b"200")
         writer.close()
         server.close()
@@ -396,12 +396,12 @@ async def test_unread_response_times_out_but_a_slow_reader_does_not(header, size
         )
         theirs.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n%b\r\n" % header)
         await until(transport.get_write_buffer_size)
-        served.look(0)
+        served.check_timeouts(0)
         unsent_bytes = transport.get_write_buffer_size()
         theirs.recv(16_384)
         await until(lambda: transport.get_write_buffer_size() < unsent_bytes)
-        served.look(1_000)
+        served.check_timeouts(1_000)
         assert transport.get_write_buffer_size()
-        served.look(2_000)
+        served.check_timeouts(2_000)
         assert not transport.get_write_buffer_size()
         await until(lambda: not connections)

@@ -204,7 +204,7 @@ def test_unreferenced_damaged_chunk_is_deleted(tmp_path: Path) -> None:
         disk, name = api.files.store.disk, name_of(SHORT)
         (disk._aside / name.hex()).write_bytes(b"?")
         assert disk.damaged() == {name}
-        api.files._mend(name)
+        api.files._on_damage(name)
         for _ in range(500):
             if not disk.damaged():
                 return
@@ -222,11 +222,11 @@ def test_rescan_requested_during_a_scan_restarts_it(tmp_path: Path) -> None:
         keeping = api.files.repair
         await keeping.stop()
         [group] = await api.files.groups.in_use()
-        keeping.look_through([group])
+        keeping.check_all([group])
         with api.files.store.disk.small._reading:
             look = asyncio.create_task(keeping._catch_up(group))
             await asyncio.sleep(0.2)
-            keeping.look_through([group])
+            keeping.check_all([group])
         await look
         assert keeping._positions[group] == BEGINNING
         assert keeping.lacking

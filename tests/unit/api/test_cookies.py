@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftos.api.cookies import Sessions
+from raftos.api.cookies import BrowserLogins
 from raftos.api.http.connection import Request
 from raftos.rpc.access import LoggedIn, LogIn
 from raftos.security import keys, passwords
@@ -92,7 +92,7 @@ def test_cookie_is_http_only_and_named_by_port(tls: bool, host: str, begins: str
     """With TLS it is also Secure."""
     request = Request(headers={b"host": host.encode()})
     given = LoggedIn(str(keys.mint(keys.PLAIN)), "ann", "viewer", None)
-    _, header = Sessions(tls=tls).begin(request, LogIn("ann", "x", cookie=True), given)
+    _, header = BrowserLogins(tls=tls).begin(request, LogIn("ann", "x", cookie=True), given)
     assert header.startswith(f"Set-Cookie: {begins}")
     assert "; HttpOnly; SameSite=Strict" in header
     assert ("; Secure" in header) is secure
@@ -113,7 +113,7 @@ def test_login_code_is_single_use_and_expires(tmp_path: Path) -> None:
         api.consensus.behind_ms = -61_000
         for used in (code, late, f"x{code}", "nonsense"):
             refused = await api.post("/v1/login/enter", {"code": used}, authorization=None)
-            assert (refused.status, "already used" in refused.sentence) == (401, True), used
+            assert (refused.status, "already used" in refused.message) == (401, True), used
         assert noted == [("admin", "127.0.0.1", "login", "", None)]
 
     run(tmp_path, scenario)

@@ -14,7 +14,7 @@ from raftos.member.health.load_history import LEADS, Row
 from raftos.rpc.history import MAX_SAMPLES
 from tests.unit.api.harness import Api, run
 
-MOST_BYTES = 100_000
+MAX_BYTES = 100_000
 
 
 def test_dashboard_is_small_open_and_self_contained(tmp_path: Path) -> None:
@@ -30,7 +30,7 @@ def test_dashboard_is_small_open_and_self_contained(tmp_path: Path) -> None:
             text = gzip.decompress(found.body).decode()
             assert not re.findall(r'(?:src|href|from|import)[ =(]*"(?:https?:)?//', text), path
             size_bytes += len(found.body)
-        assert size_bytes < MOST_BYTES
+        assert size_bytes < MAX_BYTES
 
     run(tmp_path, scenario)
 

@@ -54,10 +54,10 @@ def test_cached_headers_skip_authentication_until_cleared(tmp_path: Path) -> Non
         assert (await exchange(peer, put(api, ""))).code == "invalid"
         api.consensus.trouble = "the disk is full"
         full = await exchange(peer, put(api, "c"))
-        assert (full.status, full.code, full.sentence) == (503, "not_ready", "the disk is full")
+        assert (full.status, full.code, full.message) == (503, "not_ready", "the disk is full")
         # An invalid body takes the normal path.
         assert (await exchange(peer, put(api, "c", colour="red"))).code == "unauthorized"
-        api.app.repeated.forget()
+        api.app.repeated.clear()
         assert (await exchange(peer, put(api, "c"))).code == "unauthorized"
 
     serve(tmp_path, scenario)
@@ -135,11 +135,11 @@ def test_headers_authenticated_before_a_clear_are_not_cached(tmp_path: Path) -> 
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers
-        api.app.repeated.forget()
+        api.app.repeated.clear()
         api.cluster.delay_s = 0.1
         peer.send(put(api, "a"))
         await asyncio.sleep(0.05)
-        api.app.repeated.forget()
+        api.app.repeated.clear()
         assert (await peer.response()).status == 200
         assert len(api.app.repeated) == 0
 

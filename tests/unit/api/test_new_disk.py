@@ -34,7 +34,7 @@ async def register(api: Api) -> None:
         await api.member.submit_own(known, 1e9)
 
 
-def begin(api: Api, folder: Path) -> Files:
+def start_store(api: Api, folder: Path) -> Files:
     """Start the second member's file store in `folder`."""
     access = Target((f"http://127.0.0.1:{api.port}",), TOKEN)
     disk = Files(api.members["n2"], folder, access, floor_bytes=0)
@@ -51,12 +51,12 @@ def test_new_disk_is_filled_before_its_member_is_ready(tmp_path: Path) -> None:
             await place(api, "id-n1")
             assert (await api.request("PUT", f"{URL}/a", b"content")).status == 200
             await place(api, "id-n1", "id-of-a-member-that-was-removed")
-            disk = begin(api, tmp_path / "new")
+            disk = start_store(api, tmp_path / "new")
             await asyncio.sleep(1)
             assert disk.not_ready
             await disk.store.keep_small([(name_of(b"half"), b"half")])
             await disk.stop()
-            disk = begin(api, tmp_path / "new")
+            disk = start_store(api, tmp_path / "new")
             assert disk.not_ready
             await place(api, "id-n1", "id-n2")
             for _ in range(200):
@@ -85,7 +85,7 @@ def test_lost_chunks_do_not_block_the_repair_of_others(tmp_path: Path) -> None:
                 commit = files.Commit(upload, f"/{number}", len(content), "0" * 64)
                 await api.member.submit_own(commit, 1e9)
             api.files.store.disk.remove([name_of(content) for content in contents[:55]])
-            disk = begin(api, tmp_path / "new")
+            disk = start_store(api, tmp_path / "new")
             await place(api, "id-n1", "id-n2")
             await _wait_for(disk, there)
             await disk.stop()
@@ -108,7 +108,7 @@ def test_chunk_is_replicated_despite_a_wrong_claimed_size(
             await api.member.submit_own(files.Claim(upload, 0, 2, (name_of(content),), claimed_bytes), 1e9)
             assert (await api.request("PUT", f"{URL}/truth", content)).status == 200
             await api.member.submit_own(files.Commit(upload, "/lie", claimed_bytes, "0" * 64), 1e9)
-            disk = begin(api, tmp_path / "new")
+            disk = start_store(api, tmp_path / "new")
             await place(api, "id-n1", "id-n2")
             await _wait_for(disk, {name_of(content)})
             await disk.stop()

@@ -14,7 +14,7 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from raftos.api.http import codec
 from raftos.api.openapi import document
-from raftos.api.openapi.operations import SAID
+from raftos.api.openapi.operations import STATUS_DESCRIPTIONS
 from raftos.api.routes import dashboard
 from raftos.api.routes.domains import path_of
 from raftos.errors import BY_CODE, InvalidInput
@@ -198,7 +198,7 @@ def test_domain_tag_uses_the_module_summary(name: str) -> None:
 
 
 def test_every_error_status_and_code_is_described() -> None:
-    assert {kind.http_status for kind in BY_CODE.values()} <= SAID.keys()
+    assert {kind.http_status for kind in BY_CODE.values()} <= STATUS_DESCRIPTIONS.keys()
     documented = DOCUMENT["components"]["responses"]
     for code, kind in BY_CODE.items():
         assert f"`{code}`" in documented[f"error_{kind.http_status}"]["description"]

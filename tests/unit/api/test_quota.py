@@ -24,7 +24,7 @@ def test_full_state_rejects_only_growing_writes(tmp_path: Path) -> None:
         await fill(api)
         refused = await api.post("/v1/kv/put", {"key": "a", "value": ""})
         assert (refused.status, refused.code) == (507, "no_space")
-        assert "delete something" in refused.sentence
+        assert "delete something" in refused.message
         put = {"command": {"type": "kv.put", "key": "a", "value": b""}}
         delete = {"command": {"type": "kv.delete", "key": "k0"}}
         get = {"query": {"type": "kv.get", "key": "k1"}}

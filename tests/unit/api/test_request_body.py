@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from raftos.api.http.connection import Connection, Request
-from raftos.api.http.responses import Outlet, Response, StreamAnswer, error_answer
+from raftos.api.http.responses import Outlet, Response, StreamResponse, error_response
 from raftos.errors import Denied
 from raftos.security import tls
 from raftos.security.certificates import Certificates
@@ -28,7 +28,7 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
     """Return a function that runs a scenario against a handler, on asyncio, uvloop, or uvloop with TLS."""
     has_tls = "TLS" in request.param
     own = Certificates((bytes(32),), ["127.0.0.1"]).api if has_tls else None
-    trust = tls.believing_anybody() if has_tls else None
+    trust = tls.unverified() if has_tls else None
 
     async def run(scenario: Scenario, answer: Callable[[Request], Awaitable[Response]]) -> None:
         connections: set[Connection] = set()
@@ -54,7 +54,7 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
     return serve
 
 
-async def gathered(request: Request) -> Response:
+async def echo_body(request: Request) -> Response:
     """Echo the request body, reading it through one reused buffer."""
     assert request.intake is not None
     buffer, body = memoryview(bytearray(BUFFER_BYTES)), bytearray()
@@ -83,13 +83,13 @@ def test_large_body_streams_through_a_small_buffer(serve: Any) -> None:
         assert (await peer.response()).body == CONTENT
         assert (await peer.response()).body == b"abc"
 
-    serve(scenario, gathered)
+    serve(scenario, echo_body)
 
 
 def test_rejected_request_gets_an_error_instead_of_100_continue(serve: Any) -> None:
 
     async def answer(request: Request) -> Response:
-        return error_answer(Denied("no")) if request.path == "/secret" else await gathered(request)
+        return error_response(Denied("no")) if request.path == "/secret" else await echo_body(request)
 
     async def scenario(peer: Peer) -> None:
         peer.send(HEAD % (b"a", 3, b"Expect: 100-continue\r\n"))
@@ -111,7 +111,7 @@ def test_client_that_keeps_sending_still_receives_the_error(serve: Any) -> None:
         assert (await peer.response()).status == 403
 
     async def answer(request: Request) -> Response:
-        return error_answer(Denied("no"))
+        return error_response(Denied("no"))
 
     serve(scenario, answer)
 
@@ -121,7 +121,7 @@ def test_slow_handler_applies_backpressure(serve: Any) -> None:
 
     async def answer(request: Request) -> Response:
         await go.wait()
-        return await gathered(request)
+        return await echo_body(request)
 
     async def scenario(peer: Peer) -> None:
         peer.send(HEAD % (b"a", len(CONTENT) * 64, b""))
@@ -141,7 +141,7 @@ def test_client_disconnect_aborts_the_handler(serve: Any) -> None:
 
     async def answer(request: Request) -> Response:
         try:
-            return await gathered(request)
+            return await echo_body(request)
         except BaseException:
             ended.set()
             raise
@@ -169,7 +169,7 @@ def test_download_of_known_length_keeps_the_connection_open(serve: Any) -> None:
                 if request.path == "/half":
                     raise ConnectionResetError
 
-        return StreamAnswer(200, b"", run=run, size_bytes=4 * len(CONTENT))
+        return StreamResponse(200, b"", run=run, size_bytes=4 * len(CONTENT))
 
     async def scenario(peer: Peer) -> None:
         for _ in range(3):

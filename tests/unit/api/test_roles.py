@@ -169,7 +169,7 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
             {"user": "x", "password": "x"},
         ]
         refused = [await api.post("/v1/login", each, authorization=None) for each in wrong]
-        assert {(each.status, each.sentence) for each in refused} == {(401, refused[0].sentence)}
+        assert {(each.status, each.message) for each in refused} == {(401, refused[0].message)}
         answer = await api.post("/v1/login", {"user": "ann", "password": "correct"}, authorization=None)
         assert (answer.json["name"], answer.json["role"]) == ("ann", "operator")
         header = f"Bearer {answer.json['token']}"
@@ -275,7 +275,7 @@ def test_exec_as_the_daemon_user_requires_admin(tmp_path: Path, forged: dict[str
         async with api:
             request = {"node": "n1", "argv": ["true"], **forged}
             refused = await api.post("/v1/exec", request, authorization=await token_of(api, "operator"))
-            assert (refused.status, "daemon's own user" in refused.sentence) == (403, True)
+            assert (refused.status, "daemon's own user" in refused.message) == (403, True)
 
     asyncio.run(scenario())
 
@@ -313,7 +313,7 @@ def test_live_agent_id_cannot_be_taken_over(tmp_path: Path) -> None:
         await agreed(api, agents.Register(1, "m1", "worker"))
         for shown in ({}, {"token": joining.removeprefix("Bearer ")}):
             refused = await enrolled(**shown)
-            assert (refused.status, "worker has this id" in refused.sentence) == (409, True)
+            assert (refused.status, "worker has this id" in refused.message) == (409, True)
         assert (await enrolled(token=own)).status == 200
         await agreed(api, agents.Mark(1, "worker", "down"))
         assert (await enrolled()).status == 200
@@ -373,7 +373,7 @@ def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> Non
         # `relayed` suppresses the entry only if a member sets it; an operator's request is still audited.
         relayed = {"node": "n1", "session": "x", "relayed": True}
         await status_of(api, header, "/v1/exec/stop", relayed)
-        await audit.sum_up()
+        await audit.record_rejections()
         await asyncio.sleep(0.1)
         working.cancel()
         items = (await api.get("/v1/audit/list")).json["items"]

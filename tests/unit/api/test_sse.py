@@ -20,12 +20,12 @@ DELETED_A = {"type": "kv.deleted", "key": "a", "expired": False}
 MARKED = {"type": "members.marked", "id": "a", "state": "down"}
 
 
-def told(*stamped: tuple[int, dict[str, Any]], time_ms: int = 5) -> EventBatch:
+def event_batch(*stamped: tuple[int, dict[str, Any]], time_ms: int = 5) -> EventBatch:
     return EventBatch(stamped[-1][0], 0, msgspec.msgpack.encode(stamped), time_ms)
 
 
 def test_event_has_type_id_revision_time_and_fields() -> None:
-    assert sse.render([told((7, WRITTEN_A))], sse.Filter()) == (
+    assert sse.render([event_batch((7, WRITTEN_A))], sse.Filter()) == (
         b"event: kv.written\nid: 7\n"
         b'data: {"revision":7,"time_ms":5,"type":"kv.written","key":"a","version":1}\n\n'
     )
@@ -33,7 +33,7 @@ def test_event_has_type_id_revision_time_and_fields() -> None:
 
 def test_only_the_last_event_of_a_revision_has_an_id() -> None:
     """Clients then never resume inside a transaction. Filtered-out events do not count."""
-    entry = told((7, WRITTEN_A), (7, DELETED_A), (7, WRITTEN_B), (8, WRITTEN_A))
+    entry = event_batch((7, WRITTEN_A), (7, DELETED_A), (7, WRITTEN_B), (8, WRITTEN_A))
     ids = [b"\nid: " in block for block in sse.render([entry], sse.Filter()).split(b"\n\n")[:-1]]
     assert ids == [False, False, True, True]
     only_a = sse.Filter(subject="a")
@@ -76,7 +76,7 @@ def test_end_event_uses_the_standard_error_format() -> None:
     st.integers(0),
 )
 def test_watcher_can_join_a_gzip_stream_at_any_block(blocks: list[bytes], first: int) -> None:
-    deflated = [sse.deflated(block) for block in blocks]
+    deflated = [sse.deflate(block) for block in blocks]
     first %= len(blocks) + 1
     stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
     read = stream.decompress(sse.GZIP_HEADER + b"".join(deflated[first:]))
@@ -87,4 +87,4 @@ def test_each_gzip_block_decompresses_without_the_next() -> None:
     stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
     stream.decompress(sse.GZIP_HEADER)
     for block in (b"small", b"large " * 1000, b"x"):
-        assert stream.decompress(sse.deflated(block)) == block
+        assert stream.decompress(sse.deflate(block)) == block

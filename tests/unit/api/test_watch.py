@@ -160,7 +160,7 @@ def test_invalid_parameters_are_rejected_before_streaming(
         await put(api, "a")
         answer = await api.get(f"/v1/events?{parameters}")
         assert (answer.status, answer.code) == (400, "invalid")
-        assert sentence in answer.sentence
+        assert sentence in answer.message
 
     run(tmp_path, scenario)
 
@@ -198,7 +198,7 @@ def test_slow_watcher_is_disconnected_and_resumes_without_loss(
                 ]
                 await api.batch(items)
             assert subjects([(await other.until("kv.written"))[-1]]) == [keys[5999]]
-            assert api.app.streams.cut == 1
+            assert api.app.streams.slow_disconnects == 1
             received = await slow.until("end")
             assert received[-1].data["error"]["code"] == "slow_watcher"
             assert received[-1].data["error"]["retryable"] is True

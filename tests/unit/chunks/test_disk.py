@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from raftos.chunks.buffers import Buffers
-from raftos.chunks.content import CHUNK_BYTES, Damaged, Full, Missing, Mistaken, name_of
+from raftos.chunks.content import CHUNK_BYTES, Damaged, Full, HashMismatch, Missing, name_of
 from raftos.chunks.disk import SMALL_BYTES, Disk
-from tests.unit.filling import hardly_any_room
+from tests.unit.filling import full_disk
 
 BUFFERS = Buffers(4)
 LONG, ODD, SHORT = CHUNK_BYTES, 100_001, 1_000
@@ -29,7 +29,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     disk.close()
 
 
-def made(size_bytes: int, seed: int = 1) -> bytes:
+def random_bytes(size_bytes: int, seed: int = 1) -> bytes:
     return random.Random(seed).randbytes(size_bytes)
 
 
@@ -62,7 +62,7 @@ def flip(file: Path, at: int) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [1, SHORT, SMALL_BYTES - 1, SMALL_BYTES, ODD, LONG - 1, LONG])
-@pytest.mark.parametrize("make", [made, lambda size: b"page " * (size // 5) + b"." * (size % 5)])
+@pytest.mark.parametrize("make", [random_bytes, lambda size: b"page " * (size // 5) + b"." * (size % 5)])
 def test_a_chunk_reads_back_after_a_restart(
     tmp_path: Path, size_bytes: int, make: Callable[[int], bytes]
 ) -> None:
@@ -82,7 +82,7 @@ def test_a_chunk_reads_back_after_a_restart(
 
 
 def test_only_compressible_content_is_compressed(disk: Disk, tmp_path: Path) -> None:
-    text, noise = keep(disk, b"page " * 200_000), keep(disk, made(ODD))
+    text, noise = keep(disk, b"page " * 200_000), keep(disk, random_bytes(ODD))
     sizes = {file.name: file.stat().st_size for file in (tmp_path / "chunks").rglob("*") if file.is_file()}
     assert sizes[f"{text.hex()}.lz4"] < 20_000
     assert sizes[noise.hex()] == ODD
@@ -90,13 +90,13 @@ def test_only_compressible_content_is_compressed(disk: Disk, tmp_path: Path) -> 
 
 def test_content_that_does_not_match_its_hash_is_rejected(disk: Disk) -> None:
     for size_bytes in (LONG, SHORT):
-        with pytest.raises(Mistaken):
-            keep(disk, made(size_bytes), name=bytes(32))
+        with pytest.raises(HashMismatch):
+            keep(disk, random_bytes(size_bytes), name=bytes(32))
     assert not disk.has([bytes(32)])
 
 
 @pytest.mark.parametrize("at", [0, 2, 5_000, -1])
-@pytest.mark.parametrize("make", [made, lambda size: b"page " * (size // 5)])
+@pytest.mark.parametrize("make", [random_bytes, lambda size: b"page " * (size // 5)])
 def test_flipped_bit_is_detected_and_the_replica_set_aside(
     disk: Disk, tmp_path: Path, at: int, make: Callable[[int], bytes]
 ) -> None:
@@ -120,7 +120,7 @@ def test_flipped_bits_lose_only_the_affected_small_chunks(tmp_path: Path) -> Non
     for trial in (0, 1, 4, 9):
         folder = tmp_path / str(trial)
         disk = Disk(folder, BUFFERS, floor_bytes=0)
-        contents = {name_of(content): content for content in (made(700, seed) for seed in range(300))}
+        contents = {name_of(content): content for content in (random_bytes(700, seed) for seed in range(300))}
         disk.keep_small(list(contents.items())).result()
         disk.close()
         file = folder / "small" / "1" / "chunks.sqlite3"
@@ -151,7 +151,7 @@ def make_released_layout(folder):
 
 
 def test_broken_index_of_small_chunks_loses_nothing(tmp_path):
-    contents = {name_of(each): each for each in (made(700, seed) for seed in range(300))}
+    contents = {name_of(each): each for each in (random_bytes(700, seed) for seed in range(300))}
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
         disk.keep_small(list(contents.items())).result()
         [(page,)] = disk.small._files[0]._reader.execute(
@@ -170,8 +170,8 @@ def test_peek_returns_only_verified_content(tmp_path, is_released):
     if is_released:
         make_released_layout(tmp_path)
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
-        name = keep(disk, made(SHORT))
-        assert disk.peek(name) == made(SHORT)
+        name = keep(disk, random_bytes(SHORT))
+        assert disk.peek(name) == random_bytes(SHORT)
         with disk.small._reading:
             assert disk.peek(name) is None
         disk.small._files[0]._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
@@ -184,7 +184,7 @@ def test_listing_small_chunks_survives_a_broken_page(tmp_path: Path) -> None:
     """A member lists its chunks at startup, and must be able to start in order to repair them."""
     make_released_layout(tmp_path)
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
-    contents = [made(700, seed) for seed in range(300)]
+    contents = [random_bytes(700, seed) for seed in range(300)]
     disk.keep_small([(name_of(content), content) for content in contents]).result()
     disk.close()
     with (tmp_path / "small" / "1" / "chunks.sqlite3").open("r+b") as opened:
@@ -199,7 +199,7 @@ def test_listing_small_chunks_survives_a_broken_page(tmp_path: Path) -> None:
 
 def test_damaged_replica_counts_as_missing_on_a_full_disk(disk: Disk) -> None:
     """Otherwise repair would not replace the replica."""
-    name = keep(disk, made(SHORT))
+    name = keep(disk, random_bytes(SHORT))
     disk.small._files[0]._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
     disk.floor_bytes = 1 << 60
     with pytest.raises(Damaged):
@@ -214,7 +214,7 @@ STEPS = ["open", "pwrite", "ftruncate", "fdatasync", "rename", "fsync"]
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_crash_at_any_step_leaves_a_whole_chunk_or_none(tmp_path: Path, step: str, when: str) -> None:
     """No partial chunk appears under its final name, and no draft remains."""
-    content = made(ODD)
+    content = random_bytes(ODD)
     name = name_of(content)
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
     if (child := os.fork()) == 0:
@@ -246,7 +246,7 @@ def test_chunk_is_reported_only_after_its_directory_is_synced(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A power failure between the rename and the directory's fsync could lose the chunk."""
-    content, seen = made(ODD), []
+    content, seen = random_bytes(ODD), []
     real = os.fsync
 
     def fsync(descriptor: int) -> None:
@@ -262,17 +262,17 @@ def test_chunk_is_reported_only_after_its_directory_is_synced(
 
 def test_full_disk_rejects_writes_and_loses_nothing(disk: Disk, tmp_path: Path) -> None:
     """Existing chunks are unaffected, and writes succeed again once there is space."""
-    before = [keep(disk, made(LONG)), keep(disk, made(SHORT))]
-    with hardly_any_room(64 * 1024), pytest.raises(OSError, match="File too large"):
-        keep(disk, made(LONG, 2))
+    before = [keep(disk, random_bytes(LONG)), keep(disk, random_bytes(SHORT))]
+    with full_disk(64 * 1024), pytest.raises(OSError, match="File too large"):
+        keep(disk, random_bytes(LONG, 2))
     assert not list((tmp_path / "drafts").iterdir())
     assert disk.has(before) == set(before)
     disk.floor_bytes = 1 << 60
     for size_bytes in (LONG, SHORT):
         with pytest.raises(Full):
-            keep(disk, made(size_bytes, 2))
+            keep(disk, random_bytes(size_bytes, 2))
     disk.floor_bytes = 0
-    assert read(disk, keep(disk, made(LONG, 2))) == made(LONG, 2)
+    assert read(disk, keep(disk, random_bytes(LONG, 2))) == random_bytes(LONG, 2)
 
 
 def test_concurrent_small_chunks_share_a_transaction(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -284,7 +284,7 @@ def test_concurrent_small_chunks_share_a_transaction(disk: Disk, monkeypatch: py
 
     keep(disk, b"first")
     disk.small._files[0]._writer.set_trace_callback(count)
-    contents = [made(SHORT, seed) for seed in range(200)]
+    contents = [random_bytes(SHORT, seed) for seed in range(200)]
     for done in [disk.keep_small([(name_of(content), content)]) for content in contents]:
         done.result()
     assert disk.has([name_of(content) for content in contents]) == set(map(name_of, contents))
@@ -292,7 +292,7 @@ def test_concurrent_small_chunks_share_a_transaction(disk: Disk, monkeypatch: py
 
 
 def test_concurrent_writes_of_the_same_chunk_succeed(disk: Disk) -> None:
-    content = made(ODD)
+    content = random_bytes(ODD)
     with ThreadPoolExecutor(8) as threads:
         names = set(threads.map(lambda _: keep(disk, content), range(40)))
     assert disk.has(names) == names == {name_of(content)}
@@ -301,16 +301,16 @@ def test_concurrent_writes_of_the_same_chunk_succeed(disk: Disk) -> None:
 
 def test_salvage_that_an_earlier_version_left_unfinished_loses_nothing(tmp_path: Path) -> None:
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
-        name = keep(disk, made(SHORT))
+        name = keep(disk, random_bytes(SHORT))
     (tmp_path / "small" / "2").mkdir()
     sqlite3.connect(tmp_path / "small" / "2" / "chunks.sqlite3").close()
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
-        assert read(disk, name) == made(SHORT)
+        assert read(disk, name) == random_bytes(SHORT)
 
 
 def damage_small_chunks(folder, damage):
     """Store 300 chunks and let `damage(raw, contents)` edit their file. Returns them by name."""
-    contents = {name_of(each): each for each in (made(700, seed) for seed in range(300))}
+    contents = {name_of(each): each for each in (random_bytes(700, seed) for seed in range(300))}
     with closing(Disk(folder, BUFFERS, floor_bytes=0)) as disk:
         disk.keep_small(list(contents.items())).result()
     file = folder / "small" / "1" / "chunks.sqlite3"
@@ -337,7 +337,7 @@ def test_broken_table_pages_are_noticed_and_lose_only_their_rows(tmp_path):
 
 @pytest.mark.parametrize("first", ["has", "read"])
 def test_index_entry_with_wrong_row_id_loses_nothing(tmp_path, first):
-    name = name_of(made(700, 49))
+    name = name_of(random_bytes(700, 49))
 
     def damage(raw, _contents):
         raw[:] = raw.replace(name + bytes([50]), name + bytes([51]))

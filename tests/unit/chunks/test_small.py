@@ -10,11 +10,11 @@ import pytest
 from raftos.chunks import small
 from raftos.chunks.content import name_of
 from raftos.chunks.disk import Disk
-from tests.unit.chunks.test_disk import BUFFERS, made, make_released_layout, read
+from tests.unit.chunks.test_disk import BUFFERS, make_released_layout, random_bytes, read
 
 CONTENTS = {
     name_of(each): each
-    for each in (made(50 + 9 * seed + 20_000 * (seed % 50 == 0), seed) for seed in range(300))
+    for each in (random_bytes(50 + 9 * seed + 20_000 * (seed % 50 == 0), seed) for seed in range(300))
 }
 
 

@@ -19,7 +19,7 @@ import psutil
 import pyte
 
 RAFTOS = (sys.executable, "-c", "from raftos_cli.main import main; main()")
-PATIENCE_S = 15.0
+TIMEOUT_S = 15.0
 CTRL_C, CTRL_D, CTRL_U, TAB = "\x03", "\x04", "\x15", "\t"
 COLUMNS, LINES = 80, 24
 
@@ -101,11 +101,11 @@ class Terminal:
         for _ in range(3):
             self.type(key)
             with suppress(AssertionError):
-                self.wait_until(lambda seen: seen.endswith(text), within_s=PATIENCE_S / 3)
+                self.wait_until(lambda seen: seen.endswith(text), within_s=TIMEOUT_S / 3)
                 return
         self.wait_for_end(text)
 
-    def wait_until(self, holds: Callable[[str], bool], what: str = "it", within_s: float = PATIENCE_S) -> str:
+    def wait_until(self, holds: Callable[[str], bool], what: str = "it", within_s: float = TIMEOUT_S) -> str:
         """Wait until the screen satisfies `holds`, and return it. Raises AssertionError on timeout."""
         deadline_s = time.monotonic() + within_s
         while not holds(self.seen):
@@ -115,7 +115,7 @@ class Terminal:
 
     def end(self) -> int:
         """Read output until the program exits, and return its exit code. Raises AssertionError on timeout."""
-        deadline_s = time.monotonic() + PATIENCE_S
+        deadline_s = time.monotonic() + TIMEOUT_S
         while self._read(0.1) or self._process.poll() is None:
             assert time.monotonic() < deadline_s, f"the program is still running:\n{self.seen}"
         return self._process.wait()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftos_cli.dev.chaos import judged
+from raftos_cli.dev.chaos import find_violations
 
 KEPT = [(1, "w1 1"), (2, "w2 1"), (3, "w1 3")]
 
@@ -23,5 +23,5 @@ KEPT = [(1, "w1 1"), (2, "w2 1"), (3, "w1 3")]
 def test_missing_moved_duplicated_and_reordered_messages_are_detected(
     found: list[tuple[int, str]], acknowledged: dict[str, int], said: str
 ) -> None:
-    violations = list(judged(found, acknowledged))
+    violations = list(find_violations(found, acknowledged))
     assert any(said in violation for violation in violations) if said else not violations

@@ -38,7 +38,7 @@ def said(sequence: int, text: str = "", *, sender: str = "bob", **rest: Any) -> 
     return Message(sequence, sender, text or f"text {sequence}", at, login=sender, **rest)
 
 
-def several(first: int, last: int) -> list[Message]:
+def make_messages(first: int, last: int) -> list[Message]:
     return [said(sequence) for sequence in range(first, last + 1)]
 
 
@@ -46,12 +46,12 @@ def happened(kind: str, **fields: Any) -> Event:
     return Event(f"chat.{kind}", 1, 0, {"room": ROOM, **fields})
 
 
-def looking(first: int, last: int, *, read: int | None = None, low: int | None = None) -> Model:
+def model_with_room(first: int, last: int, *, read: int | None = None, low: int | None = None) -> Model:
     """Return ada's model with one room of messages `first` to `last`, and a window from `low` to `last`."""
     model = Model("ada")
     model.list_rooms([RoomInfo(ROOM, first, last, archived=False)])
     model.read_up_to(ROOM, last if read is None else read)
-    model.show(ROOM, several(low or first, last), first, last)
+    model.show(ROOM, make_messages(low or first, last), first, last)
     return model
 
 
@@ -83,16 +83,16 @@ def test_unread_counts_retained_messages_after_the_marker(events: Sequence[Event
     assert model.rooms[ROOM].unread == 0, "not known yet"
     model.read_up_to(ROOM, 8)
     for event in events:
-        model.happened(event)
+        model.apply_event(event)
     assert model.rooms[ROOM].unread == unread
 
 
 def test_events_create_and_archive_rooms_and_ignore_unknown_ones() -> None:
     model = Model("ada")
-    model.happened(happened("posted", sequence=1, sender="bob"))
+    model.apply_event(happened("posted", sequence=1, sender="bob"))
     assert not model.rooms
     for event in (happened("created"), happened("posted", sequence=1, sender="bob"), happened("archived")):
-        model.happened(event)
+        model.apply_event(event)
     assert (model.rooms[ROOM].unread, model.rooms[ROOM].archived) == (1, True)
 
 
@@ -123,23 +123,23 @@ def test_room_navigation_wraps_around() -> None:
 
 
 def test_append_rejects_gaps_and_duplicates() -> None:
-    model = looking(1, 10)
-    model.happened(happened("posted", sequence=12, sender="bob"))
-    model.append(several(12, 12), 12)
+    model = model_with_room(1, 10)
+    model.apply_event(happened("posted", sequence=12, sender="bob"))
+    model.append(make_messages(12, 12), 12)
     assert sequences(model)[-1] == 10, "there would be a gap"
-    model.append(several(10, 12), 12)
+    model.append(make_messages(10, 12), 12)
     assert sequences(model)[-1] == 10, "it would be there twice"
-    model.append(several(11, 12), 12)
+    model.append(make_messages(11, 12), 12)
     assert sequences(model) == list(range(1, 13))
     assert not model.misses_newer
 
 
 def test_prepend_extends_the_window_to_the_first_retained_message() -> None:
-    model = looking(3, 10, low=8)
+    model = model_with_room(3, 10, low=8)
     assert model.has_older
-    model.prepend(several(3, 6))
+    model.prepend(make_messages(3, 6))
     assert sequences(model)[0] == 8, "there would be a gap"
-    model.prepend(several(3, 7))
+    model.prepend(make_messages(3, 7))
     assert sequences(model) == list(range(3, 11))
     assert not model.has_older
 
@@ -149,9 +149,9 @@ def test_full_window_evicts_old_messages_at_the_bottom_and_otherwise_stops_follo
     monkeypatch: pytest.MonkeyPatch, at_bottom: bool
 ) -> None:
     monkeypatch.setattr(models, "MAX_CACHED", 10)
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     model.at_bottom = at_bottom
-    model.append(several(11, 13), 13)
+    model.append(make_messages(11, 13), 13)
     assert model.window is not None
     assert model.window.follows is at_bottom
     assert sequences(model) == list(range(4 if at_bottom else 1, 14))
@@ -159,41 +159,41 @@ def test_full_window_evicts_old_messages_at_the_bottom_and_otherwise_stops_follo
 
 def test_paging_far_back_evicts_new_messages_and_stops_following(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(models, "MAX_CACHED", 10)
-    model = looking(1, 20, low=11)
-    model.prepend(several(6, 10))
+    model = model_with_room(1, 20, low=11)
+    model.prepend(make_messages(6, 10))
     assert model.window is not None
     assert (sequences(model), model.window.follows) == (list(range(6, 16)), False)
-    model.happened(happened("posted", sequence=21, sender="bob"))
+    model.apply_event(happened("posted", sequence=21, sender="bob"))
     assert not model.misses_newer
     assert model.has_newer
     model.at_bottom = True
-    model.append(several(16, 21), 21)
+    model.append(make_messages(16, 21), 21)
     assert model.window.follows
 
 
 def test_retention_trims_the_start_of_the_window() -> None:
-    model = looking(1, 10)
-    model.happened(happened("trimmed", first=8))
+    model = model_with_room(1, 10)
+    model.apply_event(happened("trimmed", first=8))
     assert (sequences(model), model.has_older) == ([8, 9, 10], False)
-    model.happened(happened("trimmed", first=11))
+    model.apply_event(happened("trimmed", first=11))
     assert sequences(model) == []
-    model.happened(happened("posted", sequence=11, sender="bob"))
-    model.append(several(11, 11), 11)
+    model.apply_event(happened("posted", sequence=11, sender="bob"))
+    model.append(make_messages(11, 11), 11)
     assert sequences(model) == [11]
 
 
 def test_edits_invalidate_only_cached_and_quoted_messages() -> None:
-    model = looking(1, 10, low=5)
+    model = model_with_room(1, 10, low=5)
     assert model.window is not None
     model.append([said(11, reply_to=2), said(12, reply_to=6)], 12)
     assert model.unknown_quotes() == [2]
     model.replace(said(2, "quoted"))
     assert model.unknown_quotes() == []
     for sequence in (1, 2, 6):
-        model.happened(happened("edited", sequence=sequence))
+        model.apply_event(happened("edited", sequence=sequence))
     assert model.stale == {2, 6}
     model.replace(said(6, "new", edited_at="2026-11-21T10:00:00Z"))
-    model.gone(2)
+    model.mark_deleted(2)
     assert model.stale == set()
     assert [model.window.message(each) for each in (2, 7)] == [None, said(7)]
     assert model.window.messages[1].text == "new"
@@ -206,7 +206,7 @@ def test_edits_invalidate_only_cached_and_quoted_messages() -> None:
 def test_read_marker_advances_only_at_the_bottom_with_focus(
     read: int, at_bottom: bool, looks_on: bool, marked: int | None
 ) -> None:
-    model = looking(1, 10, read=read)
+    model = model_with_room(1, 10, read=read)
     model.at_bottom, model.looking = at_bottom, looks_on
     assert model.to_mark() == marked
 
@@ -215,17 +215,17 @@ def test_read_marker_advances_only_at_the_bottom_with_focus(
 
 
 def test_acknowledged_message_stays_outgoing_until_it_is_in_the_window() -> None:
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     outgoing = model.write("hello")
     assert model.next_to_send() is outgoing
-    model.acknowledged(outgoing, 11)
+    model.mark_sent(outgoing, 11)
     assert (model.outgoing_here(), model.misses_newer) == ([outgoing], True)
     model.append([said(11, "hello", sender="ada")], 11)
     assert model.outgoing_here() == []
 
 
 def test_messages_are_sent_in_order_and_failed_ones_are_skipped() -> None:
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     first, second = model.write("one"), model.write("two", reply_to=3)
     assert (first.key, second.key) == (-1, -2)
     first.state = "failed"
@@ -245,17 +245,17 @@ def test_messages_are_sent_in_order_and_failed_ones_are_skipped() -> None:
     ],
 )
 def test_unknown_outcome_is_resolved_by_matching_sender_text_and_reply(shown: Message, settled: bool) -> None:
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     model.write("hello").state = "unknown"
     model.append([shown], 11)
     assert (model.outgoing == []) is settled
 
 
 def test_each_message_resolves_at_most_one_outgoing_message() -> None:
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     unknown, known, again = (model.write("hello") for _ in range(3))
     unknown.state = again.state = "unknown"
-    model.acknowledged(known, 11)
+    model.mark_sent(known, 11)
     model.append([said(11, "hello", sender="ada")], 11)
     assert model.outgoing == [unknown, again]
     model.append([said(12, "hello", sender="ada")], 12)
@@ -263,7 +263,7 @@ def test_each_message_resolves_at_most_one_outgoing_message() -> None:
 
 
 def test_unknown_edit_is_resolved_when_the_new_text_arrives() -> None:
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     model.write("new", edits=4).state = "unknown"
     model.replace(said(4, "other", sender="ada"))
     assert model.outgoing
@@ -272,7 +272,7 @@ def test_unknown_edit_is_resolved_when_the_new_text_arrives() -> None:
 
 
 def test_typing_lists_only_other_users_who_are_typing() -> None:
-    model = looking(1, 10)
+    model = model_with_room(1, 10)
     states = {"ada": "typing", "bob": "typing", "eve": "here"}
     model.people = [Beacon("chat/general", name, state, "n1", 0, 6000) for name, state in states.items()]
     assert model.typing() == ["bob"]
@@ -307,7 +307,7 @@ def test_consecutive_messages_of_a_sender_share_a_header() -> None:
 
 
 def test_edit_redaction_retention_and_delivery_states_are_shown() -> None:
-    model = looking(3, 3)
+    model = model_with_room(3, 3)
     edited, redacted = said(4, "new", edited_at="2026-11-21T10:00:00Z"), said(5, redacted=True)
     model.append([edited, redacted, said(6, reply_to=1)], 6)
     for state, reason in (("sending", ""), ("failed", "no majority"), ("unknown", "nobody knows")):
@@ -341,7 +341,7 @@ def test_untrusted_text_is_sanitized(text: str, shown: str) -> None:
 
 @given(st.text(max_size=300), st.integers(20, 80))
 def test_every_line_is_printable_and_fits_the_width(text: str, width: int) -> None:
-    model = looking(1, 1)
+    model = model_with_room(1, 1)
     model.append([said(2, text or "x", sender=text[:128] or "y", reply_to=1), said(3, reply_to=2)], 3)
     for block in blocks(model, width):
         for line in block.lines:

@@ -130,10 +130,10 @@ def test_bash_completions_start_after_the_last_word_break(names: None, line: str
 
 def complete_with_retries(line: str) -> list[str]:
     """Return the completions of a line, retrying twice because a slow cluster yields none."""
-    return told(line) or told(line) or told(line)
+    return complete(line) or complete(line) or complete(line)
 
 
-def told(line: str, **environment: str) -> list[str]:
+def complete(line: str, **environment: str) -> list[str]:
     """Return the completions that bash receives for a line, and assert that stderr is empty."""
     asked = {"_RAFTOS_COMPLETE": "bash_complete", "COMP_LINE": line, "COMP_WORDBREAKS": " \t\n\"'@><=;|&(:"}
     done = subprocess.run(
@@ -145,7 +145,7 @@ def told(line: str, **environment: str) -> list[str]:
 
 def taken_s(line: str) -> float:
     before_s = time.monotonic()
-    told(line)
+    complete(line)
     return time.monotonic() - before_s
 
 
@@ -153,15 +153,15 @@ def taken_s(line: str) -> float:
     "options", ["--endpoint http://127.0.0.1:9", "--context nowhere", "--endpoint nonsense"]
 )
 def test_completion_is_empty_and_silent_without_a_cluster(names: None, options: str) -> None:
-    assert told(f"raftos {options} kv get ") == []
+    assert complete(f"raftos {options} kv get ") == []
 
 
 def test_corrupt_contexts_file_does_not_break_completion(home: Path) -> None:
     home.mkdir()
     (home / "contexts.json").write_text("{")
-    assert told("raftos kv get ") == []
-    assert told("raftos --context ") == []
-    assert told("raftos kv ge") == ["plain,get"]
+    assert complete("raftos kv get ") == []
+    assert complete("raftos --context ") == []
+    assert complete("raftos kv ge") == ["plain,get"]
 
 
 def test_unresponsive_member_delays_completion_only_briefly(names: None, cluster: list[str]) -> None:
@@ -181,7 +181,7 @@ def test_completion_script_is_printed_for_each_shell(raftos: Raftos) -> None:
 
 
 def test_member_numbers_of_a_stopped_dev_cluster_are_completed(home: Path) -> None:
-    assert told("raftos dev kill ") == []
+    assert complete("raftos dev kill ") == []
     DevCluster.create(home / "dev" / "data", 3)
     (home / "dev" / "current").write_text(str(home / "dev" / "data"))
-    assert told("raftos dev kill ") == ["plain,1", "plain,2", "plain,3"]
+    assert complete("raftos dev kill ") == ["plain,1", "plain,2", "plain,3"]

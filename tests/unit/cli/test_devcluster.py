@@ -19,8 +19,8 @@ from raftos.config import load
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos_cli.common.member_dir import Home
 from raftos_cli.common.ports import LOOPBACK, PORTS, hold_port
-from raftos_cli.dev.cluster import DevCluster, Member, undisturbed
-from tests.unit.filling import hardly_any_room
+from raftos_cli.dev.cluster import DevCluster, Member, defer_signals
+from tests.unit.filling import full_disk
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_unknown_member_number_is_invalid_input(cluster: DevCluster, number: int
         cluster.member(number)
 
 
-def grown(cluster: DevCluster) -> Member:
+def add_member(cluster: DevCluster) -> Member:
     """Add a fourth member to the record, with a pending join plan."""
     plan = Home(cluster.directory / "n4", cluster.secret_file).begin("n4", "voter")
     member = Member(plan.id, "n4", plan.api_port, plan.peer_port, joined=True)
@@ -135,18 +135,18 @@ def grown(cluster: DevCluster) -> Member:
 
 
 def test_member_with_a_pending_join_is_not_started(cluster: DevCluster) -> None:
-    member = grown(cluster)
+    member = add_member(cluster)
     assert [each.name for each in cluster.members] == ["n1", "n2", "n3", "n4"]
     assert [each.name for each in cluster.active] == ["n1", "n2", "n3"]
     cluster.assign_ports(None)
     assert not cluster.home(member).config_file.exists()
     with pytest.raises(Conflict, match="dev add"):
-        cluster.refuse_to_start(member)
+        cluster.check_startable(member)
 
 
 def test_joined_member_is_not_an_initial_voter(cluster: DevCluster) -> None:
-    member = grown(cluster)
-    cluster.home(member).settle()
+    member = add_member(cluster)
+    cluster.home(member).discard_plan()
     cluster.assign_ports(None)
     for each in cluster.members:
         config = load(cluster.home(each).config_file)
@@ -163,7 +163,7 @@ def test_removed_member_is_reported_and_not_started(cluster: DevCluster) -> None
     assert [cluster.state(each) for each in cluster.members] == ["removed", "removed", "dead"]
     assert [each.name for each in cluster.active] == ["n3"]
     with pytest.raises(Conflict, match="raftos dev rejoin 1"):
-        cluster.refuse_to_start(first)
+        cluster.check_startable(first)
 
 
 def test_member_that_lost_its_data_is_not_started(cluster: DevCluster) -> None:
@@ -176,10 +176,10 @@ def test_member_that_lost_its_data_is_not_started(cluster: DevCluster) -> None:
     again = DevCluster.open(cluster.directory)
     assert [each.begun for each in again.members] == [False, True, False]
     for member in (first, second):
-        again.refuse_to_start(member)
+        again.check_startable(member)
     identity.unlink()
     with pytest.raises(Conflict, match="raftos dev rejoin 2"):
-        again.refuse_to_start(again.members[1])
+        again.check_startable(again.members[1])
 
 
 def test_record_without_the_begun_field_is_accepted(cluster: DevCluster) -> None:
@@ -188,16 +188,16 @@ def test_record_without_the_begun_field_is_accepted(cluster: DevCluster) -> None
     assert "begun" not in file.read_text()
     again = DevCluster.open(cluster.directory)
     assert again.record == cluster.record
-    again.refuse_to_start(again.members[0])
+    again.check_startable(again.members[0])
 
 
 def test_member_without_a_configuration_is_not_started(cluster: DevCluster) -> None:
     member = cluster.members[1]
     cluster.home(member).config_file.unlink()
     with pytest.raises(Conflict, match="raftos dev rejoin 2"):
-        cluster.refuse_to_start(member)
+        cluster.check_startable(member)
     cluster.assign_ports(None)
-    cluster.refuse_to_start(member)
+    cluster.check_startable(member)
 
 
 @pytest.mark.parametrize("purge", [False, True])
@@ -244,7 +244,7 @@ def test_create_succeeds_after_a_crashed_create(tmp_path: Path, left: dict[str, 
 @pytest.mark.parametrize("room_bytes", [0, 200], ids=["no secret", "no record"])
 def test_failed_create_leaves_no_files(tmp_path: Path, room_bytes: int) -> None:
     """A file size limit simulates a full disk."""
-    with hardly_any_room(room_bytes), pytest.raises(OSError, match="too large"):
+    with full_disk(room_bytes), pytest.raises(OSError, match="too large"):
         DevCluster.create(tmp_path / "data", 3)
     assert not (tmp_path / "data").exists()
     assert len(DevCluster.create(tmp_path / "data", 3).members) == 3
@@ -284,7 +284,7 @@ def test_ctrl_c_is_deferred_until_the_block_ends(cluster: DevCluster) -> None:
 
 
 def interrupt_within(done: list[bool]) -> None:
-    with undisturbed():
+    with defer_signals():
         signal.raise_signal(signal.SIGINT)
         done.append(True)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos_cli.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_words, readable
+from raftos_cli.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_message, readable
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 1_000])
@@ -71,4 +71,4 @@ def test_only_errors_are_reported_as_alarms() -> None:
 def test_exit_reason_is_the_last_log_message(tmp_path: Path, log: str, words: str) -> None:
     file = tmp_path / "log"
     file.write_text(log)
-    assert last_words(file) == words
+    assert last_message(file) == words

@@ -20,7 +20,7 @@ from raftos_cli.dev.cluster import DevCluster
 from raftos_cli.dev.commands import prepare
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import RAFTOS, Terminal
-from tests.unit.filling import hardly_any_room
+from tests.unit.filling import full_disk
 
 
 @pytest.fixture
@@ -168,7 +168,7 @@ def test_command_prints_a_notice_and_waits_for_the_lock(home: Path, stopped: Dev
 
 
 def test_purge_works_on_a_full_disk(raftos: Raftos, stopped: DevCluster) -> None:
-    with hardly_any_room(200):
+    with full_disk(200):
         done = raftos("dev", "stop", "--purge")
     assert done.exit_code == 0, done.stderr
     assert not stopped.directory.exists()
@@ -177,7 +177,7 @@ def test_purge_works_on_a_full_disk(raftos: Raftos, stopped: DevCluster) -> None
 
 def test_stop_works_on_a_full_disk_and_keeps_the_old_record(raftos: Raftos, stopped: DevCluster) -> None:
     before = (stopped.directory / "cluster.json").read_bytes()
-    with hardly_any_room():
+    with full_disk():
         done = raftos("dev", "stop")
     assert done.exit_code == 0, done.stderr
     assert "could not record it" in done.stderr

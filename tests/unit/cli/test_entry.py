@@ -7,7 +7,7 @@ import signal
 import threading
 import time
 
-from raftos_cli.entry import Whole
+from raftos_cli.entry import FullWriteFile
 
 
 def test_write_completes_after_a_signal_interrupts_it() -> None:
@@ -27,7 +27,7 @@ def test_write_completes_after_a_signal_interrupts_it() -> None:
     reader = threading.Thread(target=receive)
     reader.start()
     try:
-        with Whole(write, "wb") as file:
+        with FullWriteFile(write, "wb") as file:
             assert file.write(b"a" * 300_000) == 300_000
     finally:
         reader.join()

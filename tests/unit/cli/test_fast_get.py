@@ -19,7 +19,7 @@ def test_fast_path_output_matches_the_full_cli(
     raftos: Raftos, capfdbinary: pytest.CaptureFixture[bytes], key: str, value: bytes
 ) -> None:
     raftos("kv", "put", key, "-", stdin=value)
-    assert fast_get.answered(["kv", "get", key])
+    assert fast_get.try_fast_get(["kv", "get", key])
     assert capfdbinary.readouterr().out == raftos("kv", "get", key).stdout_bytes
 
 
@@ -31,18 +31,18 @@ def test_options_and_errors_fall_back_without_output(
     raftos: Raftos, capfdbinary: pytest.CaptureFixture[bytes], arguments: list[str]
 ) -> None:
     raftos("kv", "put", "a", "1")
-    assert not fast_get.answered(arguments)
+    assert not fast_get.try_fast_get(arguments)
     assert capfdbinary.readouterr() == (b"", b"")
 
 
-@pytest.mark.parametrize("variable", fast_get.OTHERWISE_KNOWN)
+@pytest.mark.parametrize("variable", fast_get.DISABLING_VARIABLES)
 def test_unreachable_member_or_environment_override_falls_back(
     dead_context: str, monkeypatch: pytest.MonkeyPatch, variable: str
 ) -> None:
     assert dead_context
-    assert not fast_get.answered(["kv", "get", "a"])
+    assert not fast_get.try_fast_get(["kv", "get", "a"])
     monkeypatch.setenv(variable, "x")
-    assert not fast_get.answered(["kv", "get", "a"])
+    assert not fast_get.try_fast_get(["kv", "get", "a"])
 
 
 def test_fast_path_avoids_slow_imports(tmp_path: Path) -> None:

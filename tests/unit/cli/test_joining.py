@@ -31,7 +31,7 @@ from tests.unit.client.conftest import SECRET
 pytestmark = [pytest.mark.timeout(60)]
 
 
-def joined(folder: Path) -> Config:
+def load_config(folder: Path) -> Config:
     return load(folder / "member.json")
 
 
@@ -43,7 +43,7 @@ def test_join_writes_the_configuration_and_a_private_secret(
         "start", "--join", cluster[1], "--name", "n4", "--data-dir", str(folder), "--prepare", "-o", "json"
     )
     assert done.exit_code == 0, done.stderr
-    config = joined(folder)
+    config = load_config(folder)
     assert json.loads(done.stdout)["id"] == config.member_id
     assert (config.name, config.joined, config.cluster, config.cluster_id) == ("n4", True, "test", "c1")
     assert [voter.endpoint for voter in config.voters] == cluster
@@ -66,12 +66,12 @@ def test_restart_needs_no_cluster_and_rejects_another_name(
 ) -> None:
     start = ("start", "--data-dir", str(tmp_path / "mine"), "--prepare")
     assert raftos(*start, "--join", cluster[0], "--name", "n4").exit_code == 0
-    before = (joined(tmp_path / "mine"), agreement.configuration)
+    before = (load_config(tmp_path / "mine"), agreement.configuration)
     for name in ("n1", "n2", "n3"):
         agreement.cut(name)
     assert raftos(*start).exit_code == 0
     assert raftos(*start, "--join", "http://127.0.0.1:9").exit_code == 0
-    assert (joined(tmp_path / "mine"), agreement.configuration) == before
+    assert (load_config(tmp_path / "mine"), agreement.configuration) == before
     assert raftos(*start, "--name", "n5").exit_code == 2
 
 
@@ -102,11 +102,11 @@ def test_interrupted_join_resumes_with_the_same_id(
     with Client() as client:
         client.members.add(plan.id, "n4", peer_address="127.0.0.1:1", endpoint="http://127.0.0.1:1")
     assert raftos("start", "--data-dir", str(folder), "--prepare").exit_code == 0
-    assert joined(folder).member_id == plan.id
+    assert load_config(folder).member_id == plan.id
     assert len(agreement.configuration.peers) == 4
     with Client() as client:
         [mine] = [each for each in client.members.show().items if each.name == "n4"]
-    assert mine.peer_address == joined(folder).peer_address
+    assert mine.peer_address == load_config(folder).peer_address
 
 
 def test_planned_port_is_replaced_if_taken_before_the_join(
@@ -116,7 +116,7 @@ def test_planned_port_is_replaced_if_taken_before_the_join(
     plan = home.begin("n4", "voter")
     with socket.create_server(("127.0.0.1", plan.api_port)):
         assert raftos("start", "--data-dir", str(tmp_path / "mine"), "--prepare").exit_code == 0
-    config = joined(tmp_path / "mine")
+    config = load_config(tmp_path / "mine")
     assert config.api_address != f"127.0.0.1:{plan.api_port}"
     assert config.peer_address == f"127.0.0.1:{plan.peer_port}"
 
@@ -128,16 +128,16 @@ def free_port() -> int:
 
 def test_port_option_changes_only_the_api_address(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "mine"
-    prepared(raftos, cluster, folder)
-    before = changed(folder, advertised_peer_address="127.0.0.1:1", heartbeat_ms=50)
+    prepare_member(raftos, cluster, folder)
+    before = edit_config(folder, advertised_peer_address="127.0.0.1:1", heartbeat_ms=50)
     new_port = free_port()
     start = ("start", "--data-dir", str(folder), "--prepare", "-o", "json")
     done = raftos(*start, "--join", "http://127.0.0.1:9", "--port", str(new_port))
     assert done.exit_code == 0, done.stderr
     assert json.loads(done.stdout)["endpoint"] == f"http://127.0.0.1:{new_port}"
-    assert joined(folder) == msgspec.structs.replace(before, api_address=f"127.0.0.1:{new_port}")
+    assert load_config(folder) == msgspec.structs.replace(before, api_address=f"127.0.0.1:{new_port}")
     assert raftos(*start).exit_code == 0
-    assert joined(folder).api_address == f"127.0.0.1:{new_port}"
+    assert load_config(folder).api_address == f"127.0.0.1:{new_port}"
 
 
 def test_start_renews_only_the_admin_token_after_secret_rotation(raftos: Raftos, tmp_path: Path) -> None:
@@ -153,14 +153,14 @@ def test_start_renews_only_the_admin_token_after_secret_rotation(raftos: Raftos,
         assert raftos("start", *data).exit_code == 0
         known = contexts.load().contexts
         assert (known["own"] != before, known["ann"]) == (renewed, ann)
-    assert known["own"] == home.administration()
+    assert known["own"] == home.admin_context()
 
 
-def changed(folder: Path, **settings: object) -> Config:
+def edit_config(folder: Path, **settings: object) -> Config:
     """Override settings in `member.json`, and return the resulting configuration."""
     file = folder / "member.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | settings))
-    return joined(folder)
+    return load_config(folder)
 
 
 def test_unchanged_port_is_accepted_while_the_daemon_runs(
@@ -177,19 +177,19 @@ def test_unchanged_port_is_accepted_while_the_daemon_runs(
         assert raftos(*start, "--port", new_port).exit_code == 0
     after = (folder / "member.json").stat()
     assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
-    assert joined(folder).api_address == f"127.0.0.1:{new_port}"
+    assert load_config(folder).api_address == f"127.0.0.1:{new_port}"
 
 
 def test_port_change_also_replaces_a_taken_peer_port(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     new_port = free_port()
     with socket.create_server(("127.0.0.1", int(before.peer_address.rpartition(":")[2]))):
         start = ("start", "--data-dir", str(folder), "--prepare")
         assert raftos(*start, "--port", str(new_port)).exit_code == 0
-    after = joined(folder)
+    after = load_config(folder)
     assert after.api_address == f"127.0.0.1:{new_port}"
     assert after.peer_address not in {before.peer_address, after.api_address}
 
@@ -198,17 +198,17 @@ def test_port_change_updates_a_founding_members_voter_entry(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     own = {
         "id": before.member_id,
         "name": "n4",
         "peer_address": before.peer_address,
         "endpoint": f"http://{before.api_address}",
     }
-    changed(folder, joined=False, voters=[own])
+    edit_config(folder, joined=False, voters=[own])
     new_port = free_port()
     assert raftos("start", "--data-dir", str(folder), "--prepare", "--port", str(new_port)).exit_code == 0
-    [voter] = joined(folder).voters
+    [voter] = load_config(folder).voters
     assert (voter.endpoint, voter.peer_address) == (f"http://127.0.0.1:{new_port}", before.peer_address)
 
 
@@ -216,7 +216,7 @@ def test_port_change_fails_if_the_port_is_taken_or_the_daemon_runs(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     start = ("start", "--data-dir", str(folder), "--prepare", "--port")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         number = str(taken.getsockname()[1])
@@ -225,26 +225,26 @@ def test_port_change_fails_if_the_port_is_taken_or_the_daemon_runs(
     with daemon_of(folder):
         done = raftos(*start, str(free_port()))
         assert (done.exit_code, "stop it" in done.stderr) == (Conflict.exit_code, True)
-    assert joined(folder) == before
+    assert load_config(folder) == before
 
 
-def prepared(raftos: Raftos, cluster: list[str], folder: Path) -> Config:
+def prepare_member(raftos: Raftos, cluster: list[str], folder: Path) -> Config:
     done = raftos("start", "--join", cluster[0], "--name", "n4", "--data-dir", str(folder), "--prepare")
     assert done.exit_code == 0, done.stderr
     (folder / "data").mkdir()
     (folder / "data" / "journal").write_text("damaged")
-    return joined(folder)
+    return load_config(folder)
 
 
 def test_rejoin_gets_a_new_id_and_moves_or_purges_old_data(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
-    ids = [prepared(raftos, cluster, folder).member_id]
+    ids = [prepare_member(raftos, cluster, folder).member_id]
     for purge in ((), ("--purge",)):
         done = raftos("start", "--rejoin", *purge, "--data-dir", str(folder), "--prepare")
         assert done.exit_code == 0, done.stderr
-        ids.append(joined(folder).member_id)
+        ids.append(load_config(folder).member_id)
         assert not (folder / "data").exists()
         (folder / "data").mkdir()
     assert len(set(ids)) == 3
@@ -259,7 +259,7 @@ def test_interrupted_rejoin_resumes_from_every_step(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path, step: str
 ) -> None:
     folder = tmp_path / "mine"
-    old = prepared(raftos, cluster, folder)
+    old = prepare_member(raftos, cluster, folder)
     home = Home(folder)
     remove(old.member_id)
     plan = home.begin("n4", "voter", replaces=old.member_id)
@@ -267,7 +267,7 @@ def test_interrupted_rejoin_resumes_from_every_step(
         "decided": lambda: None,
         "moved": lambda: home.data.rename(folder / f"data.was-{old.member_id}"),
         "unconfigured": home.config_file.unlink,
-        "joined": lambda: finished(home),
+        "joined": lambda: finish_join(home),
     }
     for each, act in steps.items():
         act()
@@ -275,7 +275,7 @@ def test_interrupted_rejoin_resumes_from_every_step(
             break
     done = raftos("start", "--data-dir", str(folder), "--prepare")
     assert done.exit_code == 0, done.stderr
-    assert joined(folder).member_id == plan.id
+    assert load_config(folder).member_id == plan.id
     assert agreement.configuration.removed == (old.member_id,)
     assert len(agreement.configuration.peers) == 4
     assert (folder / f"data.was-{old.member_id}" / "journal").read_text() == "damaged"
@@ -288,7 +288,7 @@ def remove(member_id: str) -> None:
         client.members.remove(member_id)
 
 
-def finished(home: Home) -> None:
+def finish_join(home: Home) -> None:
     """Complete the join but keep the plan, as if the process had crashed before deleting it."""
     with Client() as client:
         home.finish(client)
@@ -300,14 +300,14 @@ def test_moved_directory_is_detected_and_reported_once(
     raftos: Raftos, cluster: list[str], tmp_path: Path, used: bool
 ) -> None:
     folder, renamed = tmp_path / "mine", tmp_path / "renamed"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     if not used:
         shutil.rmtree(folder / "data")
     folder.rename(renamed)
     start = ("start", "--data-dir", str(renamed), "--prepare")
     done = raftos(*start)
     assert (done.exit_code, f"moved here from {folder}" in done.stderr) == (0, True)
-    assert joined(renamed) == msgspec.structs.replace(
+    assert load_config(renamed) == msgspec.structs.replace(
         before, data_dir=str(renamed / "data"), secret_file=str(renamed / "secret")
     )
     done = raftos(*start)
@@ -318,51 +318,51 @@ def test_moved_directory_without_its_secret_is_rejected(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
     folder, renamed = tmp_path / "mine", tmp_path / "renamed"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     folder.rename(renamed)
     (renamed / "secret").unlink()
     done = raftos("start", "--data-dir", str(renamed), "--prepare")
     assert (done.exit_code, "moved" in done.stderr, before.secret_file in done.stderr) == (2, True, True)
-    assert joined(renamed) == before
+    assert load_config(renamed) == before
 
 
 def test_copy_of_a_member_directory_is_rejected(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder, copy = tmp_path / "mine", tmp_path / "copy"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     shutil.copytree(folder, copy)
     done = raftos("start", "--data-dir", str(copy), "--prepare")
     assert (done.exit_code, f"--data-dir {folder}" in done.stderr) == (Conflict.exit_code, True)
-    assert joined(copy) == before
+    assert load_config(copy) == before
     assert raftos("start", "--data-dir", str(folder), "--prepare").exit_code == 0
 
 
 def test_external_data_and_secret_paths_are_kept(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     """If the external data is missing, an older local data directory must not replace it."""
     folder, disk = tmp_path / "mine", tmp_path / "disk"
-    prepared(raftos, cluster, folder)
+    prepare_member(raftos, cluster, folder)
     start = ("start", "--data-dir", str(folder), "--prepare")
     shutil.move(folder / "data", disk / "data")
     shutil.move(folder / "secret", disk / "secret")
-    before = changed(folder, data_dir=str(disk / "data"), secret_file=str(disk / "secret"))
+    before = edit_config(folder, data_dir=str(disk / "data"), secret_file=str(disk / "secret"))
     assert raftos(*start).exit_code == 0
     shutil.rmtree(disk / "data")
     assert raftos(*start).exit_code == 0
     (folder / "data").mkdir()
     done = raftos(*start)
     assert (done.exit_code, str(disk / "data") in done.stderr) == (2, True)
-    assert joined(folder) == before
+    assert load_config(folder) == before
 
 
 def test_symlink_at_the_old_path_needs_no_configuration_change(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
     folder, renamed = tmp_path / "mine", tmp_path / "renamed"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     folder.rename(renamed)
     folder.symlink_to(renamed)
     for name in (folder, renamed):
         assert raftos("start", "--data-dir", str(name), "--prepare").exit_code == 0
-    assert joined(renamed) == before
+    assert load_config(renamed) == before
 
 
 @contextlib.contextmanager
@@ -380,7 +380,7 @@ def daemon_of(folder: Path) -> Iterator[None]:
 
 def test_rejoin_is_rejected_while_the_daemon_runs(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "mine"
-    prepared(raftos, cluster, folder)
+    prepare_member(raftos, cluster, folder)
     with daemon_of(folder):
         done = raftos("start", "--rejoin", "--data-dir", str(folder), "--prepare")
     assert done.exit_code == Conflict.exit_code
@@ -402,7 +402,7 @@ def test_concurrent_starts_join_exactly_one_member(
         assert code == 0 or (code, "another `raftos start`" in stderr) == (Conflict.exit_code, True), results
     assert 0 in {code for _, code in results}
     peers = {peer.id for peer in agreement.configuration.peers}
-    assert peers == {joined(folder).member_id, "n1", "n2", "n3"}
+    assert peers == {load_config(folder).member_id, "n1", "n2", "n3"}
 
 
 def test_start_is_rejected_while_the_directory_is_locked(
@@ -444,7 +444,7 @@ def test_rejected_join_deletes_its_plan(raftos: Raftos, cluster: list[str], tmp_
     assert (taken.exit_code, "n1" in taken.stderr) == (Conflict.exit_code, True)
     assert Home(folder).plan() is None
     assert raftos(*start, "--name", "n4").exit_code == 0
-    assert joined(folder).name == "n4"
+    assert load_config(folder).name == "n4"
 
 
 def test_start_rejects_a_name_that_differs_from_the_plan(
@@ -461,7 +461,7 @@ def test_rejoin_without_a_quorum_changes_nothing(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
-    before = prepared(raftos, cluster, folder)
+    before = prepare_member(raftos, cluster, folder)
     for name in ("n1", "n2", "n3"):
         agreement.cut(name)
     done = raftos("start", "--rejoin", "--data-dir", str(folder), "--prepare", "--timeout", "1")
@@ -469,7 +469,7 @@ def test_rejoin_without_a_quorum_changes_nothing(
     assert Home(folder).plan() is None
     assert (folder / "data" / "journal").read_text() == "damaged"
     assert raftos("start", "--data-dir", str(folder), "--prepare").exit_code == 0
-    assert joined(folder) == before
+    assert load_config(folder) == before
 
 
 def test_join_without_a_token_suggests_a_context(raftos: Raftos, home: Path, tmp_path: Path) -> None:
@@ -500,7 +500,7 @@ def test_join_can_be_retried_under_another_name(
     assert "--name NAME" in taken.stderr
     assert raftos(*join, "http://127.0.0.1:9", "--name", "n2", "--timeout", "0.2s").exit_code == 5
     assert raftos(*join, cluster[0], "--name", "n9").exit_code == 0
-    assert joined(tmp_path).name == "n9"
+    assert load_config(tmp_path).name == "n9"
 
 
 def test_unresolvable_host_fails_before_a_plan_is_written(

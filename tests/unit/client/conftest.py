@@ -104,12 +104,12 @@ async def _serve(
         files
     ) in file_services:  # Stop the file services before any server, because they connect to each other.
         stack.push_async_callback(files.stop)
-    agreement.agree([_registration(voter) for voter in voters], 1)
+    agreement.commit([_registration(voter) for voter in voters], 1)
     if keeps_files:
         # No planner runs here, so place every group on all members.
         places = [Placing(group, 0, NAMES) for group in range(GROUPS)]
         commands = [Place(tuple(places[at : at + MAX_PLACED])) for at in range(0, GROUPS, MAX_PLACED)]
-        agreement.agree([encode_request(new_request_id(1), command) for command in commands], 1)
+        agreement.commit([encode_request(new_request_id(1), command) for command in commands], 1)
     return endpoints
 
 

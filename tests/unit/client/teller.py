@@ -29,7 +29,7 @@ class Log:
         self.revisions: list[list[dict[str, Any]]] = []
         self.changed = asyncio.Condition()
 
-    async def say(self, *counts: int) -> None:
+    async def append(self, *counts: int) -> None:
         """Append one revision for each count, with that number of events."""
         async with self.changed:
             for count in counts:
@@ -80,7 +80,7 @@ class Garbage(msgspec.Struct, frozen=True):
 Fault = Cut | Ending | Refusal | Garbage
 
 
-class Teller:
+class EventServer:
     """A fake member. Each connection consumes the next of `faults`. It is `lag` revisions behind the log."""
 
     def __init__(self, log: Log, name: str) -> None:
@@ -90,9 +90,9 @@ class Teller:
         self.always: Fault | None = None
         self.lag = 0
         self.chunk_bytes = 100_000
-        self.asked: list[dict[str, str]] = []
+        self.requests: list[dict[str, str]] = []
         """The parameters of each request, in order."""
-        self.told_bytes = 0
+        self.sent_bytes = 0
         self.endpoint = ""
         self._server: asyncio.Server
         self._open: dict[asyncio.Task[Any], asyncio.StreamWriter] = {}
@@ -134,13 +134,13 @@ class Teller:
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
             return
         query = urlsplit(head.split()[1]).query
-        self.asked.append({name: values[0] for name, values in parse_qs(query).items()})
+        self.requests.append({name: values[0] for name, values in parse_qs(query).items()})
         fault = self.always or (self.faults.pop(0) if self.faults else None)
         left = fault.after_bytes if isinstance(fault, Cut) else 1 << 60
         async for part in self._response(fault, gzip="Accept-Encoding: gzip" in head):
             writer.write(part[:left])
             await writer.drain()
-            self.told_bytes += len(part[:left])
+            self.sent_bytes += len(part[:left])
             left -= len(part[:left])
             if left == 0:
                 break
@@ -149,7 +149,7 @@ class Teller:
             writer.transport.abort()
 
     async def _response(self, fault: Fault | None, *, gzip: bool) -> AsyncIterator[bytes]:
-        since = int(self.asked[-1].get("since", self.newest))
+        since = int(self.requests[-1].get("since", self.newest))
         since = max(0, self.newest + since) if since < 0 else since
         if isinstance(fault, Refusal):
             yield _refusal(fault.error)
@@ -201,10 +201,10 @@ def _refusal(error: RaftosError) -> bytes:
 
 
 @asynccontextmanager
-async def tellers(count: int = 1) -> AsyncIterator[list[Teller]]:
+async def event_servers(count: int = 1) -> AsyncIterator[list[EventServer]]:
     """Start `count` fake members that share one log, and stop them on exit."""
     log = Log()
-    started = [Teller(log, f"n{number + 1}") for number in range(count)]
+    started = [EventServer(log, f"n{number + 1}") for number in range(count)]
     for teller in started:
         await teller.start()
     try:

@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from raftos.api.http.connection import Connection, Request
-from raftos.api.http.responses import Outlet, Response, StreamAnswer, error_answer
+from raftos.api.http.responses import Outlet, Response, StreamResponse, error_response
 from raftos.client.http.pool import Pool
 from raftos.client.http.trust import Trust
 from raftos.errors import NotFound, OutcomeUnknown, Unreachable
@@ -18,13 +18,13 @@ from raftos.errors import NotFound, OutcomeUnknown, Unreachable
 CONTENT = random.Random(3).randbytes(3_000_000)
 
 
-def talk(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
     """Run a scenario against a server that returns the last uploaded body, an error, or no response."""
     stored = memoryview(bytearray(len(CONTENT)))
 
     async def answer(request: Request) -> Response:
         if request.path == "/error":
-            return error_answer(NotFound("there is none"))
+            return error_response(NotFound("there is none"))
         if request.path == "/silence":
             await asyncio.sleep(60)
         if request.intake is not None:
@@ -35,7 +35,7 @@ def talk(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
             outlet.write(stored)
             await outlet.drained()
 
-        return StreamAnswer(200, b"", run=run, size_bytes=len(stored))
+        return StreamResponse(200, b"", run=run, size_bytes=len(stored))
 
     async def run() -> None:
         connections: set[Connection] = set()
@@ -69,7 +69,7 @@ def test_uploads_and_downloads_reuse_one_connection() -> None:
             assert received == CONTENT
         assert len(connections) == 1
 
-    talk(scenario)
+    run_scenario(scenario)
 
 
 def test_connection_with_partly_read_reply_is_not_reused() -> None:
@@ -81,7 +81,7 @@ def test_connection_with_partly_read_reply_is_not_reused() -> None:
         async with pool.exchange(pool.pick(), "PUT", "/a", b"abc") as reply:
             assert (await reply.answer()).body == b"3"
 
-    talk(scenario)
+    run_scenario(scenario)
 
 
 def test_timeout_and_refused_connection_raise_different_errors() -> None:
@@ -95,4 +95,4 @@ def test_timeout_and_refused_connection_raise_different_errors() -> None:
             async with nowhere.exchange(nowhere.pick(), "GET", "/a"):
                 pass
 
-    talk(scenario)
+    run_scenario(scenario)

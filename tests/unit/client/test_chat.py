@@ -40,7 +40,7 @@ async def client_of_room(**settings: int) -> AsyncIterator[AsyncClient]:
         yield client
 
 
-async def posted(client: AsyncClient, texts: Iterable[object]) -> None:
+async def post_in_order(client: AsyncClient, texts: Iterable[object]) -> None:
     """Post the texts to room `r`, one after another."""
     for text in texts:
         await client.chat.send("r", str(text), sender="ann")
@@ -151,7 +151,7 @@ async def test_history_applies_bounds_across_pages() -> None:
 
 async def test_stale_reads_work_without_quorum(agreement: MemoryCluster) -> None:
     async with client_of_room() as client:
-        await posted(client, ["one apple", "two pears"])
+        await post_in_order(client, ["one apple", "two pears"])
         for member_id in list(agreement.members)[1:]:
             agreement.cut(member_id)
         stale = client.chat
@@ -165,7 +165,7 @@ async def test_stale_reads_work_without_quorum(agreement: MemoryCluster) -> None
 
 async def test_search_and_read_markers() -> None:
     async with client_of_room() as client:
-        await posted(client, ["one apple", "two pears", "three Äpples, one pear"])
+        await post_in_order(client, ["one apple", "two pears", "three Äpples, one pear"])
         page = await client.chat.search('APPLE* -"two pears"', room="r")
         assert ([message.sequence for message in page.items], page.more) == ([3, 1], False)
         assert [message.sequence for message in (await client.chat.search("one", limit=1)).items] == [3]
@@ -195,17 +195,17 @@ async def test_follow_delivers_history_then_new_messages() -> None:
 async def test_follow_without_since_delivers_only_new_messages() -> None:
     async with client_of_room() as client:
         await client.chat.create("other")
-        await posted(client, ["before"])
+        await post_in_order(client, ["before"])
         async with client.chat.follow("r") as messages:
             await client.chat.send("other", "elsewhere")
-            await posted(client, range(50))
+            await post_in_order(client, range(50))
             assert await take(messages, 50) == [(number + 2, str(number)) for number in range(50)]
 
 
 async def test_follow_with_changes_delivers_edits_and_redactions() -> None:
     """A follower without `changes` receives each message only once."""
     async with client_of_room() as client:
-        await posted(client, ["one", "two"])
+        await post_in_order(client, ["one", "two"])
         async with (
             client.chat.follow("r", since=1, changes=True) as all_of_it,
             client.chat.follow("r", since=1) as new,
@@ -215,7 +215,7 @@ async def test_follow_with_changes_delivers_edits_and_redactions() -> None:
             assert await take(all_of_it, 1) == [(1, "uno")]
             await client.chat.redact("r", 2)
             assert await take(all_of_it, 1) == [(2, "")]
-            await posted(client, ["three"])
+            await post_in_order(client, ["three"])
             assert await take(all_of_it, 1) == await take(new, 1) == [(3, "three")]
 
 
@@ -223,7 +223,7 @@ async def test_cancelled_read_loses_no_message() -> None:
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
         received: list[int] = []
         choice = random.Random(1)
-        poster = asyncio.create_task(posting(client, 200))
+        poster = asyncio.create_task(post_numbers(client, 200))
         while len(received) < 200:
             try:
                 async with asyncio.timeout(choice.choice([0, 0.0005, 0.002, 0.02])):
@@ -234,7 +234,7 @@ async def test_cancelled_read_loses_no_message() -> None:
         assert received == list(range(1, 201))
 
 
-async def posting(client: AsyncClient, count: int) -> None:
+async def post_numbers(client: AsyncClient, count: int) -> None:
     for number in range(count):
         await client.chat.send("r", str(number))
 
@@ -245,9 +245,9 @@ async def test_follow_resumes_without_a_gap_after_disconnect(
     """The missed events are compacted, so the messages must come from the history."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 5)
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
-        await posted(client, ["first"])
+        await post_in_order(client, ["first"])
         assert await take(messages, 1) == [(1, "first")]
-        room_of(messages)._events._leave()
+        room_of(messages)._events._disconnect()
         for number in range(2, 140):
             await client.chat.send("r", str(number))
         assert await take(messages, 138) == [(number, str(number)) for number in range(2, 140)]
@@ -257,7 +257,7 @@ async def test_follow_resumes_without_a_gap_after_disconnect(
 
 async def test_news_includes_bookmarks_and_interruptions() -> None:
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
-        await posted(client, ["first"])
+        await post_in_order(client, ["first"])
         stream = room_of(messages)._events._stream
         assert stream is not None
         stream.abort()

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from raftos.client.http import connection
-from raftos.client.http.connection import Address, Broken, Connections, Dialling, Silent
+from raftos.client.http.connection import Address, Broken, Connections, Dialer, Silent
 from raftos.errors import Unreachable
 
 pytestmark = pytest.mark.timeout(20)
@@ -44,10 +44,10 @@ class Script:
 
 
 @asynccontextmanager
-async def asking(script: Script) -> AsyncIterator[tuple[Connections, Address]]:
+async def serving(script: Script) -> AsyncIterator[tuple[Connections, Address]]:
     server = await asyncio.start_server(script.serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
-    connections = Connections(Dialling())
+    connections = Connections(Dialer())
     async with server:
         yield connections, Address(f"http://127.0.0.1:{port}", f"127.0.0.1:{port}", "127.0.0.1", port)
         await connections.close()
@@ -56,7 +56,7 @@ async def asking(script: Script) -> AsyncIterator[tuple[Connections, Address]]:
 @pytest.mark.parametrize("piece_bytes", [1, 7, 10_000])
 async def test_fragmented_responses_are_reassembled(piece_bytes: int) -> None:
     script = Script([OK, CHUNKED, OK], piece_bytes=piece_bytes)
-    async with asking(script) as (connections, address):
+    async with serving(script) as (connections, address):
         for body in (b"{}", b"abcde", b"{}"):
             answer = await connections.exchange(address, REQUEST, 1)
             assert (answer.status, answer.body) == (200, body)
@@ -67,7 +67,7 @@ async def test_fragmented_responses_are_reassembled(piece_bytes: int) -> None:
 @pytest.mark.parametrize("answer", [b"SSH-2.0-OpenSSH\r\n", OK[:-1], OK[:20], b""])
 async def test_truncated_or_invalid_response_raises_broken(answer: bytes) -> None:
     script = Script([answer], closes=True)
-    async with asking(script) as (connections, address):
+    async with serving(script) as (connections, address):
         with pytest.raises(Broken):
             await connections.exchange(address, REQUEST, 1)
 
@@ -77,7 +77,7 @@ async def test_a_connection_the_member_closed_is_not_used_again() -> None:
     closing = OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
     for answers, closes in (([OK, OK], True), ([closing, OK], False)):
         script = Script(answers, closes=closes)
-        async with asking(script) as (connections, address):
+        async with serving(script) as (connections, address):
             for _ in range(2):
                 assert (await connections.exchange(address, REQUEST, 1)).status == 200
                 await asyncio.sleep(0.05)
@@ -99,7 +99,7 @@ async def test_late_response_is_not_delivered_to_the_next_request() -> None:
 
     script = Script([])
     script.serve = serve  # type: ignore[method-assign]
-    async with asking(script) as (connections, address):
+    async with serving(script) as (connections, address):
         with pytest.raises(Silent):
             await connections.exchange(address, REQUEST, 0.05)
         late.set()
@@ -107,7 +107,7 @@ async def test_late_response_is_not_delivered_to_the_next_request() -> None:
 
 
 async def test_closed_port_is_unreachable() -> None:
-    connections = Connections(Dialling())
+    connections = Connections(Dialer())
     with pytest.raises(Unreachable, match=r"127\.0\.0\.1:9"):
         await connections.exchange(Address("http://127.0.0.1:9", "127.0.0.1:9", "127.0.0.1", 9), REQUEST, 1)
 
@@ -125,7 +125,7 @@ async def test_attempts_share_one_pending_dns_lookup(
         raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
     monkeypatch.setattr(socket, "getaddrinfo", silent)
-    address, connections = Address("http://db9:4001", "db9:4001", "db9", 4001), Connections(Dialling())
+    address, connections = Address("http://db9:4001", "db9:4001", "db9", 4001), Connections(Dialer())
     for _ in range(3):
         with pytest.raises(Unreachable, match="accepted no connection within"):
             await connections.exchange(address, REQUEST, 0.05)
@@ -151,7 +151,7 @@ async def test_hung_handshake_does_not_block_reconnecting(monkeypatch: pytest.Mo
         return await real(address, protocol)
 
     monkeypatch.setattr(connection, "_connect", dial)
-    async with asking(Script([OK])) as (connections, address):
+    async with serving(Script([OK])) as (connections, address):
         with pytest.raises(Unreachable):
             await connections.exchange(address, REQUEST, 1)
         monkeypatch.setattr(connection, "CONNECT_TIMEOUT_S", 5)

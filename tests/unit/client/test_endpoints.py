@@ -23,17 +23,17 @@ async def never_live(endpoint: Endpoint) -> bool:
     return False
 
 
-def known(clock: Clock) -> Endpoints:
+def make_endpoints(clock: Clock) -> Endpoints:
     return Endpoints([A, B, C], never_live, clock)
 
 
 def test_first_listed_member_is_preferred() -> None:
-    assert known(Clock()).pick().address.url == A
+    assert make_endpoints(Clock()).pick().address.url == A
 
 
 def test_failed_member_is_avoided_temporarily() -> None:
     clock = Clock()
-    endpoints = known(clock)
+    endpoints = make_endpoints(clock)
     endpoints.set_aside(endpoints.pick(), 0.05)
     assert endpoints.pick().address.url == B
     clock.now += 0.06
@@ -42,18 +42,18 @@ def test_failed_member_is_avoided_temporarily() -> None:
 
 def test_most_recently_responsive_member_is_preferred() -> None:
     clock = Clock()
-    endpoints = known(clock)
-    endpoints.answered(endpoints.pick())
+    endpoints = make_endpoints(clock)
+    endpoints.mark_responsive(endpoints.pick())
     endpoints.set_aside(endpoints.pick(), 0.05)
     clock.now += 0.01
-    endpoints.answered(endpoints.pick())
+    endpoints.mark_responsive(endpoints.pick())
     clock.now += 1
     assert endpoints.pick().address.url == B
 
 
 def test_members_rotate_when_all_have_failed() -> None:
     clock = Clock()
-    endpoints = known(clock)
+    endpoints = make_endpoints(clock)
     order = []
     for _ in range(6):
         endpoint = endpoints.pick()

@@ -23,7 +23,7 @@ from raftos.errors import (
     Unauthorized,
     Unreachable,
 )
-from tests.unit.client.teller import Cut, Ending, Fault, Garbage, Refusal, Teller, tellers
+from tests.unit.client.teller import Cut, Ending, EventServer, Fault, Garbage, Refusal, event_servers
 
 pytestmark = pytest.mark.timeout(30)
 
@@ -33,7 +33,7 @@ LOST = NotReady("this member lost touch with the others")
 
 
 @asynccontextmanager
-async def client_of(listed: Sequence[Teller], *, timeout_s: float = 5.0) -> AsyncIterator[AsyncClient]:
+async def client_of(listed: Sequence[EventServer], *, timeout_s: float = 5.0) -> AsyncIterator[AsyncClient]:
     async with AsyncClient([teller.endpoint for teller in listed], timeout_s=timeout_s) as client:
         yield client
 
@@ -45,20 +45,20 @@ async def take(stream: AsyncFollowing[Event], count: int) -> list[tuple[int, str
     return [(event.revision, event.fields["key"]) for event in taken]
 
 
-def asked(listed: Sequence[Teller]) -> int:
-    return sum(len(teller.asked) for teller in listed)
+def request_count(listed: Sequence[EventServer]) -> int:
+    return sum(len(teller.requests) for teller in listed)
 
 
 async def test_retained_and_live_events_arrive_in_order() -> None:
-    async with tellers(3) as listed, client_of(listed) as client:
+    async with event_servers(3) as listed, client_of(listed) as client:
         log = listed[0].log
-        await log.say(1, 3, 0, 1)
+        await log.append(1, 3, 0, 1)
         async with client.events(since=0) as stream:
             first = await anext(stream)
             assert (first.type, first.revision) == ("kv.written", 1)
             assert first.fields == {"key": "key/1/0", "version": 1}
             assert await take(stream, 4) == log.keys(after=1)
-            await log.say(2, 0, 1)
+            await log.append(2, 0, 1)
             assert await take(stream, 3) == log.keys(after=4)
             assert (stream.position, stream.connected) == (7, True)
             assert stream.member in {"n1", "n2", "n3"}
@@ -74,9 +74,9 @@ async def test_disconnect_at_any_byte_loses_and_repeats_nothing(
     if silent:
         monkeypatch.setattr(events, "SILENCE_S", 0.05)
     choice = random.Random(1)
-    async with tellers(3) as listed, client_of(listed) as client:
+    async with event_servers(3) as listed, client_of(listed) as client:
         log = listed[0].log
-        await log.say(*(choice.randrange(4) for _ in range(100 if silent else 1_500)))
+        await log.append(*(choice.randrange(4) for _ in range(100 if silent else 1_500)))
         for teller in listed:
             teller.chunk_bytes = choice.choice([7, 50, 100_000])
             cuts = [Cut(HEAD_BYTES + choice.randrange(400), silent) for _ in range(3 if silent else 60)]
@@ -84,7 +84,7 @@ async def test_disconnect_at_any_byte_loses_and_repeats_nothing(
         expected = log.keys()
         stream = client.events(since=0)
         assert await take(stream, len(expected)) == expected
-        assert asked(listed) > (10 if silent else 150)
+        assert request_count(listed) > (10 if silent else 150)
         await stream.aclose()
 
 
@@ -102,32 +102,32 @@ async def test_disconnect_at_any_byte_loses_and_repeats_nothing(
     ],
 )
 async def test_stream_fails_over_after_each_fault(fault: Fault) -> None:
-    async with tellers(3) as listed, client_of(listed) as client:
+    async with event_servers(3) as listed, client_of(listed) as client:
         log = listed[0].log
-        await log.say(1, 2)
+        await log.append(1, 2)
         for teller in listed[:2]:
             teller.always = fault
         async with client.events(since=0) as stream:
             assert await take(stream, 3) == log.keys()
-            await log.say(1)
+            await log.append(1)
             assert await take(stream, 1) == log.keys(after=2)
             async with asyncio.timeout(WAIT_S):
                 while stream.member != "n3":
                     await stream.news()
-            await log.say(1)
+            await log.append(1)
             assert await take(stream, 1) == log.keys(after=3)
 
 
 async def test_non_retryable_error_is_raised_immediately() -> None:
     """Events received before the error are delivered first."""
     gone = Compacted("no longer kept", oldest_revision=57)
-    async with tellers(2) as listed, client_of(listed) as client:
+    async with event_servers(2) as listed, client_of(listed) as client:
         for teller in listed:
             teller.always = Refusal(gone)
         with pytest.raises(Compacted) as raised:
             await anext(client.events(since=3))
         assert raised.value.oldest_revision == 57
-        await listed[0].log.say(1)
+        await listed[0].log.append(1)
         for teller in listed:
             teller.always = Ending(gone)
         stream = client.events(since=0)
@@ -137,16 +137,16 @@ async def test_non_retryable_error_is_raised_immediately() -> None:
         for error in (InvalidInput("there are no events 'x'"), Unauthorized("the secret is wrong")):
             for teller in listed:
                 teller.always = Refusal(error)
-            before = asked(listed)
+            before = request_count(listed)
             with pytest.raises(type(error)):
                 await anext(client.events(["x"], since=3))
-            assert asked(listed) == before + 1
+            assert request_count(listed) == before + 1
 
 
 async def test_watcher_limit_causes_failover() -> None:
     """LimitReached is raised only when every member is full."""
     crowded = Refusal(LimitReached("too many watchers"))
-    async with tellers(3) as listed, client_of(listed) as client:
+    async with event_servers(3) as listed, client_of(listed) as client:
         listed[0].always = listed[1].always = crowded
         async with client.events() as stream:
             assert stream.member == "n3"
@@ -156,12 +156,12 @@ async def test_watcher_limit_causes_failover() -> None:
 
 
 async def test_filters_are_sent_as_query_parameters() -> None:
-    async with tellers() as listed, client_of(listed) as client:
+    async with event_servers() as listed, client_of(listed) as client:
         async with client.events(["kv", "members.marked"], prefix="a/ü &", since=-5, stale=True):
             pass
         async with client.events(subject="a+b=c"):
             pass
-        assert listed[0].asked == [
+        assert listed[0].requests == [
             {"topic": "kv,members.marked", "prefix": "a/ü &", "since": "-5", "consistency": "stale"},
             {"subject": "a+b=c"},
         ]
@@ -171,37 +171,37 @@ async def test_filters_are_sent_as_query_parameters() -> None:
 
 async def test_default_start_is_the_first_bookmark() -> None:
     """Events that occur during a later disconnect are therefore not missed."""
-    async with tellers(2) as listed, client_of(listed) as client:
+    async with event_servers(2) as listed, client_of(listed) as client:
         log = listed[0].log
-        await log.say(1, 1)
+        await log.append(1, 1)
         async with client.events() as stream:
             assert stream.position == 2
             for teller in listed:
                 teller.faults = [Refusal(LOST)]
                 await teller.hang_up()
-            await log.say(1)
+            await log.append(1)
             assert await take(stream, 1) == [(3, "key/3/0")]
 
 
 async def test_followers_spread_over_the_members() -> None:
-    async with tellers(3) as listed:
+    async with event_servers(3) as listed:
         async with client_of(listed) as client:
             for _ in range(9):
                 async with client.events():
                     pass
-        assert [len(teller.asked) for teller in listed] == [3, 3, 3]
+        assert [len(teller.requests) for teller in listed] == [3, 3, 3]
         random.seed(1)  # Each new client starts at a random member.
         for _ in range(30):
             async with client_of(listed) as client, client.events():
                 pass
-        assert min(len(teller.asked) for teller in listed) > 5
+        assert min(len(teller.requests) for teller in listed) > 5
 
 
 async def test_stale_stream_waits_for_a_lagging_member() -> None:
     """The lagging member rejects the position as a future revision; the follower must not fail or go back."""
-    async with tellers(2) as listed, client_of(listed) as client:
+    async with event_servers(2) as listed, client_of(listed) as client:
         log = listed[0].log
-        await log.say(1, 1, 1)
+        await log.append(1, 1, 1)
         stream = client.events(since=0, stale=True)
         assert await take(stream, 3) == log.keys()
         for teller in listed:
@@ -209,18 +209,18 @@ async def test_stale_stream_waits_for_a_lagging_member() -> None:
             teller.faults = [Refusal(InvalidInput("revision 3 is in the future"))]
             await teller.hang_up()
         async with asyncio.timeout(WAIT_S):
-            while asked(listed) < 3 or not stream.connected:
+            while request_count(listed) < 3 or not stream.connected:
                 await stream.news()
         assert stream.position == 3
         listed[0].lag = listed[1].lag = 0
-        await log.say(1)
+        await log.append(1)
         assert await take(stream, 1) == log.keys(after=3)
 
 
 async def test_news_returns_events_bookmarks_and_interruptions() -> None:
     """Each outage produces one interruption, with the member and the error."""
-    async with tellers() as listed, client_of(listed) as client:
-        await listed[0].log.say(2)
+    async with event_servers() as listed, client_of(listed) as client:
+        await listed[0].log.append(2)
         stream = client.events(since=0)
         updates: list[Event | Bookmark | Interruption] = []
         while not any(isinstance(item, Bookmark) for item in updates):
@@ -235,14 +235,14 @@ async def test_news_returns_events_bookmarks_and_interruptions() -> None:
             assert (interruption.member, interruption.error.code) == ("n1", "outcome_unknown")
             assert (stream.member, stream.connected, stream.age_ms) == (None, False, None)
             assert isinstance((await stream.news())[0], Bookmark)
-        assert asked(listed) == 5
+        assert request_count(listed) == 5
         await stream.aclose()
 
 
 async def test_position_advances_only_after_a_complete_revision() -> None:
     """A reader that saves the position between two events of one revision must not lose the second."""
-    async with tellers() as listed, client_of(listed) as client:
-        await listed[0].log.say(1, 3)
+    async with event_servers() as listed, client_of(listed) as client:
+        await listed[0].log.append(1, 3)
         stream = client.events(since=0)
         seen = []
         for _ in range(4):
@@ -253,7 +253,7 @@ async def test_position_advances_only_after_a_complete_revision() -> None:
 
 async def test_a_cancelled_wait_loses_nothing() -> None:
     choice = random.Random(2)
-    async with tellers(2) as listed, client_of(listed) as client:
+    async with event_servers(2) as listed, client_of(listed) as client:
         log = listed[0].log
         expected = 300
         stream = client.events(since=0)
@@ -261,7 +261,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
 
         async def talk() -> None:
             for _ in range(expected):
-                await log.say(1)
+                await log.append(1)
                 await asyncio.sleep(0.001)
 
         talking = asyncio.create_task(talk())
@@ -278,7 +278,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
 
 async def test_closing_ends_the_iteration_of_another_task() -> None:
     """The reader may be waiting for an event or for a connection. Closing twice is harmless."""
-    async with tellers() as listed, client_of(listed) as client:
+    async with event_servers() as listed, client_of(listed) as client:
         for fault in (None, Cut(0, silent=True), Refusal(LOST)):
             listed[0].always = fault
             stream = client.events()
@@ -291,7 +291,7 @@ async def test_closing_ends_the_iteration_of_another_task() -> None:
 
 
 async def test_closing_the_client_ends_its_followers() -> None:
-    async with tellers() as listed:
+    async with event_servers() as listed:
         client = AsyncClient([listed[0].endpoint])
         stream, later = client.events(), client.events()
         waiting = asyncio.create_task(anext(stream, None))
@@ -304,7 +304,7 @@ async def test_closing_the_client_ends_its_followers() -> None:
 
 
 async def test_two_tasks_cannot_share_a_follower() -> None:
-    async with tellers() as listed, client_of(listed) as client, client.events() as stream:
+    async with event_servers() as listed, client_of(listed) as client, client.events() as stream:
         waiting = asyncio.create_task(anext(stream, None))
         await asyncio.sleep(0.01)
         with pytest.raises(InvalidInput, match="follower for each"):
@@ -314,20 +314,20 @@ async def test_two_tasks_cannot_share_a_follower() -> None:
 
 
 async def test_abandoned_follower_disconnects() -> None:
-    async with tellers() as listed, client_of(listed) as client:
-        await listed[0].log.say(1)
+    async with event_servers() as listed, client_of(listed) as client:
+        await listed[0].log.append(1)
         async for _ in client.events(since=0):
             break
         await asyncio.sleep(0.1)
-        sent_bytes = listed[0].told_bytes
-        await listed[0].log.say(1)
+        sent_bytes = listed[0].sent_bytes
+        await listed[0].log.append(1)
         await asyncio.sleep(3 * 0.05)
-        assert listed[0].told_bytes <= sent_bytes + 200
+        assert listed[0].sent_bytes <= sent_bytes + 200
 
 
 async def test_entering_raises_if_it_cannot_connect() -> None:
     """Plain iteration retries indefinitely, unless `give_up_s` is set."""
-    async with tellers(2) as listed, client_of(listed, timeout_s=0.3) as client:
+    async with event_servers(2) as listed, client_of(listed, timeout_s=0.3) as client:
         for teller in listed:
             teller.always = Refusal(NoQuorum("there is no leader"))
         with pytest.raises(NoQuorum):
@@ -346,17 +346,17 @@ async def test_entering_raises_if_it_cannot_connect() -> None:
 
 
 async def test_reconnects_back_off_and_recover_after_an_outage() -> None:
-    async with tellers(2) as listed, client_of(listed) as client:
+    async with event_servers(2) as listed, client_of(listed) as client:
         stream = client.events()
         for teller in listed:
             teller.always = Refusal(LOST)
         waiting = asyncio.create_task(anext(stream))
         await asyncio.sleep(2)
-        assert asked(listed) < 30
+        assert request_count(listed) < 30
         for teller in listed:
             teller.always = None
         await asyncio.sleep(1)
-        await listed[0].log.say(1)
+        await listed[0].log.append(1)
         async with asyncio.timeout(1):
             assert (await waiting).revision == 1
 

@@ -56,7 +56,7 @@ CASES: dict[str, tuple[bytes, list[Message]]] = {
 }
 
 
-def parsed(*pieces: bytes) -> list[Message]:
+def parse(*pieces: bytes) -> list[Message]:
     parser = MessageParser()
     return [message for piece in pieces for message in parser.feed(piece)]
 
@@ -64,13 +64,13 @@ def parsed(*pieces: bytes) -> list[Message]:
 @pytest.mark.parametrize("case", CASES)
 def test_examples_of_the_standard_are_parsed(case: str) -> None:
     stream, messages = CASES[case]
-    assert parsed(stream) == messages
+    assert parse(stream) == messages
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_byte_by_byte_input_gives_the_same_messages(case: str) -> None:
     stream, messages = CASES[case]
-    assert parsed(*(stream[at : at + 1] for at in range(len(stream)))) == messages
+    assert parse(*(stream[at : at + 1] for at in range(len(stream)))) == messages
 
 
 FIELDS = [b"data", b"event", b"id", b"data: ", b":"]
@@ -83,7 +83,7 @@ STREAMS = st.one_of(st.lists(WORDS, max_size=60).map(b"".join), st.binary(max_si
 def test_any_fragmentation_gives_the_same_messages(stream: bytes, cuts: list[int]) -> None:
     places = [0, *sorted(min(cut, len(stream)) for cut in cuts), len(stream)]
     pieces = [stream[start:end] for start, end in itertools.pairwise(places)]
-    assert parsed(*pieces) == parsed(stream)
+    assert parse(*pieces) == parse(stream)
 
 
 def reference(stream: bytes) -> list[tuple[str, str]]:
@@ -109,11 +109,11 @@ def reference(stream: bytes) -> list[tuple[str, str]]:
 
 @given(stream=STREAMS)
 def test_parser_matches_the_reference_algorithm(stream: bytes) -> None:
-    found = [(message.event, message.data.decode("utf-8", "replace")) for message in parsed(stream)]
+    found = [(message.event, message.data.decode("utf-8", "replace")) for message in parse(stream)]
     assert found == reference(stream)
 
 
 @pytest.mark.parametrize("endless", [b"x" * 65536, b"data: x\n" * 8192])
 def test_oversized_message_is_rejected(endless: bytes) -> None:
     with pytest.raises(ValueError, match="more than"):
-        parsed(*[endless] * (MAX_BLOCK_BYTES // len(endless) * 2))
+        parse(*[endless] * (MAX_BLOCK_BYTES // len(endless) * 2))

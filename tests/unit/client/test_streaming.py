@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from raftos.client.http.connection import Address, Broken, Dialling, Silent
-from raftos.client.http.streaming import MOST_HELD_BYTES, PIECE_BYTES, Stream, open_stream
+from raftos.client.http.connection import Address, Broken, Dialer, Silent
+from raftos.client.http.streaming import MAX_BUFFERED_BYTES, PIECE_BYTES, Stream, open_stream
 from raftos.errors import Unreachable
 
 pytestmark = pytest.mark.timeout(20)
@@ -51,13 +51,13 @@ async def member(script: Script) -> AsyncIterator[Address]:
 @asynccontextmanager
 async def streaming(script: Script) -> AsyncIterator[Stream]:
     async with member(script) as address:
-        status, stream = await open_stream(Dialling(), address, REQUEST, 1)
+        status, stream = await open_stream(Dialer(), address, REQUEST, 1)
         assert status == 200
         yield stream
         await stream.close()
 
 
-def says(*parts: bytes, then_s: float = 0.0) -> Script:
+def sends(*parts: bytes, then_s: float = 0.0) -> Script:
     async def script(writer: asyncio.StreamWriter) -> None:
         for part in parts:
             writer.write(part)
@@ -82,7 +82,9 @@ async def test_fragmented_body_is_reassembled(size: int, gzip: bool) -> None:
     compressor = zlib.compressobj(wbits=zlib.MAX_WBITS | 16)
     data = compressor.compress(body) + compressor.flush() if gzip else body
     response = (GZIP_HEAD if gzip else HEAD) + chunk(data[:700]) + chunk(data[700:]) + b"0\r\n\r\n"
-    async with streaming(says(*(response[at : at + size] for at in range(0, len(response), size)))) as stream:
+    async with streaming(
+        sends(*(response[at : at + size] for at in range(0, len(response), size)))
+    ) as stream:
         assert await read_all(stream) == body
 
 
@@ -104,7 +106,7 @@ async def test_each_gzip_flush_is_delivered_immediately() -> None:
 
 async def test_highly_compressed_body_is_inflated_in_small_pieces() -> None:
     data = zlib.compress(bytes(1 << 20), wbits=zlib.MAX_WBITS | 16)
-    async with streaming(says(GZIP_HEAD, chunk(data), b"0\r\n\r\n")) as stream:
+    async with streaming(sends(GZIP_HEAD, chunk(data), b"0\r\n\r\n")) as stream:
         total = 0
         while piece := await stream.read(1):
             assert len(piece) <= PIECE_BYTES
@@ -127,7 +129,7 @@ async def test_slow_reader_applies_backpressure() -> None:
     async with streaming(script) as stream:
         await asyncio.sleep(0.3)
         assert sent < parts / 2
-        assert len(stream._held) <= 2 * MOST_HELD_BYTES
+        assert len(stream._buffer) <= 2 * MAX_BUFFERED_BYTES
         received = 0
         while piece := await stream.read(1):
             received += len(piece)
@@ -135,7 +137,7 @@ async def test_slow_reader_applies_backpressure() -> None:
 
 
 async def test_buffered_data_is_delivered_before_a_disconnect_error() -> None:
-    async with streaming(says(HEAD, chunk(b"one"), chunk(b"two")[:4])) as stream:
+    async with streaming(sends(HEAD, chunk(b"one"), chunk(b"two")[:4])) as stream:
         await asyncio.sleep(0.1)
         assert await stream.read(1) == b"onet"
         for _ in range(2):
@@ -148,15 +150,15 @@ async def test_buffered_data_is_delivered_before_a_disconnect_error() -> None:
 )
 async def test_invalid_response_raises_broken(response: bytes) -> None:
     with pytest.raises(Broken):
-        async with streaming(says(response)) as stream:
+        async with streaming(sends(response)) as stream:
             await read_all(stream)
 
 
 async def test_timeout_in_headers_or_body_raises_silent() -> None:
-    async with member(says(b"", then_s=5)) as address:
+    async with member(sends(b"", then_s=5)) as address:
         with pytest.raises(Silent):
-            await open_stream(Dialling(), address, REQUEST, 0.05)
-    async with streaming(says(HEAD, chunk(b"one"), then_s=5)) as stream:
+            await open_stream(Dialer(), address, REQUEST, 0.05)
+    async with streaming(sends(HEAD, chunk(b"one"), then_s=5)) as stream:
         assert await stream.read(1) == b"one"
         with pytest.raises(Silent):
             await stream.read(0.05)
@@ -171,7 +173,7 @@ async def test_slow_headers_do_not_extend_the_timeout() -> None:
 
     async with member(script) as address:
         with pytest.raises(Silent):
-            await open_stream(Dialling(), address, REQUEST, 0.2)
+            await open_stream(Dialer(), address, REQUEST, 0.2)
 
 
 async def test_a_cancelled_read_loses_nothing() -> None:
@@ -193,7 +195,7 @@ async def test_a_cancelled_read_loses_nothing() -> None:
 
 
 async def test_close_fails_a_pending_read() -> None:
-    async with streaming(says(HEAD, then_s=5)) as stream:
+    async with streaming(sends(HEAD, then_s=5)) as stream:
         reading = asyncio.create_task(stream.read(5))
         await asyncio.sleep(0.05)
         await stream.close()
@@ -203,6 +205,4 @@ async def test_close_fails_a_pending_read() -> None:
 
 async def test_closed_port_is_unreachable() -> None:
     with pytest.raises(Unreachable):
-        await open_stream(
-            Dialling(), Address("http://127.0.0.1:9", "127.0.0.1:9", "127.0.0.1", 9), REQUEST, 1
-        )
+        await open_stream(Dialer(), Address("http://127.0.0.1:9", "127.0.0.1:9", "127.0.0.1", 9), REQUEST, 1)

@@ -56,7 +56,7 @@ async def hosting(certificates: Certificates) -> AsyncIterator[Host]:
 async def test_an_impostor_is_sent_no_token(monkeypatch: pytest.MonkeyPatch, defended: bool) -> None:
     """The impostor serves the real CA certificate, but its own certificate is not signed by that CA."""
     if not defended:
-        monkeypatch.setattr(tls, "trusting", lambda _pem: tls.believing_anybody())
+        monkeypatch.setattr(tls, "trusting", lambda _pem: tls.unverified())
     async with hosting(Certificates([b"an impostor's".ljust(32)])) as host:
         async with AsyncClient([host.endpoint], token=str(TOKEN), timeout_s=1) as client:
             with pytest.raises(Denied if defended else RaftosError):

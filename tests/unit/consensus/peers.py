@@ -57,7 +57,7 @@ class Recorder:
         self.frames += frames
         self._changed.set()
 
-    def hearing(self, peer: str, generation: int) -> None:
+    def receiving(self, peer: str, generation: int) -> None:
         assert self.links[-1] == ("linked", peer, generation)
         self.heard_at_s.append(asyncio.get_running_loop().time())
         self._changed.set()

@@ -87,7 +87,7 @@ def test_new_leader_serves_reads_only_after_committing_in_its_term() -> None:
     assert wire.ended[read] >= committed
 
 
-def test_a_deposed_leader_does_not_answer_by_confirmations_of_another_term() -> None:
+def test_deposed_leader_is_not_confirmed_by_another_term() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")

@@ -17,7 +17,7 @@ from raftos.consensus.configuration import (
     Promote,
     Remove,
     Standing,
-    changed,
+    apply_change,
     decode,
     encode,
 )
@@ -32,29 +32,29 @@ JOIN = Add("d", "127.0.0.1:4004", Standing.JOINING)
 
 
 def test_added_member_starts_as_a_learner() -> None:
-    after = changed(three(), JOIN)
+    after = apply_change(three(), JOIN)
     assert after.voters == ("a", "b", "c")
     assert after.learners == ("d",)
 
 
 def test_promoted_learner_votes_and_keeps_its_address() -> None:
-    after = changed(changed(three(), JOIN), Promote("d"))
+    after = apply_change(apply_change(three(), JOIN), Promote("d"))
     assert after.voters == ("a", "b", "c", "d")
     assert after.peer("d") == Peer("d", "127.0.0.1:4004")
 
 
 def test_removed_id_is_retained_and_cannot_rejoin() -> None:
-    after = changed(three(), Remove("b"))
+    after = apply_change(three(), Remove("b"))
     assert after.voters == ("a", "c")
     assert after.removed == ("b",)
     with pytest.raises(Conflict, match="under a new id"):
-        changed(after, Add("b", "127.0.0.1:4002", Standing.JOINING))
+        apply_change(after, Add("b", "127.0.0.1:4002", Standing.JOINING))
 
 
 @pytest.mark.parametrize("change", [JOIN, Promote("d"), Remove("c")])
 def test_changes_are_idempotent(change: Change) -> None:
-    once = changed(changed(three(), JOIN), change)
-    assert changed(once, change) == once
+    once = apply_change(apply_change(three(), JOIN), change)
+    assert apply_change(once, change) == once
 
 
 @pytest.mark.parametrize(
@@ -73,23 +73,23 @@ def test_changes_are_idempotent(change: Change) -> None:
 )
 def test_invalid_change_is_rejected(change: Change, refusal: type[RaftosError]) -> None:
     with pytest.raises(refusal):
-        changed(three(), change)
+        apply_change(three(), change)
 
 
 def test_last_voter_cannot_be_removed() -> None:
     """A learner cannot run the cluster alone."""
-    alone = changed(Configuration((Peer("a", "127.0.0.1:1"),)), JOIN)
+    alone = apply_change(Configuration((Peer("a", "127.0.0.1:1"),)), JOIN)
     with pytest.raises(Conflict, match="last voter"):
-        changed(alone, Remove("a"))
+        apply_change(alone, Remove("a"))
 
 
 def test_member_count_and_removed_ids_are_bounded() -> None:
     full = Configuration(tuple(Peer(f"m{at:03}", "h:1") for at in range(MAX_PEERS)))
     with pytest.raises(LimitReached):
-        changed(full, Add("z", "h:1", Standing.LEARNER))
+        apply_change(full, Add("z", "h:1", Standing.LEARNER))
     many = Configuration(three().peers, tuple(f"old{at}" for at in range(MAX_REMOVED)))
-    assert changed(many, Remove("a")).removed[-2:] == (f"old{MAX_REMOVED - 1}", "a")
-    assert len(changed(many, Remove("a")).removed) == MAX_REMOVED
+    assert apply_change(many, Remove("a")).removed[-2:] == (f"old{MAX_REMOVED - 1}", "a")
+    assert len(apply_change(many, Remove("a")).removed) == MAX_REMOVED
 
 
 ids = st.sampled_from("abcdef")
@@ -106,7 +106,7 @@ def test_quorums_of_consecutive_configurations_overlap(asked: list[Change]) -> N
     present = three()
     for change in asked:
         try:
-            after = changed(present, change)
+            after = apply_change(present, change)
         except RaftosError:
             continue
         assert len(set(present.voters) ^ set(after.voters)) <= 1
@@ -121,5 +121,5 @@ def test_quorums_of_consecutive_configurations_overlap(asked: list[Change]) -> N
 @pytest.mark.parametrize("change", [JOIN, Promote("d")])
 def test_removed_ids_survive_later_changes(change: Change) -> None:
     """Otherwise a removed member could rejoin under its id, and would not be notified of its removal."""
-    after = changed(changed(three(), Remove("b")), JOIN)
-    assert changed(after, change).removed == ("b",)
+    after = apply_change(apply_change(three(), Remove("b")), JOIN)
+    assert apply_change(after, change).removed == ("b",)

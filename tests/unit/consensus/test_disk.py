@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from raftos.consensus.disk import LONG_S, OUTLIER_S, SMALL_BYTES, Disk
+from raftos.consensus.disk import OUTLIER_S, SMALL_BYTES, STALL_S, Disk
 from raftos.consensus.journal import DiskFull
 
 Done = Callable[[], None]
@@ -68,7 +68,7 @@ def test_large_write_runs_on_the_thread(owner: Owner) -> None:
 
 def test_one_stalled_sync_moves_later_writes_to_the_thread(owner: Owner) -> None:
     """Small writes return to the event loop once the disk has been fast for a while."""
-    owner.write(slow_s=LONG_S)
+    owner.write(slow_s=STALL_S)
     owner.write()
     owner.wait()
     assert owner.ended == [(HERE, None), (THERE, None)]
@@ -108,7 +108,7 @@ def test_full_disk_is_reported_inline_and_from_the_thread(owner: Owner, size_byt
 
 
 def test_stop_finishes_running_and_queued_jobs(owner: Owner) -> None:
-    owner.disk.run_apart(lambda: time.sleep(0.05), lambda _: None)
+    owner.disk.run_in_background(lambda: time.sleep(0.05), lambda _: None)
     owner.write(SMALL_BYTES + 1)
     owner.disk.stop()
     assert owner.calls.qsize() == 2, "both have ended by then"

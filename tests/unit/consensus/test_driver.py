@@ -19,7 +19,7 @@ import structlog
 from raftos.config import Config, Voter
 from raftos.consensus import disk
 from raftos.consensus.base import Role
-from raftos.consensus.calls import joined
+from raftos.consensus.calls import merge_results
 from raftos.consensus.configuration import Configuration, Peer, Standing, encode
 from raftos.consensus.driver import Driver
 from raftos.consensus.journal import FileStorage, Identity, Journal
@@ -192,7 +192,7 @@ def test_split_proposal_raises_no_quorum_only_if_every_part_did(
 ) -> None:
     """NoQuorum guarantees that nothing was applied."""
     with pytest.raises(error):
-        joined(outcomes)
+        merge_results(outcomes)
 
 
 def test_applying_a_large_backlog_does_not_block_the_event_loop(tmp_path: Path) -> None:
@@ -343,8 +343,8 @@ def test_member_with_corrupt_state_rejects_reads_and_does_not_campaign(
         if not before_the_start:
             driver.distrust("its state is wrong")
         driver._tick()
-        driver._trouble("disk", "full")
-        driver._trouble("disk", None)
+        driver._set_trouble("disk", "full")
+        driver._set_trouble("disk", None)
         assert driver.status().trouble == "its state is wrong"
         with pytest.raises(NotReady, match="its state is wrong"):
             await driver.read_barrier(time.monotonic() + 1)
@@ -360,7 +360,7 @@ def test_peer_is_still_dialled_after_its_removal_is_truncated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leader acts on a removal once it is appended, but the next leader may truncate that entry."""
-    monkeypatch.setattr("raftos.consensus.addresses.FAREWELL_S", 0.1)
+    monkeypatch.setattr("raftos.consensus.addresses.REMOVAL_GRACE_S", 0.1)
 
     async def scenario() -> None:
         async with leading(tmp_path) as (consensus, _):
@@ -412,7 +412,7 @@ def test_invalid_peers_do_not_prevent_dialling_the_others(tmp_path: Path) -> Non
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
             driver._replica.core.configuration = Configuration((Peer("m1", ""), *UNDIALABLE))
-            driver._kick()
+            driver._schedule_step()
             await asyncio.sleep(0.05)
             assert driver._transport._peers == {"z": "127.0.0.1:9"}
             assert not driver.failed.done()
@@ -429,7 +429,7 @@ def test_failure_to_apply_a_configuration_stops_the_member(
         async with leading(tmp_path) as (driver, _):
             monkeypatch.setattr(driver._transport, "set_peer", _fails)
             driver._replica.core.configuration = Configuration((Peer("m1", ""), Peer("z", "127.0.0.1:9")))
-            driver._kick()
+            driver._schedule_step()
             with pytest.raises(RuntimeError, match="half way"):
                 await driver.failed
 
@@ -485,7 +485,7 @@ def stored(snapshots: SnapshotStore, folder: Path, configuration: Configuration)
     return snapshots.write(header, pieces_of(copy))
 
 
-def test_members_that_a_snapshot_brings_are_logged_and_shown(tmp_path: Path) -> None:
+def test_configuration_from_a_snapshot_is_logged_and_in_status(tmp_path: Path) -> None:
     """PySyncObj finding 12: the snapshot's members replace the configured ones, visibly."""
 
     async def scenario() -> None:
@@ -495,7 +495,7 @@ def test_members_that_a_snapshot_brings_are_logged_and_shown(tmp_path: Path) -> 
             await driver.start()
             try:
                 await _configurations(logs, 1)
-                driver._snapshot_manager._arrived(
+                driver._snapshot_manager._on_downloaded(
                     stored(parts.snapshots, tmp_path / "giver", Configuration.of(["m1", "m4"]))
                 )
                 assert await _configurations(logs, 2) == [("m1", "m2", "m3"), ("m1", "m4")]

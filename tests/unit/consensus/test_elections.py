@@ -72,7 +72,7 @@ def test_unresponsive_leader_is_replaced_within_two_and_a_half_timeouts() -> Non
     assert wire.until(lambda: wire.leaders() not in ([], ["a"])) <= 2.5 * wire.timings.election_s
 
 
-def test_a_leader_without_a_majority_steps_down_and_its_term_stays() -> None:
+def test_leader_without_quorum_steps_down_in_the_same_term() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -81,7 +81,7 @@ def test_a_leader_without_a_majority_steps_down_and_its_term_stays() -> None:
     assert wire["a"].core.term == term
 
 
-def test_a_member_that_was_away_for_long_neither_raised_its_term_nor_deposes_anyone() -> None:
+def test_partitioned_member_does_not_raise_its_term_or_depose_the_leader() -> None:
     wire = Wire()
     wire.elect("a")
     before = terms(wire)
@@ -149,7 +149,7 @@ def test_lower_id_withdraws_from_simultaneous_pre_votes() -> None:
     wire.elect("a")
     wire.crash("a")
     for name in "bc":
-        wire[name].elections._due = wire.now
+        wire[name].elections._election_deadline = wire.now
         wire[name].tick(wire.now)
         wire.step(name)
     wire.deliver()
@@ -300,7 +300,7 @@ def test_member_with_a_stalled_disk_does_not_disrupt_the_new_leader(luck: int) -
 def test_unhealthy_member_does_not_campaign() -> None:
     wire = Wire()
     wire.elect("a")
-    wire["b"].troubled(wire.now, "disk full")
+    wire["b"].set_trouble(wire.now, "disk full")
     wire.crash("a")
     wire.delivered.clear()
     wire.pass_time(2)
@@ -380,7 +380,7 @@ def test_unhealthy_member_ignores_timeout_now() -> None:
     wire = Wire()
     wire.elect("a")
     b = wire["b"]
-    b.troubled(wire.now, "disk full")
+    b.set_trouble(wire.now, "disk full")
     b.received(wire.now, "a", b.core.links["a"], TimeoutNow(b.core.term))
     wire.step("b")
     assert not wire.waiting(PreVote)

@@ -45,7 +45,7 @@ def test_patched_module_globals_are_replaced(name: str) -> None:
     assert getattr(pysyncobj.syncobj, name) is not original
 
 
-def test_what_pysyncobj_calls_pickle_takes_no_pickle_apart() -> None:
+def test_replacement_codec_does_not_unpickle() -> None:
     """The payload is a pickle that would call os.system("exit 1")."""
     ours = pysyncobj.syncobj.pickle
     assert ours is not pysyncobj.pickle
@@ -89,7 +89,7 @@ def test_an_observed_term_is_adopted_without_a_vote() -> None:
     assert wire.members["a"].journal.vote is None
 
 
-def test_a_calm_cluster_under_load_sends_no_entry_twice() -> None:
+def test_healthy_cluster_under_load_sends_no_entry_twice() -> None:
     """PySyncObj finding 1: earlier entries are acknowledged while later ones are in flight."""
     wire = Wire()
     wire.elect("a")
@@ -125,7 +125,7 @@ def test_restarted_engine_starts_at_the_applied_index() -> None:
     assert wire["b"].core.engine.raftLastApplied == wire.members["b"].applied_index
 
 
-def test_entries_of_the_greatest_size_are_agreed_and_replaced() -> None:
+def test_entries_of_maximum_size_are_committed_and_overwritten() -> None:
     """The follower must still detect a conflict that follows an entry of the maximum size."""
     size = MAX_PROPOSAL_BYTES - 5
     wire = Wire()

@@ -46,7 +46,7 @@ def test_snapshot_offer_raises_the_reported_commit_index() -> None:
     assert status.commit_index == status.applied_index == wire["a"].status().commit_index
 
 
-def test_an_offer_is_repeated_while_the_leader_is_heard_all_the_time() -> None:
+def test_snapshot_offer_is_repeated_without_an_election() -> None:
     wire = left_behind()
     term = wire["a"].core.term
     wire.pass_time(5)
@@ -55,7 +55,7 @@ def test_an_offer_is_repeated_while_the_leader_is_heard_all_the_time() -> None:
     assert wire["a"].core.term == term
 
 
-def test_no_entry_is_sent_to_who_waits_for_a_snapshot() -> None:
+def test_no_entries_are_sent_to_a_follower_that_needs_a_snapshot() -> None:
     """The follower would reject each one, causing another round of probing."""
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
@@ -108,7 +108,7 @@ def test_a_snapshot_is_durable_before_it_is_acknowledged() -> None:
     assert wire["a"].replication.matched("c") == wire.members["a"].journal.last_index
 
 
-def test_an_installed_snapshot_survives_a_restart_with_term_vote_and_configuration() -> None:
+def test_installed_snapshot_and_its_configuration_survive_a_restart() -> None:
     wire = Wire(segment_bytes=SEGMENT_BYTES)
     wire.elect("a")
     wire.join("d")
@@ -205,7 +205,7 @@ def test_repeated_acknowledgement_waits_for_the_sync() -> None:
     wire.propose("a", "x")
     wire.deliver()
     wire.now += wire.timings.heartbeat_s
-    wire["b"].hearing(wire.now, "a", wire["b"].core.links["a"])
+    wire["b"].receiving(wire.now, "a", wire["b"].core.links["a"])
     wire.step("b")
     assert not wire.waiting(Acknowledged)
     wire.repair_disk("b")
@@ -222,7 +222,7 @@ def test_rejection_is_not_repeated() -> None:
     assert wire.waiting(Acknowledged)
     wire.frames.clear()
     wire.now += wire.timings.heartbeat_s
-    b.hearing(wire.now, "a", b.core.links["a"])
+    b.receiving(wire.now, "a", b.core.links["a"])
     wire.step("b")
     assert not wire.frames
 
@@ -232,8 +232,8 @@ def test_partial_message_from_a_non_leader_is_not_a_heartbeat() -> None:
     wire.elect("a")
     b = wire["b"]
     wire.now += wire.timings.election_s
-    b.hearing(wire.now, "c", b.core.links["c"])
-    assert not b.elections.hears_leader
+    b.receiving(wire.now, "c", b.core.links["c"])
+    assert not b.elections.has_live_leader
 
 
 def test_acknowledgement_is_repeated_on_a_new_link() -> None:

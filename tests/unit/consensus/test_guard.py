@@ -152,7 +152,7 @@ def test_append_passes_unchanged_without_trim_held() -> None:
 
 @given(st.data())
 @settings(max_examples=100, deadline=None)
-def test_what_is_admitted_never_truncates_a_matching_entry_and_never_acknowledges_more_than_was_sent(
+def test_admitted_append_keeps_matching_entries_and_acknowledges_only_those_sent(
     data: st.DataObject,
 ) -> None:
     """The leader sends a random slice of a log that shares a prefix with the follower's."""
@@ -226,7 +226,7 @@ def test_unreadable_configuration_is_not_adopted() -> None:
     journal.append(WITNESS, journal.last_index + 1, core.term)
     for _ in range(2):
         with pytest.raises(msgspec.ValidationError):
-            core.adopt()
+            core.adopt_configuration()
     assert core.configuration_index == 0
 
 
@@ -241,7 +241,7 @@ def test_unreadable_configuration_is_not_adopted() -> None:
         (Acknowledged(TERM, 12, success=False, reset=True), False),
     ],
 )
-def test_an_acknowledgement_counts_in_its_own_term_and_for_entries_the_leader_has(
+def test_acknowledgement_counts_only_in_the_current_term_and_within_the_log(
     acknowledged: Acknowledged, counts: bool
 ) -> None:
     assert acknowledgement_counts(TERM, 10, acknowledged, Rules()) == counts

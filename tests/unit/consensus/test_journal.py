@@ -397,7 +397,7 @@ class TestFailingDisks:
 
     @pytest.mark.root
     @pytest.mark.skipif(os.geteuid() != 0 and "CI" not in os.environ, reason="mounting needs root")
-    def test_a_really_full_disk_is_waited_out(self, tmp_path: Path) -> None:
+    def test_write_is_retried_on_a_real_full_file_system(self, tmp_path: Path) -> None:
         """A 128 KiB tmpfs fills up during a write, and is then enlarged."""
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=128k", "raftos-test", tmp_path], check=True)
         storage = FileStorage(tmp_path / "journal")

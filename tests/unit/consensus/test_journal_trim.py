@@ -137,12 +137,12 @@ class TestTrim:
         before = journal.bytes_since(0)
         journal.trim(96)
         log = journal._log
-        assert len(log._kept) == len(log._terms) == len(log._places) == len(log._totals) == 4
+        assert len(log._cache) == len(log._terms) == len(log._places) == len(log._totals) == 4
         assert (before, journal.bytes_since(0)) == (100 * record_bytes(50), 4 * record_bytes(50))
 
 
 class TestRemovals:
-    def test_a_power_cut_leaves_one_run_of_segments(self, storage: ForgetfulStorage) -> None:
+    def test_power_cut_leaves_consecutive_segments(self, storage: ForgetfulStorage) -> None:
         """Cuts the power before and after each deletion and each directory sync."""
         journal = filled(storage)
         expected = journal.entries(1)

@@ -101,14 +101,14 @@ class Holder:
     def opened(self, link: Link) -> None:
         self.told.append("opened")
 
-    def agreed(self, link: Link) -> None:
+    def established(self, link: Link) -> None:
         self.told.append("agreed")
 
     def received(self, link: Link, frames: list[bytes]) -> None:
         self.frames += frames
         self.reads.append(len(frames))
 
-    def hearing(self, link: Link) -> None:
+    def receiving(self, link: Link) -> None:
         self.told.append("hearing")
 
     def lost(self, link: Link) -> None:

@@ -9,7 +9,7 @@ import pytest
 from raftos.consensus.base import Role
 from raftos.consensus.configuration import Add, Change, Configuration, Promote, Remove, Standing, encode
 from raftos.consensus.raft.guard import Rules
-from raftos.consensus.raft.membership import NEARLY_BYTES, NEARLY_ENTRIES
+from raftos.consensus.raft.membership import MAX_LAG_BYTES, MAX_LAG_ENTRIES
 from raftos.consensus.raft.messages import (
     Acknowledged,
     Append,
@@ -49,7 +49,7 @@ def test_learner_replicates_and_serves_but_does_not_vote() -> None:
     assert wire["a"].core.voters == ("a", "b", "c")
 
 
-def test_a_learner_counts_in_no_majority() -> None:
+def test_learner_does_not_count_towards_the_quorum() -> None:
     """With two of three voters isolated, the learner's copy does not commit an entry."""
     wire = grown()
     wire.isolate("b")
@@ -74,9 +74,9 @@ def test_learners_pre_vote_and_vote_do_not_count() -> None:
     wire.isolate("c")
     b = wire["b"]
     term = b.core.term
-    b.elections._due = wire.now
+    b.elections._election_deadline = wire.now
     wire.tick("b")
-    answer = PreVoteAnswer(term + 1, True, term, b.elections._question)
+    answer = PreVoteAnswer(term + 1, True, term, b.elections._pre_vote_id)
     b.received(wire.now, "d", b.core.links["d"], answer)
     assert b.core.term == term
     b.core.engine.campaign(wire.now)
@@ -108,7 +108,7 @@ def test_joining_member_is_promoted_once_it_has_caught_up() -> None:
 
 
 @pytest.mark.parametrize(
-    ("entries", "entry_bytes"), [(NEARLY_ENTRIES + 10, 10), (NEARLY_BYTES // 2**20 + 1, 2**20)]
+    ("entries", "entry_bytes"), [(MAX_LAG_ENTRIES + 10, 10), (MAX_LAG_BYTES // 2**20 + 1, 2**20)]
 )
 def test_a_joining_member_that_lags_stays_a_learner(entries: int, entry_bytes: int) -> None:
     """A voter that lags, by entry count or by bytes, would delay every write that needs its vote."""
@@ -123,8 +123,8 @@ def test_a_joining_member_that_lags_stays_a_learner(entries: int, entry_bytes: i
     lagged = False
     while True:
         matched = a.replication.matched("d")
-        lags = log.last_index - matched > NEARLY_ENTRIES or log.bytes_since(matched) > NEARLY_BYTES
-        lagged |= lags and a.replication.answers("d")
+        lags = log.last_index - matched > MAX_LAG_ENTRIES or log.bytes_since(matched) > MAX_LAG_BYTES
+        lagged |= lags and a.replication.is_responsive("d")
         wire.tick("a", after_s=TICK_S)
         if "d" in a.core.voters:
             break
@@ -142,7 +142,7 @@ def test_a_joining_member_that_needs_a_snapshot_stays_a_learner() -> None:
         wire.propose("a", f"value {number}")
         wire.deliver()
     wire.pass_time(0.2)
-    assert wire.trim("a") < NEARLY_ENTRIES
+    assert wire.trim("a") < MAX_LAG_ENTRIES
     wire.change("a", JOIN)
     wire.pass_time(1)
     assert wire["a"].core.learners == ("d",)
@@ -181,10 +181,10 @@ def test_removal_is_announced_only_once_committed() -> None:
     wire.isolate("b")
     wire.change("a", Remove("c"))
     wire.pass_time(0.3)
-    assert not wire["a"].core.is_gone("c")
+    assert not wire["a"].core.is_removed("c")
     wire.heal()
     wire.pass_time(0.5)
-    assert wire["a"].core.is_gone("c")
+    assert wire["a"].core.is_removed("c")
     assert wire["c"].core.expelled
 
 
@@ -260,7 +260,7 @@ def test_new_leader_rejects_changes_until_it_commits_in_its_term() -> None:
     wire.crash(new)
     wire.heal()
     wire.start(new)
-    wire[new].elections._due = wire.now
+    wire[new].elections._election_deadline = wire.now
     wire.tick(new)
     wire.deliver(lambda frame: isinstance(frame.message, PreVote | PreVoteAnswer | VoteRequest | VoteGranted))
     assert wire[new].core.is_leader
@@ -298,7 +298,7 @@ def test_follower_rejects_changes() -> None:
     assert isinstance(wire.ended[wire.change("b", JOIN)], NoQuorum)
 
 
-def test_the_configuration_in_force_survives_a_restart() -> None:
+def test_current_configuration_survives_a_restart() -> None:
     """PySyncObj finding 22: the initial configuration would vote until the change is applied again."""
     wire = grown(Standing.JOINING)
     wire.until(lambda: "d" in wire["a"].core.voters)
@@ -312,7 +312,7 @@ def test_the_configuration_in_force_survives_a_restart() -> None:
     assert len(wire.leaders()) == 1
 
 
-def test_learners_are_told_only_what_a_lone_voter_has_on_its_disk() -> None:
+def test_sole_voter_announces_only_durable_commits() -> None:
     """PySyncObj commits on a sole voter before the sync. If that fails, a learner could be ahead."""
     wire = Wire(1)
     wire.pass_time(1)
@@ -349,7 +349,7 @@ def test_the_cluster_grows_from_one_and_shrinks_to_one() -> None:
     assert wire.members["a"].requests == [request(each) for each in [*"bcde", "alone"]]
 
 
-def test_acknowledgements_of_a_removed_member_count_no_more() -> None:
+def test_acknowledgements_of_a_removed_member_do_not_count() -> None:
     """PySyncObj finding 20: a message from a node that was just removed made the tick raise."""
     wire = Wire()
     wire.elect("a")

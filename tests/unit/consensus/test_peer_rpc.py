@@ -26,14 +26,14 @@ class Pair:
         for frame in frames:
             message = messages.decode(frame)
             assert isinstance(message, Answered)
-            self.a.answered(message)
+            self.a.handle_response(message)
         return True
 
     def _to_b(self, _peer: str, generation: int, frames: list[bytes]) -> bool:
         for frame in frames:
             message = messages.decode(frame)
             assert isinstance(message, Asked)
-            self.b.asked("a", generation, message)
+            self.b.handle_request("a", generation, message)
         return True
 
     async def ask(self, body: bytes = b"how are you") -> bytes:
@@ -97,7 +97,7 @@ def test_cancellation_wins_over_a_simultaneous_response() -> None:
         questions = PeerRpc(lambda *_: True, _echo)
         asking = asyncio.create_task(questions.ask("b", 1, 0, b"", 600))
         await asyncio.sleep(0)
-        questions.answered(Answered(1, False, b"answer"))
+        questions.handle_response(Answered(1, False, b"answer"))
         asking.cancel()
         with pytest.raises(asyncio.CancelledError):
             await asking

@@ -106,6 +106,6 @@ def test_sent_commit_index_is_reset_when_it_may_be_lost() -> None:
     ]
     for end in ends:
         follower = replicating()
-        assert follower.told == 90
+        assert follower.sent_commit == 90
         end(follower)
-        assert follower.told == 0
+        assert follower.sent_commit == 0

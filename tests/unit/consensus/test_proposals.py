@@ -6,10 +6,10 @@ import pytest
 
 from raftos.consensus.raft.messages import Acknowledged, Append, ForwardAnswered, Forwarded, Outcome
 from raftos.consensus.raft.proposals import (
-    ENOUGH_REQUESTS,
     MAX_BATCH_BYTES,
     MAX_BATCH_REQUESTS,
     MAX_PENDING_BYTES,
+    MIN_PIPELINED_REQUESTS,
 )
 from raftos.errors import NoQuorum, OutcomeUnknown
 from tests.unit.consensus.wire import Frame, Wire, request, requests_of
@@ -62,13 +62,13 @@ def test_at_most_two_entries_are_in_flight() -> None:
     assert wire.members["a"].journal.last_index == before + 2
 
 
-@pytest.mark.parametrize("under_way", [3, ENOUGH_REQUESTS, 5 * ENOUGH_REQUESTS])
+@pytest.mark.parametrize("under_way", [3, MIN_PIPELINED_REQUESTS, 5 * MIN_PIPELINED_REQUESTS])
 def test_second_entry_waits_until_it_is_large_enough(under_way: int) -> None:
     wire = Wire()
     wire.elect("a")
     before = wire.members["a"].journal.last_index
     wire.propose("a", *["x"] * under_way)
-    enough = min(under_way, ENOUGH_REQUESTS)
+    enough = min(under_way, MIN_PIPELINED_REQUESTS)
     for _ in range(enough - 1):
         wire.propose("a", "x")
     assert wire.members["a"].journal.last_index == before + 1
@@ -100,7 +100,7 @@ def test_full_proposal_queue_rejects_with_no_quorum() -> None:
     assert set(wire.ended) == set(refused)
 
 
-def test_at_its_deadline_a_call_that_was_sent_is_unknown_and_one_that_was_not_is_refused() -> None:
+def test_timeout_is_outcome_unknown_if_sent_and_no_quorum_otherwise() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -167,7 +167,7 @@ def test_follower_has_at_most_four_forwards_in_flight() -> None:
     assert wire.members["a"].requests == [request(str(number)) for number in range(10)]
 
 
-def test_what_was_forwarded_to_a_lost_leader_is_sent_to_the_next_and_is_answered() -> None:
+def test_forwarded_write_is_retried_after_leader_change() -> None:
     wire = Wire()
     wire.elect("a")
     token = wire.propose("b", "x")

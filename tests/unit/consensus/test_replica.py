@@ -28,7 +28,7 @@ def test_write_through_any_member_is_replicated_to_all() -> None:
     assert [set(member.requests) for member in wire.members.values()] == [set(map(request, "abc"))] * 3
 
 
-def promised() -> tuple[Wire, object]:
+def write_awaiting_sync() -> tuple[Wire, object]:
     """Return a cluster and a write of leader a that waits for b's stalled disk, while c is isolated."""
     wire = Wire()
     wire.elect("a")
@@ -39,8 +39,8 @@ def promised() -> tuple[Wire, object]:
     return wire, write
 
 
-def test_a_follower_acknowledges_only_what_is_on_its_disk() -> None:
-    wire, write = promised()
+def test_follower_acknowledges_only_durable_entries() -> None:
+    wire, write = write_awaiting_sync()
     assert not wire.waiting(Acknowledged)
     assert write not in wire.ended
     wire.repair_disk("b")
@@ -50,7 +50,7 @@ def test_a_follower_acknowledges_only_what_is_on_its_disk() -> None:
 
 def test_held_acknowledgement_is_not_sent_on_a_new_link() -> None:
     """The leader restarts probing on a new link, and will ask again."""
-    wire, _ = promised()
+    wire, _ = write_awaiting_sync()
     wire.unlink("a", "b")
     wire.link("a", "b")
     wire.repair_disk("b")
@@ -59,7 +59,7 @@ def test_held_acknowledgement_is_not_sent_on_a_new_link() -> None:
     assert wire.members["b"].requests == [request("x")]
 
 
-def test_a_leader_counts_itself_only_as_far_as_its_own_disk() -> None:
+def test_leader_counts_itself_only_for_durable_entries() -> None:
     """The write stays uncommitted until the leader has synced it, even if both followers have."""
     wire = Wire()
     wire.elect("a")
@@ -90,7 +90,7 @@ def test_unhealthy_leader_steps_down() -> None:
     wire = Wire()
     wire.elect("a")
     write = wire.propose("a", "x")
-    wire["a"].troubled(wire.now, "disk full")
+    wire["a"].set_trouble(wire.now, "disk full")
     wire.step("a")
     wire.pass_time(2)
     assert wire.leaders() in (["b"], ["c"])
@@ -111,17 +111,17 @@ def test_leader_with_a_stalled_disk_steps_down_after_an_election_timeout() -> No
 def test_unhealthy_single_member_rejects_writes_until_it_recovers() -> None:
     wire = Wire(1)
     wire.until(lambda: bool(wire.leaders()))
-    wire["a"].troubled(wire.now, "disk full")
+    wire["a"].set_trouble(wire.now, "disk full")
     token = wire.propose("a", "x", within_s=0.5)
     wire.pass_time(1)
     assert isinstance(wire.ended[token], NoQuorum)
-    wire["a"].troubled(wire.now, None)
+    wire["a"].set_trouble(wire.now, None)
     again = wire.propose("a", "x")
     wire.pass_time(0.1)
     assert wire.ended[again] == [request("x")]
 
 
-def test_a_message_of_an_older_link_and_an_answer_of_a_stranger_are_dropped() -> None:
+def test_messages_from_old_links_and_responses_from_non_members_are_dropped() -> None:
     wire = Wire()
     wire.elect("a")
     core = wire["b"].core
@@ -222,7 +222,7 @@ def test_followers_stop_sending_requests_to_a_leader_that_stepped_down() -> None
     """The leader's last heartbeat is recent, but its rejection starts an election immediately."""
     wire = Wire()
     wire.elect("a")
-    wire["a"].troubled(wire.now, "disk full")
+    wire["a"].set_trouble(wire.now, "disk full")
     wire.step("a")
     write, read = wire.propose("b", "x"), wire.read("c")
     wire.deliver()
@@ -254,7 +254,7 @@ def test_failed_transfer_pauses_writes_for_at_most_a_second() -> None:
     assert wire.ended[write] == [request("x")]
 
 
-def test_a_transfer_makes_the_target_lead_and_loses_no_write() -> None:
+def test_transfer_makes_the_target_leader_and_loses_no_write() -> None:
     wire = Wire()
     wire.elect("a")
     before = wire.propose("a", "before")
@@ -370,7 +370,7 @@ def test_stalled_disk_does_not_accumulate_held_messages() -> None:
 
 
 def test_sync_releases_only_acknowledgements_of_the_entries_it_wrote() -> None:
-    wire, _ = promised()
+    wire, _ = write_awaiting_sync()
     under_way, written = wire.members["b"].begin_write(), wire.members["b"].journal.last_index
     wire.propose("a", "y")
     wire.deliver()

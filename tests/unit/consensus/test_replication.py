@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftos.consensus.raft.core import Timings
 from raftos.consensus.raft.messages import Acknowledged, Append
-from raftos.consensus.raft.replication import NOTICE_S
+from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S
 from tests.unit.consensus.wire import Wire
 
 
@@ -44,7 +44,7 @@ def test_commit_index_is_piggybacked_on_the_next_entry() -> None:
     wire = elected()
     commit(wire)
     assert appends_to(wire, "b") == []
-    assert wire["a"].replication.has_news
+    assert wire["a"].replication.has_unannounced_commit
     wire.propose("a", "y")
     [append] = appends_to(wire, "b")
     assert append.entries
@@ -55,10 +55,10 @@ def test_commit_index_is_piggybacked_on_the_next_entry() -> None:
 def test_commit_index_is_sent_alone_after_a_delay() -> None:
     wire = elected()
     commit(wire)
-    wire.now += 2 * NOTICE_S
+    wire.now += 2 * COMMIT_NOTICE_DELAY_S
     wire.step("a")
     assert [append.entries for append in appends_to(wire, "b")] == [[]]
-    assert not wire["a"].replication.has_news
+    assert not wire["a"].replication.has_unannounced_commit
     wire.deliver()
     assert knows(wire, "b")
 
@@ -216,7 +216,7 @@ def test_follower_with_a_full_window_gets_the_commit_index_once_it_responds() ->
     write = wire.propose("a", "x" * 3_000)
     wire.deliver()
     assert write in wire.ended
-    wire.now += 2 * NOTICE_S
+    wire.now += 2 * COMMIT_NOTICE_DELAY_S
     wire.step("a")
     assert appends_to(wire, "b") == []
     wire.heal()
@@ -257,7 +257,7 @@ def test_follower_sync_needs_a_step_only_if_a_committed_entry_waited() -> None:
     wire.deliver()
     wire.propose("a", "y")
     wire.deliver()
-    wire.now += 2 * NOTICE_S
+    wire.now += 2 * COMMIT_NOTICE_DELAY_S
     wire.step("a")
     wire.deliver()
     assert sync(wire, "b")
@@ -277,10 +277,10 @@ def test_only_followers_without_clients_batch_their_applies():
     wire.read("c")
     wire.pass_time(0.15)
     for _ in range(4):
-        wire.tick("a", after_s=NOTICE_S / 10)
+        wire.tick("a", after_s=COMMIT_NOTICE_DELAY_S / 10)
         commit(wire)
     leader, idle, busy = (wire.members[name].applied_index for name in "abc")
     assert (idle, busy) == (leader - 3, leader - 1)
     wire.isolate("a")
-    wire.tick("b", after_s=NOTICE_S)
+    wire.tick("b", after_s=COMMIT_NOTICE_DELAY_S)
     assert wire.members["b"].applied_index == busy

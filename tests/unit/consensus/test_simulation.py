@@ -83,7 +83,7 @@ def test_a_handful_of_seeds_shows_no_violation() -> None:
 
 
 @pytest.mark.nightly
-def test_a_seed_has_one_trace_whoever_runs_it_and_how() -> None:
+def test_seed_produces_the_same_trace_in_any_process() -> None:
     """The trace depends neither on the number of processes nor on the caller's PYTHONHASHSEED."""
     runs = [
         simulation("--seeds", "3", "--jobs", jobs, hash_seed=hash_seed).stdout

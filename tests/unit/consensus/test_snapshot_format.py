@@ -150,7 +150,7 @@ def test_misplaced_records_are_detected(how: str) -> None:
 
 def forged(kind: int, raw_bytes: int, packed: bytes) -> bytes:
     """Build a file whose first record has valid checksums but the given, invalid contents."""
-    start, seed = format._start(header_of(len(RAW)))
+    start, seed = format._encode_start(header_of(len(RAW)))
     return start + format._record(kind, 0, raw_bytes, packed, seed)
 
 
@@ -178,7 +178,7 @@ def test_invalid_record_with_valid_checksums_is_rejected(what: str) -> None:
 
 def test_digest_is_verified() -> None:
     """The digest is the last defence against a forged chunk."""
-    start, seed = format._start(header_of(len(RAW)))
+    start, seed = format._encode_start(header_of(len(RAW)))
     chunk = format._record(format.CHUNK, 0, 130, lz4.frame.compress(RAW[::-1]), seed)
     [*_, trailer] = parts_of(written(RAW))
     with pytest.raises(CorruptSnapshot, match="does not match its header"):
@@ -240,8 +240,8 @@ def test_size_limits_apply_when_writing(changes: dict[str, object]) -> None:
 
 def test_header_with_invalid_utf8_is_rejected() -> None:
     """The header's checksum is valid."""
-    preamble, seed = format._checked(format._PREAMBLE.pack(format._MAGIC, format.FORMAT))
+    preamble, seed = format._with_checksum(format._PREAMBLE.pack(format._MAGIC, format.FORMAT))
     payload = msgspec.msgpack.encode(header_of(40, version="abc")).replace(b"abc", b"\xff\xff\xff")
-    head, _ = format._checked(len(payload).to_bytes(4, "little") + payload, seed)
+    head, _ = format._with_checksum(len(payload).to_bytes(4, "little") + payload, seed)
     with pytest.raises(CorruptSnapshot, match="header is invalid"):
         Decoder(io.BytesIO(preamble + head))

@@ -209,7 +209,7 @@ def test_snapshot_failure_after_the_caller_timed_out_does_not_stop_the_member(tm
             member.snapshots.write = full  # type: ignore[method-assign,assignment]
             with pytest.raises(NotReady, match="timed out"):
                 await member.driver.snapshot(time.monotonic())
-            await member.until(lambda: failed and not member.driver._snapshot_manager._making)
+            await member.until(lambda: failed and not member.driver._snapshot_manager._creating)
             assert not member.driver.failed.done()
             await member.write(1)
 
@@ -258,7 +258,7 @@ class SynchronousIo:
             value = error
         done(value)
 
-    def exchange(self, path: Path, stored: Stored) -> None:
+    def restore_state(self, path: Path, stored: Stored) -> None:
         self._machine.replace(path)
         header = stored.header
         self._replica.install(0.0, header.index, header.term, header.configuration, self._machine.time_ms)
@@ -340,7 +340,7 @@ def test_repeated_installs_respect_the_retention_count(tmp_path: Path) -> None:
     """The follower may never create a snapshot of its own, so its disk would otherwise fill up."""
     with following(tmp_path / "a") as (parts, manager, _):
         for count in (10, 20, 30, 40):
-            manager._arrived(received(parts, tmp_path / f"{count}", count))
+            manager._on_downloaded(received(parts, tmp_path / f"{count}", count))
         assert parts.machine.applied_index == 41
         assert [stored.header.index for stored in parts.snapshots.all()] == [41, 31]
 
@@ -357,7 +357,7 @@ def test_snapshot_of_an_incompatible_version_is_not_installed(
         [file] = test_startup.giver(tmp_path / "b", **changes).iterdir()
         incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
         incoming.write(0, file.read_bytes())
-        manager._arrived(incoming.complete())
+        manager._on_downloaded(incoming.complete())
         assert (parts.machine.applied_index, parts.journal.last_index) == (0, 1)
         assert not (parts.machine.folder / "incoming.sqlite3").exists()
         assert manager.snapshot_transfer._fetch is None
@@ -370,7 +370,7 @@ def test_old_log_is_deleted_once_the_install_is_durable(tmp_path: Path) -> None:
         for _ in range(4):
             test_startup.fill(parts, 8)
     with following(tmp_path / "a") as (parts, manager, world):
-        manager._arrived(received(parts, tmp_path / "b", 50))
+        manager._on_downloaded(received(parts, tmp_path / "b", 50))
         manager.tick()
         assert not world.removed, "a crash may yet bring the old log back"
         write = parts.journal.take()
@@ -389,7 +389,7 @@ def test_extracted_state_is_deleted_if_no_longer_needed(tmp_path: Path) -> None:
         stored = received(parts, tmp_path / "b", 30)
         path = manager._extract(stored)
         manager._replica.core.engine.installed(stored.header.index)
-        manager._extracted(stored, path)
+        manager._install(stored, path)
         assert not path.exists()
         assert parts.machine.applied_index == 0
 
@@ -408,13 +408,13 @@ def test_failed_extraction_is_reported_and_retried(tmp_path: Path, monkeypatch: 
         monkeypatch.setattr(
             "raftos.consensus.snapshots.manager.extract", failing(StartupError("free some space"))
         )
-        manager._arrived(stored)
+        manager._on_downloaded(stored)
         results = manager.trouble
         assert results == "the leader's snapshot cannot be installed: free some space"
         assert manager.snapshot_transfer._not_before == RETRY_S
         assert parts.snapshots.newest == stored
         monkeypatch.undo()
-        manager._arrived(stored)
+        manager._on_downloaded(stored)
         assert (manager.trouble, parts.machine.applied_index) == (None, 31)
 
 
@@ -423,7 +423,7 @@ def test_snapshot_damaged_after_download_is_discarded(
 ) -> None:
     with following(tmp_path / "a") as (parts, manager, _):
         monkeypatch.setattr("raftos.consensus.snapshots.manager.extract", failing(CorruptSnapshot("damaged")))
-        manager._arrived(received(parts, tmp_path / "b", 30))
+        manager._on_downloaded(received(parts, tmp_path / "b", 30))
         assert parts.snapshots.newest is None
 
 
@@ -433,7 +433,7 @@ def test_failed_install_shows_in_status_and_rejects_reads(tmp_path: Path) -> Non
         driver = Driver(config(tmp_path, others=["m2"]), (bytes(32),), parts)
         await driver.start()
         header = Header("test", 30, 1, b"", 0, 0, b"", 1, 1, "", 0)
-        driver._snapshot_manager._defer(Stored("", header, 1), NotReady("free some space"))
+        driver._snapshot_manager._on_extract_failed(Stored("", header, 1), NotReady("free some space"))
         assert driver.status().trouble == "the leader's snapshot cannot be installed: free some space"
         with pytest.raises(NotReady, match="cannot be installed"):
             await driver.read_barrier(time.monotonic() + 5)
@@ -517,9 +517,9 @@ def test_log_is_not_compacted_before_the_state_is_durable(
             test_startup.fill(parts, 8)
         with monkeypatch.context() as patched:
             patched.setattr(parts.machine, "sync", lambda: 1)
-            manager._make()
+            manager._create()
             assert (parts.journal.first_index, world.removed) == (1, [])
-        manager._forget()
+        manager._compact()
         assert parts.journal.first_index > 1
 
 
@@ -527,12 +527,12 @@ def test_log_is_not_compacted_beyond_the_newest_snapshot(tmp_path: Path) -> None
     """Even if the state is durable further, followers need the log to continue from the snapshot."""
     with trimming(tmp_path / "a") as (parts, manager, _):
         test_startup.fill(parts, 8)
-        manager._make()
+        manager._create()
         made = parts.snapshots.newest
         assert made is not None
         for _ in range(4):
             test_startup.fill(parts, 8)
-        manager._forget()
+        manager._compact()
         assert parts.journal.first_index <= made.header.index + 1
 
 
@@ -540,13 +540,13 @@ def test_log_after_a_snapshot_being_served_is_retained(tmp_path: Path) -> None:
     """Otherwise the follower would need another snapshot right after installing this one."""
     with trimming(tmp_path / "a") as (parts, manager, _):
         test_startup.fill(parts, 8)
-        manager._make()
+        manager._create()
         fetched = parts.snapshots.newest
         assert fetched is not None
         manager.received("b", 1, SnapshotWanted(fetched.header.index, fetched.header.term, 0))
         for _ in range(4):
             test_startup.fill(parts, 8)
-        manager._make()
+        manager._create()
         assert parts.snapshots.newest != fetched
         assert parts.journal.first_index <= fetched.header.index + 1
 
@@ -557,7 +557,7 @@ def test_snapshot_records_term_and_configuration_at_its_index(tmp_path: Path) ->
         test_startup.fill(parts, 5, term=1)
     with following(tmp_path / "a") as (parts, manager, _):
         parts.journal.append(encode(Configuration.of("abcd")), 7, 2)
-        manager._make()
+        manager._create()
         newest = parts.snapshots.newest
         assert newest is not None
         assert (newest.header.index, newest.header.term, newest.header.configuration) == (6, 1, b"")
@@ -567,7 +567,7 @@ def test_installed_snapshot_is_offered_to_others(tmp_path: Path) -> None:
     """If this member becomes leader, no older snapshot covers the start of its log."""
     with following(tmp_path / "a") as (parts, manager, world):
         stored = received(parts, tmp_path / "b", 20)
-        manager._arrived(stored)
+        manager._on_downloaded(stored)
         assert world._replica.core.snapshot == (21, 1, stored.size_bytes)
 
 
@@ -575,7 +575,7 @@ def test_compacted_log_without_a_snapshot_triggers_one(tmp_path: Path) -> None:
     """Without a snapshot, a follower that needs the compacted entries could not catch up."""
     with following(tmp_path / "a") as (parts, manager, _):
         stored = received(parts, tmp_path / "b", 20)
-        manager._arrived(stored)
+        manager._on_downloaded(stored)
         parts.snapshots.discard(stored.name)
         manager.tick()
         assert parts.snapshots.newest is not None

@@ -14,7 +14,7 @@ from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWante
 from raftos.consensus.snapshots import Header, SnapshotStore, Stored, transfer
 from raftos.consensus.snapshots.transfer import (
     BURST_S,
-    PIECES_UNDER_WAY,
+    MAX_PIECES_IN_FLIGHT,
     SERVING_S,
     STALLED_S,
     SnapshotTransfer,
@@ -88,13 +88,13 @@ class Pair:
         """Deliver the follower's requests to the leader, and return the leader's responses."""
         for message in self.follower.taken()[:count]:
             assert isinstance(message, SnapshotWanted)
-            self.leader.courier.wanted(self.now, "follower", 1, message)
+            self.leader.courier.serve_piece(self.now, "follower", 1, message)
         return self.leader.taken()
 
     def bring(self, pieces: list[Message], peer: str = "leader", generation: int = 1) -> None:
         for piece in pieces:
             assert isinstance(piece, SnapshotPiece)
-            self.follower.courier.piece(self.now, peer, generation, piece)
+            self.follower.courier.receive_piece(self.now, peer, generation, piece)
 
     def carry(self) -> int:
         """Exchange messages until none are left, and return the number of pieces transferred."""
@@ -127,7 +127,7 @@ def test_snapshot_arrives_complete_and_durable(pair: Pair) -> None:
 
 def test_pieces_in_flight_are_limited(pair: Pair) -> None:
     pair.offer()
-    assert len(pair.follower.sent) == PIECES_UNDER_WAY
+    assert len(pair.follower.sent) == MAX_PIECES_IN_FLIGHT
 
 
 def test_download_is_rate_limited(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -149,7 +149,7 @@ def test_download_is_rate_limited(pair: Pair, monkeypatch: pytest.MonkeyPatch) -
 def test_repeated_offer_requests_no_piece_twice(pair: Pair) -> None:
     pair.offer()
     pair.offer()
-    assert len(pair.follower.sent) == PIECES_UNDER_WAY
+    assert len(pair.follower.sent) == MAX_PIECES_IN_FLIGHT
 
 
 def test_download_resumes_on_a_new_link(pair: Pair) -> None:
@@ -159,8 +159,8 @@ def test_download_resumes_on_a_new_link(pair: Pair) -> None:
     pair.offer(generation=2)
     first = pair.follower.sent[0]
     assert isinstance(first, SnapshotWanted)
-    assert first.offset == PIECES_UNDER_WAY * PIECE_BYTES
-    left = -(-pair.stored.size_bytes // PIECE_BYTES) - PIECES_UNDER_WAY
+    assert first.offset == MAX_PIECES_IN_FLIGHT * PIECE_BYTES
+    left = -(-pair.stored.size_bytes // PIECE_BYTES) - MAX_PIECES_IN_FLIGHT
     count = 0
     while pieces := pair.ask():
         count += len(pieces)
@@ -365,7 +365,7 @@ def test_reading_a_deleted_snapshot_does_not_discard_another(pair: Pair) -> None
     pair.leader.is_busy = True
     pair.ask()
     newer = pair.leader.store.write(header(95), [RAW])
-    pair.leader.courier.wanted(pair.now, "follower", 1, SnapshotWanted(95, 3, 0))
+    pair.leader.courier.serve_piece(pair.now, "follower", 1, SnapshotWanted(95, 3, 0))
     pair.leader.store.keep(1)
     pair.leader.is_busy = False
     pair.leader._work(lambda: None, lambda _: None)
@@ -500,7 +500,7 @@ def test_busy_leader_serves_repeated_requests_once(pair: Pair) -> None:
     pair.leader.is_busy = False
     pair.leader._work(lambda: None, lambda _: None)
     pieces = pair.leader.taken()
-    assert len(pieces) == PIECES_UNDER_WAY
+    assert len(pieces) == MAX_PIECES_IN_FLIGHT
     pair.bring(pieces)
     pair.carry()
     assert pair.follower.arrived
@@ -510,5 +510,5 @@ def test_oldest_served_snapshot_limits_compaction(pair: Pair) -> None:
     pair.offer()
     pair.bring(pair.ask())
     pair.leader.store.write(header(95), [RAW])
-    pair.leader.courier.wanted(pair.now, "other", 1, SnapshotWanted(95, 3, 0))
+    pair.leader.courier.serve_piece(pair.now, "other", 1, SnapshotWanted(95, 3, 0))
     assert pair.leader.courier.needed_index() == 90

@@ -229,7 +229,7 @@ def test_empty_member_starts_from_a_restored_snapshot(tmp_path: Path) -> None:
         assert parts.journal.term == 7, "a term that was used is not used again"
 
 
-def test_a_snapshot_of_what_the_journal_has_changes_nothing(tmp_path: Path) -> None:
+def test_snapshot_that_matches_the_log_changes_nothing(tmp_path: Path) -> None:
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
         snapshot(parts, tmp_path / "a")
@@ -331,7 +331,7 @@ def config(folder: Path) -> Config:
     )
 
 
-def test_a_sole_voter_keeps_its_log_and_remembers_whom_it_dropped(tmp_path: Path) -> None:
+def test_quorum_recovery_keeps_the_log_and_removes_the_other_members(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     with opened(folder) as parts:
         fill(parts, 5)

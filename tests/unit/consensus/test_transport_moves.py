@@ -65,7 +65,7 @@ def test_each_side_advertises_its_address(run: Run) -> None:
     async def scenario() -> None:
         async with linked_pair() as (a, b):
             assert b.moves == [("a", a.transport.address)]
-            assert b.transport._peers.get("a") == a.transport.address == a.transport.told_address
+            assert b.transport._peers.get("a") == a.transport.address == a.transport.advertised_address
             assert a.moves == [], "it was dialled where it says it is"
 
     run(scenario())
@@ -83,14 +83,14 @@ def test_advertised_address_can_differ_from_the_listen_address(run: Run) -> None
             everywhere = Member("c", {"b": b.transport.address}, listen_address="0.0.0.0:0")
             async with started(everywhere):
                 await everywhere.until_told(1)
-                assert everywhere.transport.told_address == ""
+                assert everywhere.transport.advertised_address == ""
                 assert len(b.moves) == 1
 
     run(scenario())
 
 
 @pytest.mark.parametrize("mover", ["a", "b"])
-def test_a_member_that_came_back_elsewhere_is_found(run: Run, mover: str) -> None:
+def test_member_that_restarted_at_a_new_address_is_reconnected(run: Run, mover: str) -> None:
     """Whichever member moved dials the other, which then learns the new address."""
 
     async def scenario() -> None:
@@ -300,11 +300,11 @@ def test_both_sides_learn_the_peers_feature_level(run: Run) -> None:
             async with started(a):
                 await a.until_told(1)
                 await b.until_told(1)
-                assert (a.transport.level("b"), a.transport._links.standing("b").about.build) == (
+                assert (a.transport.level("b"), a.transport._links.open_link("b").about.build) == (
                     9,
                     "raftos 9.0",
                 )
-                assert (b.transport.level("a"), b.transport._links.standing("a").about.build) == (LEVEL, "")
+                assert (b.transport.level("a"), b.transport._links.open_link("a").about.build) == (LEVEL, "")
             await b.until_told(2)
             assert b.transport.level("a") is None
 

@@ -56,7 +56,7 @@ def test_unauthenticated_ids_are_logged_as_unknown(run: Run) -> None:
                 async with stranger_at(b) as stranger:
                     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
                         await stranger.authenticate(f"claimed-{number}", b"guess" * 8)
-            assert len(b.transport._links._complaints) == 1
+            assert len(b.transport._links._logged_at) == 1
             assert not b.transport._links.generations
 
     with structlog.testing.capture_logs() as logs:

@@ -37,7 +37,7 @@ async def meeting(b: Member, a_tls: Links | None, through: str = "") -> AsyncIte
             yield a
 
 
-def careless(links: Links) -> Links:
+def without_verification(links: Links) -> Links:
     """Disable certificate verification on the TLS contexts, and return them."""
     for context in links:
         context.verify_mode = ssl.CERT_NONE
@@ -54,7 +54,7 @@ class Eavesdropper:
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         host, port = self.leads_to.split(":")
-        own = careless(Certificates([b"an eavesdropper's".ljust(32)]).links)
+        own = without_verification(Certificates([b"an eavesdropper's".ljust(32)]).links)
         far_reader, far_writer = await asyncio.open_connection(host, int(port), ssl=own.dialling)
         for source, target in ((reader, far_writer), (far_reader, writer)):
             self.tasks.append(asyncio.create_task(self._pass_on(source, target)))
@@ -75,11 +75,16 @@ def test_man_in_the_middle_reads_nothing(run: Run, defended: bool) -> None:
     """Without certificate verification, relaying the handshake would expose every frame."""
 
     async def scenario() -> None:
-        links = Certificates([SECRET]).links if defended else careless(Certificates([SECRET]).links)
+        links = (
+            Certificates([SECRET]).links if defended else without_verification(Certificates([SECRET]).links)
+        )
         b = member("b", {"a": NOWHERE}, links)
         between = Eavesdropper("")
         server = await asyncio.start_server(
-            between.accept, "127.0.0.1", 0, ssl=careless(Certificates([b"e" * 32]).links).accepting
+            between.accept,
+            "127.0.0.1",
+            0,
+            ssl=without_verification(Certificates([b"e" * 32]).links).accepting,
         )
         host, port = server.sockets[0].getsockname()
         async with started(b):

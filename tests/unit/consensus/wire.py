@@ -304,7 +304,7 @@ class Wire:
 
     def elect(self, name: str) -> None:
         """Make `name` the leader, with its first entry committed and known everywhere."""
-        self[name].elections._due = self.now
+        self[name].elections._election_deadline = self.now
         self.tick(name)
         self.deliver()
         self.pass_time(0.15)

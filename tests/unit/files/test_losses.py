@@ -165,7 +165,7 @@ def test_chunk_counts_as_lacking_while_it_is_fetched_for_its_new_group(tmp_path)
 
 
 def test_repair_backs_off_and_logs_once(tmp_path, monkeypatch):
-    monkeypatch.setattr(keeping, "AGAIN_S", 0.01)
+    monkeypatch.setattr(keeping, "RETRY_S", 0.01)
 
     async def scenario(api, fs):
         backoffs = api.files.repair._backoffs

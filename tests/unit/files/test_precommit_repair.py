@@ -14,7 +14,7 @@ from raftos.files.store import Store
 from raftos.member.member import Member
 
 
-class Others:
+class FakePeers:
     """Fake peers: one serves a chunk, and another stores it."""
 
     def __init__(self, content: bytes) -> None:
@@ -31,7 +31,7 @@ class Others:
 def test_copy_does_not_wait_for_the_buffers_of_member_transfers(tmp_path: Path) -> None:
     """The peers may be waiting for this member in the same way, which would deadlock."""
     content = b"c" * CHUNK_BYTES
-    others = Others(content)
+    others = FakePeers(content)
 
     async def run() -> None:
         store = Store(tmp_path, 0)

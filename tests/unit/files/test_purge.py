@@ -8,7 +8,7 @@ from raftos.chunks.content import name_of
 from raftos.errors import InvalidInput
 from raftos.files import verify
 from raftos.rpc.chunks import VERIFY, VerifyFiles
-from tests.unit.chunks.test_disk import flip, made
+from tests.unit.chunks.test_disk import flip, random_bytes
 from tests.unit.files.test_losses import run
 from tests.unit.files.test_transfers import until
 
@@ -16,7 +16,7 @@ from tests.unit.files.test_transfers import until
 def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
     async def scenario(api, fs):
         api.files.gc._spared_until_s = time.time() + 3600
-        unknown, contents = b"of a newer state", [b"small", made(300_000)]
+        unknown, contents = b"of a newer state", [b"small", random_bytes(300_000)]
         await api.files.store.keep_small([(name_of(unknown), unknown)])
         api.files.gc.release([name_of(unknown)])
         for content in contents:
@@ -34,7 +34,7 @@ def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
 
 def test_purge_that_a_crash_interrupted_is_resumed_at_startup(tmp_path):
     async def scenario(api, fs):
-        gc, content = api.files.gc, made(300_000)
+        gc, content = api.files.gc, random_bytes(300_000)
         gc._spared_until_s = time.time() + 3600
         await fs.put("/f", content)
         await gc.stop()
@@ -56,10 +56,10 @@ def test_deep_check_names_the_damaged_file(tmp_path, monkeypatch):
 
     async def scenario(_api, fs):
         await fs.put_many([(f"/{number}", b"%d" % number) for number in range(7)])
-        await fs.put("/large", made(300_000))
+        await fs.put("/large", random_bytes(300_000))
         found = await fs.fsck(deep=True)
         assert (found.clean, found.verified) == (True, 8)
-        flip(next(tmp_path.rglob(name_of(made(300_000)).hex())), 5)
+        flip(next(tmp_path.rglob(name_of(random_bytes(300_000)).hex())), 5)
         assert (await fs.fsck()).clean
         found = await fs.fsck(deep=True)
         assert (found.clean, found.damaged) == (False, 1)

@@ -46,7 +46,7 @@ class Disks:
         await self._answer(member)
         self.stored[member] |= {name for name, _ in chunks}
 
-    def spreading(self) -> QuorumWriter:
+    def quorum_writer(self) -> QuorumWriter:
         return QuorumWriter(cast("Groups", self), cast("Peers", self))
 
 
@@ -61,7 +61,7 @@ def test_slow_holder_and_its_substitute_may_finish_together(monkeypatch: pytest.
             await everybody.wait()
 
         disks = Disks(answer)
-        await disks.spreading().keep_small(0, [b"content"])
+        await disks.quorum_writer().keep_small(0, [b"content"])
         assert all(disks.stored.values())
 
     asyncio.run(run())
@@ -72,7 +72,7 @@ def test_local_disk_failure_falls_back_to_other_holders() -> None:
     async def run() -> None:
         disks = Disks(lambda _member: asyncio.sleep(0))
         disks.failing.add(OWN)
-        assert not await disks.spreading().is_new(0, b"name")
-        assert await disks.spreading().lacking(0, [b"name"]) == {b"name"}
+        assert not await disks.quorum_writer().is_new(0, b"name")
+        assert await disks.quorum_writer().lacking(0, [b"name"]) == {b"name"}
 
     asyncio.run(run())

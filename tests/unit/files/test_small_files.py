@@ -68,9 +68,9 @@ def test_resting_group_with_new_chunks_delays_member_removal(tmp_path, monkeypat
         group = await group_of(api, b"x")
         await until(lambda: worker.sizes.get(group) and not worker._busy)
         monkeypatch.setattr(repair, "REST_S", 600)
-        worker.look_through([group])
+        worker.check_all([group])
         await until(lambda: not worker.lacking)
-        worker.look_at([group])
+        worker.check_new([group])
         worker.hold(worker.held)  # The placement has changed.
         assert api.member.report_store().lacking == {group: 1}
         worker._release(group)

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Outlet, StreamAnswer
+from raftos.api.http.responses import Outlet, StreamResponse
 from raftos.gateways.etcd import watch as watching
 from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.auth.access import AccessService
@@ -21,7 +21,7 @@ from raftos.node import etcd
 from raftos.rpc.cluster import Alarm
 from raftos.security import keys
 from raftos.security.throttle import AuthThrottle
-from raftos.state.dedup import REFUSED_AFTER_MS
+from raftos.state.dedup import REJECT_AFTER_MS
 from raftos.state.domains.access import RevokeToken
 from tests.unit.api.harness import TOKEN, Api, run
 from tests.unit.api.test_roles import agreed, token_of
@@ -33,7 +33,7 @@ def gateway_of(api: Api, name: str = "n1", *, is_open: bool = False) -> Gateway:
     return Gateway(member, access, AuthThrottle(), "http://127.0.0.1:1", is_open=is_open)
 
 
-def asked(path: str, body: Any, bearer: str = "") -> Request:
+def make_request(path: str, body: Any, bearer: str = "") -> Request:
     headers = {b"authorization": bearer.encode()} if bearer else {}
     return Request("POST", path, headers=headers, body=msgspec.json.encode(body), remote="10.0.0.9")
 
@@ -43,7 +43,7 @@ def test_wrong_password_is_counted(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
         wrong = {"name": "ann", "password": "wrong"}
-        assert (await gateway.answer(asked("/v3/auth/authenticate", wrong))).status == 400
+        assert (await gateway.answer(make_request("/v3/auth/authenticate", wrong))).status == 400
         assert gateway.refusals.counts["credential"] == 1
 
     run(tmp_path, scenario)
@@ -55,10 +55,10 @@ def test_expired_token_does_not_block_member_list_or_login(tmp_path: Path) -> No
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
         ended = str(keys.mint(keys.PLAIN))
-        assert (await gateway.answer(asked("/v3/kv/range", {"key": "YQ=="}, ended))).status == 401
-        listed = await gateway.answer(asked("/v3/cluster/member/list", {}, ended))
+        assert (await gateway.answer(make_request("/v3/kv/range", {"key": "YQ=="}, ended))).status == 401
+        listed = await gateway.answer(make_request("/v3/cluster/member/list", {}, ended))
         assert b"clientURLs" in listed.body
-        refused = await gateway.answer(asked("/v3/auth/authenticate", {"name": "ann"}, ended))
+        refused = await gateway.answer(make_request("/v3/auth/authenticate", {"name": "ann"}, ended))
         assert b"authentication failed" in refused.body
 
     run(tmp_path, scenario)
@@ -68,7 +68,7 @@ def test_login_at_an_open_listener_gets_etcds_error(tmp_path: Path) -> None:
     """Clients recognize this code, and continue without logging in."""
 
     async def scenario(api: Api) -> None:
-        request = asked("/v3/auth/authenticate", {"name": "ann", "password": "x"})
+        request = make_request("/v3/auth/authenticate", {"name": "ann", "password": "x"})
         request.headers[b"host"] = b"127.0.0.1:2379"
         refused = await gateway_of(api, is_open=True).answer(request)
         assert (refused.status, msgspec.json.decode(refused.body)["code"]) == (412, 9)
@@ -80,9 +80,9 @@ def text(value: bytes) -> str:
     return base64.b64encode(value).decode()
 
 
-async def told(gateway: Gateway, path: str, body: Any) -> Any:
+async def call_ok(gateway: Gateway, path: str, body: Any) -> Any:
     """Send a request as the administrator, assert that it succeeds, and return the decoded response."""
-    answer = await gateway.answer(asked(path, body, f"Bearer {TOKEN}"))
+    answer = await gateway.answer(make_request(path, body, f"Bearer {TOKEN}"))
     assert answer.status == 200, answer.body
     return msgspec.json.decode(answer.body)
 
@@ -93,10 +93,12 @@ def test_camel_case_and_null_fields_are_accepted(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
         for key in (b"a", b"b"):
-            await told(gateway, "/v3/kv/put", {"key": text(key), "lease": None})
+            await call_ok(gateway, "/v3/kv/put", {"key": text(key), "lease": None})
         compare = {"key": text(b"a"), "target": "CREATE", "result": "LESS", "createRevision": "3"}
         step = {"requestDeleteRange": {"key": text(b"a"), "rangeEnd": text(b"c"), "prevKv": True}}
-        done = await told(gateway, "/v3/kv/txn", {"compare": [compare], "success": [step], "failure": None})
+        done = await call_ok(
+            gateway, "/v3/kv/txn", {"compare": [compare], "success": [step], "failure": None}
+        )
         assert done["responses"][0]["response_delete_range"]["deleted"] == "2"
 
     run(tmp_path, scenario)
@@ -106,8 +108,8 @@ def test_write_succeeds_with_stale_cluster_time(tmp_path: Path) -> None:
     """A restarted member has the time of its last entry, so its first request id has expired."""
 
     async def scenario(api: Api) -> None:
-        api.consensus.behind_ms = REFUSED_AFTER_MS + 60_000
-        await told(gateway_of(api), "/v3/kv/put", {"key": text(b"a")})
+        api.consensus.behind_ms = REJECT_AFTER_MS + 60_000
+        await call_ok(gateway_of(api), "/v3/kv/put", {"key": text(b"a")})
 
     run(tmp_path, scenario)
 
@@ -117,13 +119,13 @@ def test_serializable_reads_wait_for_the_first_catch_up(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.cluster.cut("id-n2")
-        await told(gateway_of(api), "/v3/kv/put", {"key": text(b"leader")})
+        await call_ok(gateway_of(api), "/v3/kv/put", {"key": text(b"leader")})
         late, read = gateway_of(api, "n2"), {"key": text(b"leader"), "serializable": True}
-        assert (await late.answer(asked("/v3/kv/range", read, f"Bearer {TOKEN}"))).status == 503
+        assert (await late.answer(make_request("/v3/kv/range", read, f"Bearer {TOKEN}"))).status == 503
         api.cluster.heal("id-n2")
-        assert (await told(late, "/v3/kv/range", read))["count"] == "1"
+        assert (await call_ok(late, "/v3/kv/range", read))["count"] == "1"
         api.cluster.cut("id-n2")
-        assert (await told(late, "/v3/kv/range", read))["count"] == "1"
+        assert (await call_ok(late, "/v3/kv/range", read))["count"] == "1"
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
@@ -135,10 +137,10 @@ def test_background_tasks_survive_a_full_beacon_table(tmp_path: Path) -> None:
         for number in range(MAX_BEACONS):
             api.member.beacons.announce(f"room {number % 100}", str(number), "", 60_000)
         gateway = gateway_of(api)
-        chores = asyncio.create_task(etcd._do_chores(api.member, gateway))
+        chores = asyncio.create_task(etcd._maintain(api.member, gateway))
         await asyncio.sleep(0.05)
         assert not chores.done()
-        assert (await told(gateway, "/v3/cluster/member/list", {}))["members"][0]["name"] == "n1"
+        assert (await call_ok(gateway, "/v3/cluster/member/list", {}))["members"][0]["name"] == "n1"
         chores.cancel()
 
     run(tmp_path, scenario)
@@ -148,14 +150,14 @@ def test_lease_ttl_decreases_without_writes(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
-        await told(gateway, "/v3/lease/grant", {"ID": 7, "TTL": 60})
+        await call_ok(gateway, "/v3/lease/grant", {"ID": 7, "TTL": 60})
         api.consensus.behind_ms = -50_000
-        assert int((await told(gateway, "/v3/lease/timetolive", {"ID": 7}))["TTL"]) <= 10
+        assert int((await call_ok(gateway, "/v3/lease/timetolive", {"ID": 7}))["TTL"]) <= 10
 
     run(tmp_path, scenario)
 
 
-class Heard(Outlet):
+class RecordingOutlet(Outlet):
     """An outlet that records everything written to it."""
 
     backlog_bytes = 0
@@ -176,12 +178,12 @@ def test_watch_ends_when_its_login_is_revoked(tmp_path: Path) -> None:
         gateway = gateway_of(api)
         bearer = await token_of(api, "viewer")
         key = base64.b64encode(b"a").decode()
-        watch = await gateway.answer(asked("/v3/watch", {"create_request": {"key": key}}, bearer))
-        assert isinstance(watch, StreamAnswer)
+        watch = await gateway.answer(make_request("/v3/watch", {"create_request": {"key": key}}, bearer))
+        assert isinstance(watch, StreamResponse)
         await agreed(api, RevokeToken(bearer.split("_")[2]))
-        put = asked("/v3/kv/put", {"key": key, "value": key}, f"Bearer {TOKEN}")
+        put = make_request("/v3/kv/put", {"key": key, "value": key}, f"Bearer {TOKEN}")
         assert (await gateway.answer(put)).status == 200
-        outlet = Heard()
+        outlet = RecordingOutlet()
         await watch.run(outlet)
         assert b'"created":true' in outlet.data
         assert b"events" not in outlet.data
@@ -189,11 +191,13 @@ def test_watch_ends_when_its_login_is_revoked(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-async def watched(gateway: Gateway, wanted: Any, meanwhile: Callable[[], Awaitable[object]]) -> list[Any]:
+async def watch_during(
+    gateway: Gateway, wanted: Any, meanwhile: Callable[[], Awaitable[object]]
+) -> list[Any]:
     """Watch as the administrator while `meanwhile` runs, and return the messages received."""
-    answer = await gateway.answer(asked("/v3/watch", {"create_request": wanted}, f"Bearer {TOKEN}"))
-    assert isinstance(answer, StreamAnswer), answer.body
-    outlet = Heard()
+    answer = await gateway.answer(make_request("/v3/watch", {"create_request": wanted}, f"Bearer {TOKEN}"))
+    assert isinstance(answer, StreamResponse), answer.body
+    outlet = RecordingOutlet()
     watch = asyncio.create_task(cast("Coroutine[Any, Any, None]", answer.run(outlet)))
     await meanwhile()
     watch.cancel()
@@ -212,10 +216,10 @@ def test_watch_gets_progress_notifications_while_other_keys_change(
 
         async def write() -> None:
             for _ in range(20):
-                await told(gateway, "/v3/kv/put", {"key": text(b"other")})
+                await call_ok(gateway, "/v3/kv/put", {"key": text(b"other")})
                 await asyncio.sleep(0.01)
 
-        _, *progress = await watched(gateway, {"key": text(b"mine"), "progress_notify": True}, write)
+        _, *progress = await watch_during(gateway, {"key": text(b"mine"), "progress_notify": True}, write)
         assert progress
         assert all("events" not in each and int(each["header"]["revision"]) > 1 for each in progress)
 
@@ -228,12 +232,12 @@ def test_watch_accepts_an_empty_key_and_cancels_an_empty_range(tmp_path: Path) -
         gateway = gateway_of(api)
 
         async def write() -> None:
-            await told(gateway, "/v3/kv/put", {"key": text(b"a")})
+            await call_ok(gateway, "/v3/kv/put", {"key": text(b"a")})
             await asyncio.sleep(0.05)
 
-        _, change = await watched(gateway, {"range_end": text(b"\0")}, write)
+        _, change = await watch_during(gateway, {"range_end": text(b"\0")}, write)
         assert change["events"][0]["kv"]["key"] == text(b"a")
-        [refused] = await watched(gateway, {"key": text(b"b"), "range_end": text(b"a")}, write)
+        [refused] = await watch_during(gateway, {"key": text(b"b"), "range_end": text(b"a")}, write)
         assert refused["canceled"]
         assert refused["cancel_reason"] == "mvcc: watcher range is empty"
 
@@ -251,7 +255,7 @@ def test_a_stream_is_served_or_rejected_as_a_whole(tmp_path: Path) -> None:
             ("lease/keepalive", b"[" * 100_000, 400, 0),
             ("watch", b'{"create_request": {}}{"progress_request": {}}', 400, 0),
         ):
-            request = asked(f"/v3/{route}", {}, TOKEN)
+            request = make_request(f"/v3/{route}", {}, TOKEN)
             request.body = body
             answer = await gateway.answer(request)
             assert (answer.status, answer.body.count(b'"result"')) == (status, results)
@@ -263,9 +267,11 @@ def test_only_alarms_that_etcd_knows_are_listed(tmp_path: Path, monkeypatch: pyt
     async def scenario(api: Api) -> None:
         gateway, path = gateway_of(api), "/v3/maintenance/alarm"
         monkeypatch.setattr(api.member, "alarms", lambda: [Alarm("NOSPACE", ""), Alarm("LAGGING", "", "n1")])
-        [member] = (await told(gateway, "/v3/cluster/member/list", {}))["members"]
-        assert await told(gateway, path, {}) == {"alarms": [{"memberID": member["ID"], "alarm": "NOSPACE"}]}
-        assert await told(gateway, path, {"alarm": "CORRUPT"}) == {}
-        assert (await gateway.answer(asked(path, {"action": "DEACTIVATE"}, TOKEN))).status == 400
+        [member] = (await call_ok(gateway, "/v3/cluster/member/list", {}))["members"]
+        assert await call_ok(gateway, path, {}) == {
+            "alarms": [{"memberID": member["ID"], "alarm": "NOSPACE"}]
+        }
+        assert await call_ok(gateway, path, {"alarm": "CORRUPT"}) == {}
+        assert (await gateway.answer(make_request(path, {"action": "DEACTIVATE"}, TOKEN))).status == 400
 
     run(tmp_path, scenario)

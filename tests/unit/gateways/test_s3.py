@@ -58,7 +58,7 @@ class Served:
             # No planner runs in this test, so assign the placement groups by hand.
             places = [Placing(group, 0, ("id-n1",)) for group in range(GROUPS)]
             commands = [Place(tuple(places[at : at + MAX_PLACED])) for at in range(0, GROUPS, MAX_PLACED)]
-            self.api.cluster.agree([encode_request(new_request_id(1), command) for command in commands], 1)
+            self.api.cluster.commit([encode_request(new_request_id(1), command) for command in commands], 1)
             self._ready.set()
             await self._stop.wait()
 

@@ -32,7 +32,7 @@ def signed(signer: Any, path: str, headers: dict[str, str] | None = None) -> Req
     return Request("GET", url.path, url.query, lines)
 
 
-def judge(request: Request, secret: str = KEYS.secret_key) -> sigv4.Claim:
+def verify(request: Request, secret: str = KEYS.secret_key) -> sigv4.Claim:
     pairs = sigv4.pairs_in(request.query)
     claim = sigv4.read(request, dict(pairs))
     sigv4.check(request, pairs, claim, ["another", secret])
@@ -48,7 +48,7 @@ def test_botocore_signature_is_accepted_and_tampering_rejected(path: str) -> Non
         S3SigV4QueryAuth(KEYS, "s3", "eu-north-1", expires=60),
     ):
         request = signed(signer, path, {"x-amz-meta-a": "1   2"})
-        claim = judge(request)
+        claim = verify(request)
         assert claim.access_key == "RAFTOSA"
         sigv4.check_time(claim, time.time())
         for change in ({"method": "PUT"}, {"path": "/c"}, {"query": request.query + "&y=1"}):
@@ -56,18 +56,18 @@ def test_botocore_signature_is_accepted_and_tampering_rejected(path: str) -> Non
             for name, value in change.items():
                 setattr(other, name, value)
             with pytest.raises(S3Error, match="does not match this request"):
-                judge(other)
+                verify(other)
         with pytest.raises(S3Error):
-            judge(request, "wrong")
+            verify(request, "wrong")
         request.headers[b"x-amz-copy-source"] = b"/other/secret"
         with pytest.raises(S3Error, match="has to be signed"):
-            judge(request)
+            verify(request)
 
 
 def test_signature_expires() -> None:
     """A header signature is valid within 15 minutes, and a presigned URL for its stated lifetime."""
-    claim = judge(signed(S3SigV4Auth(KEYS, "s3", "x"), "/"))
-    address = judge(signed(S3SigV4QueryAuth(KEYS, "s3", "x", expires=60), "/"))
+    claim = verify(signed(S3SigV4Auth(KEYS, "s3", "x"), "/"))
+    address = verify(signed(S3SigV4QueryAuth(KEYS, "s3", "x", expires=60), "/"))
     now = time.time()
     for each, late_s in ((claim, 16 * 60), (claim, -16 * 60), (address, 70)):
         with pytest.raises(S3Error) as refused:

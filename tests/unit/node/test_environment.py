@@ -80,7 +80,7 @@ def test_zone_label_reaches_file_placement(tmp_path, monkeypatch):
 
 def test_configured_names_survive_a_start(tmp_path):
     folder = member(tmp_path)
-    assert folder.addressed(msgspec.structs.replace(folder.config(), names=("x",))).names == ("x",)
+    assert folder.update_addresses(msgspec.structs.replace(folder.config(), names=("x",))).names == ("x",)
 
 
 def test_dns_forms_include_the_cluster_domain():

@@ -35,7 +35,7 @@ def run(*arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
     )
 
 
-def written(directory: Path, config: Config) -> str:
+def write_config(directory: Path, config: Config) -> str:
     file = directory / "member.json"
     file.write_bytes(msgspec.json.encode(config))
     return str(file)
@@ -76,7 +76,7 @@ def test_missing_or_invalid_configuration_is_invalid_input(
 def test_recovery_needs_data_and_the_name_of_the_cluster(tmp_path: Path) -> None:
     """The name confirms that the operator knows which cluster may lose writes."""
     config = configured(tmp_path)
-    file = written(tmp_path, config)
+    file = write_config(tmp_path, config)
     empty = run("recover", "--config", file, "--yes", "test")
     assert (empty.returncode, "nothing to recover" in empty.stderr) == (2, True)
     assert not Path(config.data_dir).exists()
@@ -171,7 +171,7 @@ def test_inspect_prints_the_header_and_detects_damage(file: Path) -> None:
 def test_restore_creates_the_new_clusters_snapshot(tmp_path: Path, file: Path) -> None:
     """The restored snapshot has the new cluster's id, and the voters from the configuration."""
     config = configured(tmp_path)
-    done = run("snapshot", "restore", str(file), "--config", written(tmp_path, config))
+    done = run("snapshot", "restore", str(file), "--config", write_config(tmp_path, config))
     assert done.returncode == 0, done.stderr
     folder = Path(config.data_dir)
     assert {each.name for each in folder.iterdir()} == {"identity.json", "snapshots"}
@@ -181,7 +181,7 @@ def test_restore_creates_the_new_clusters_snapshot(tmp_path: Path, file: Path) -
     assert (newest.header.index, newest.header.term, newest.header.revision) == (1, 3, 2)
     assert decode(newest.header.configuration).voters == ("m1",)
     store.close()
-    again = run("snapshot", "restore", str(file), "--config", written(tmp_path, config))
+    again = run("snapshot", "restore", str(file), "--config", write_config(tmp_path, config))
     assert again.returncode == 2
     assert "not empty" in again.stderr
 

@@ -67,7 +67,7 @@ def test_cluster_found_through_the_service_prevents_bootstrap() -> None:
     assert isinstance(decide(seed("a"), {"10.0.0.4:4001": UNREACHABLE, **answers}), Wait)
 
 
-class Machines:
+class Hosts:
     """Three simulated hosts that start, stop and lose their disks at random."""
 
     def __init__(self, chance: random.Random) -> None:
@@ -119,7 +119,7 @@ class Machines:
 def test_no_bootstrap_while_a_disk_has_another_clusters_data() -> None:
     """200 random histories of 400 steps, with stops, unreachable hosts and lost disks."""
     for number in range(200):
-        machines = Machines(random.Random(number))
+        machines = Hosts(random.Random(number))
         for _ in range(400):
             machines.turn()
         assert machines.begun
@@ -145,7 +145,7 @@ def member(folder: Path) -> Folder:
     """Create the directory of a member that has run."""
     made = Folder(start(folder))
     own = Voter(made.own_id(), "a", "a:4002", "https://a:4001")
-    made.settle("main", "c1", (own,), joined=False)
+    made.save_membership("main", "c1", (own,), joined=False)
     for name in MEMBERSHIP:
         part = folder / "data" / name
         part.parent.mkdir(exist_ok=True)
@@ -156,9 +156,9 @@ def member(folder: Path) -> Folder:
 def test_restart_updates_addresses_and_keeps_the_identity(tmp_path: Path) -> None:
     before = member(tmp_path).config()
     assert before is not None
-    updated = Folder(start(tmp_path, advertise="z:5001", listen="10.0.0.7:5001", tasks=False)).addressed(
-        before
-    )
+    updated = Folder(
+        start(tmp_path, advertise="z:5001", listen="10.0.0.7:5001", tasks=False)
+    ).update_addresses(before)
     assert (updated.member_id, updated.cluster_id, updated.tasks) == (before.member_id, "c1", False)
     assert (updated.api_address, updated.peer_address) == ("10.0.0.7:5001", "10.0.0.7:5002")
     assert (updated.told_endpoint, updated.told_peer_address) == ("https://z:5001", "z:5002")

@@ -28,19 +28,19 @@ class Cluster(Feeder):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         enabled(self.machine)
-        self.board = SchedulerCache()
+        self.cache = SchedulerCache()
         self._reader = self.machine.reader()
         self.machine.on_events(self._follow)
 
     def _follow(self, batches: Sequence[EventBatch]) -> None:
         for each in batches:
-            for name in self.board.follow(each):
+            for name in self.cache.follow(each):
                 _, agent = self._reader.at_once(partial(found, name=name))
-                self.board.forget(name) if agent is None else self.board.know(agent)
-            while self.board.cancelled:
-                number = self.board.cancelled.pop()
+                self.cache.forget(name) if agent is None else self.cache.update_agent(agent)
+            while self.cache.cancelled:
+                number = self.cache.cancelled.pop()
                 if self._reader.at_once(partial(is_ending, submission=number))[1]:
-                    self.board.hold(number)
+                    self.cache.hold(number)
 
     def node(self, name: str, cores: int = 2) -> None:
         self.ok(agents.Register(1, f"id-{name}", name, capacity={"cpu": cores * tasks.CORE}))
@@ -50,8 +50,8 @@ class Cluster(Feeder):
 
     def round(self) -> dict[str, list[str]]:
         """Run one placement round, and return the tasks that each node may start."""
-        self.board.release_due(self.now_ms)
-        assignments = placement.plan(self.board, self.now_ms)
+        self.cache.release_due(self.now_ms)
+        assignments = placement.plan(self.cache, self.now_ms)
         if assignments:
             self.ok(tasks.Assign(1, tuple(assignments)))
         return {each.node: [name_of(task) for task in each.tasks] for each in assignments if each.start}
@@ -62,7 +62,7 @@ class Cluster(Feeder):
     def agents(self) -> HeartbeatTracker:
         """Create a heartbeat tracker for a leader of term 1."""
         return HeartbeatTracker(
-            self.board,
+            self.cache,
             1,
             leading_s=0.0,
             down_after_ms=DOWN_AFTER_MS,

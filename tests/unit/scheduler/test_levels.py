@@ -22,7 +22,7 @@ def test_task_waits_for_an_upgrade_without_blocking_others(cluster):
     sync(cluster, leader)
     new, plain = cluster.submit(NEEDS_LEVEL_3), cluster.submit()
     assert cluster.round() == {"a": [plain]}
-    [(_, reason)] = placement.explain(cluster.board, cluster.now_ms + 2000)
+    [(_, reason)] = placement.explain(cluster.cache, cluster.now_ms + 2000)
     assert "level 3; upgrade a" in reason
     sync(cluster, leader, 3)
     assert cluster.round() == {"a": [new]}

@@ -20,13 +20,13 @@ from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.queries import show
-from raftos_cli.bench.fake_agents import Act, Actor, succeed
+from raftos_cli.bench.fake_agents import Actor, OnStart, succeed
 from tests.unit.api.harness import Api, run
 
 
 @asynccontextmanager
-async def acting(
-    api: Api, *names: str, act: Act = succeed, cores: int = 2, beside: bool = False
+async def fake_agents(
+    api: Api, *names: str, act: OnStart = succeed, cores: int = 2, beside: bool = False
 ) -> AsyncIterator[list[Actor]]:
     """Run fake agents against the first member, and unless `beside`, all members' background jobs."""
     for member in api.members.values():
@@ -45,7 +45,7 @@ async def acting(
         Actor(say, About(name, capacity=capacity, labels={"zone": name[-1]}), act, wait_ms=100)
         for name in names
     ]
-    running = [asyncio.create_task(actor.live()) for actor in actors]
+    running = [asyncio.create_task(actor.run()) for actor in actors]
     try:
         yield actors
     finally:
@@ -89,7 +89,7 @@ def state_of(api: Api, name: str) -> Any:
 def test_tasks_run_once_each_and_spread_over_nodes(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", "a2") as actors:
+        async with fake_agents(api, "a1", "a2") as actors:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=50)))["id"]
             await until(lambda: state_of(api, name).state == "succeeded")
             ran = [key for actor in actors for key in actor.ran]
@@ -103,12 +103,12 @@ def test_tasks_of_a_silent_node_run_elsewhere(tmp_path: Path) -> None:
     """The task is requeued only after `down_after_ms`, and the returning node is told to stop it."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", act=keep_running) as [first]:
+        async with fake_agents(api, "a1", act=keep_running) as [first]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
             await until(lambda: bool(first.ran))
             first.is_silent = True
             silent_s = time.monotonic()
-            async with acting(api, "a2", beside=True) as [second]:
+            async with fake_agents(api, "a2", beside=True) as [second]:
                 await until(lambda: state_of(api, name).state == "succeeded")
                 assert time.monotonic() - silent_s > api.member.config.down_after_ms / 1000
                 assert list(second.ran) == [(name, 2)]
@@ -124,7 +124,7 @@ def test_a_cancelled_task_is_stopped_where_it_runs(tmp_path: Path) -> None:
     """The stop order reaches the node during its long poll."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", act=keep_running) as [actor]:
+        async with fake_agents(api, "a1", act=keep_running) as [actor]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
             await until(lambda: bool(actor.ran))
             await submitted(api, tasks.Cancel(name))
@@ -138,7 +138,7 @@ def test_scheduling_continues_after_a_leader_change(tmp_path: Path) -> None:
     """Running attempts continue, and pending tasks are placed."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", act=keep_running) as [actor]:
+        async with fake_agents(api, "a1", act=keep_running) as [actor]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=3)))["id"]
             await until(
                 lambda: len(actor.ran) >= 2
@@ -158,10 +158,10 @@ def test_unplaceable_task_reports_the_closest_node(tmp_path: Path) -> None:
     """The task runs as soon as a large enough node joins."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1"):
+        async with fake_agents(api, "a1"):
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",), needs={"cpu": 64_000}))))["id"]
             await until(lambda: state_of(api, name).waits_for == "64 cores; a1 is closest with 2 cores")
-            async with acting(api, "a2", beside=True, cores=64):
+            async with fake_agents(api, "a2", beside=True, cores=64):
                 await until(lambda: state_of(api, name).state == "succeeded")
 
     run(tmp_path, scenario)
@@ -173,7 +173,7 @@ def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
     calls = tuple(Errand(str(n), "processes", b"", "") for n in range(agent_relay.MAX_QUEUED_CALLS + 1))
 
     async def scenario(api):
-        async with acting(api):
+        async with fake_agents(api):
             relay = api.member.agent_relay
             relay.notify([("a", Told(errands=(calls[0], *calls)))])
             for expected in (calls[:-1], ()):

@@ -6,7 +6,7 @@ from itertools import chain
 
 from raftos.rpc.agents import MAX_HELD
 from raftos.scheduler import placement, stealing
-from raftos.scheduler.cache import FAILED_STARTS, REST_MS
+from raftos.scheduler.cache import FAILED_STARTS, NODE_BACKOFF_MS
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import Ending, Spec, task_of
 from tests.unit.scheduler.planned import Cluster
@@ -27,7 +27,7 @@ def test_a_node_is_given_its_share_in_one_round(cluster: Cluster) -> None:
     for number in range(10):
         cluster.node(f"n{number}", cores=20)
     cluster.submit(count=100)
-    placed = placement.plan(cluster.board, cluster.now_ms, most=50)
+    placed = placement.plan(cluster.cache, cluster.now_ms, most=50)
     assert [len(each.tasks) for each in placed] == [10] * 5
 
 
@@ -87,7 +87,7 @@ def test_node_backs_off_after_consecutive_failed_starts(cluster: Cluster) -> Non
     for name in names:
         cluster.end("bad", name, started=False, reason="its disk is full")
     assert cluster.round() == {}
-    cluster.now_ms += REST_MS
+    cluster.now_ms += NODE_BACKOFF_MS
     assert len(cluster.round()["bad"]) == FAILED_STARTS
 
 
@@ -97,10 +97,10 @@ def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster
     name = cluster.submit(count=100)
     cluster.round()
     first = task_of(f"{name}.1")
-    cluster.board.took(first, 30)
+    cluster.cache.record_duration(first, 30)
     assert len(cluster.round()["n1"]) == 2 * placement.AHEAD_MS // 30 - 2
     cluster.end("n1", f"{name}.9", started=False)
-    cluster.board.took(first, 10_000)
+    cluster.cache.record_duration(first, 10_000)
     assert cluster.round() == {}
     found = cluster.ask(tasks.Show(f"{name}.9"))
     assert (found.state, found.attempts) == ("pending", [])
@@ -111,9 +111,9 @@ def test_tasks_queued_on_a_full_node_are_stolen_by_an_idle_one(cluster: Cluster)
     name = cluster.submit(count=4)
     assert cluster.round() == {"n1": [f"{name}.1", f"{name}.2"]}
     assert cluster.ask(tasks.Show(name)).states == {"running": 2, "assigned": 2}
-    assert stealing.plan(cluster.board, cluster.now_ms) == []
+    assert stealing.plan(cluster.cache, cluster.now_ms) == []
     cluster.node("n2", cores=1)
-    stolen = stealing.plan(cluster.board, cluster.now_ms)
+    stolen = stealing.plan(cluster.cache, cluster.now_ms)
     assert stolen == [(task_of(f"{name}.4"), 1)]
     cluster.ok(tasks.Recall(1, tuple(stolen)))
     assert cluster.round() == {"n2": [f"{name}.4"]}
@@ -125,7 +125,7 @@ def test_drained_node_gets_no_tasks_and_returns_unstarted_ones(cluster: Cluster)
     name = cluster.submit(count=3)
     cluster.round()
     cluster.ok(agents.Drain("n1"))
-    assert stealing.plan(cluster.board, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
+    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
     cluster.end("n1", f"{name}.1", exit_code=0)
     assert cluster.round() == {}
 
@@ -145,7 +145,7 @@ def test_node_gets_no_more_tasks_than_a_heartbeat_can_list(cluster: Cluster) -> 
         cluster.submit(Spec(("true",), needs={"cpu": needs}), count=1_000)
     while any(cluster.round().values()):
         pass
-    assert len(cluster.board.nodes["n1"].tasks) == placement.MOST_HELD < MAX_HELD
+    assert len(cluster.cache.nodes["n1"].tasks) == placement.MAX_TASKS_PER_NODE < MAX_HELD
 
 
 def test_no_node_is_reserved_for_a_group_at_its_parallel_limit(cluster: Cluster) -> None:
@@ -166,9 +166,9 @@ def test_unplaceable_task_does_not_prevent_stealing(cluster: Cluster) -> None:
     cluster.submit(Spec(("true",), needs={"gpu": 1}))
     cluster.node("n2", cores=1)
     assert cluster.round() == {}
-    assert stealing.plan(cluster.board, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
+    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
     cluster.submit(Spec(("true",), where={"node": "n2"}))
-    assert stealing.plan(cluster.board, cluster.now_ms) == []
+    assert stealing.plan(cluster.cache, cluster.now_ms) == []
 
 
 def test_reappearing_resource_still_counts_as_used(cluster: Cluster) -> None:
@@ -189,7 +189,7 @@ def test_demand_queue_compacts_removed_submissions(cluster: Cluster) -> None:
     cluster.submit()
     for _ in range(50):
         cluster.ok(tasks.Cancel(cluster.submit()))
-    [line] = cluster.board.lines.values()
+    [line] = cluster.cache.demand_queues.values()
     assert len(line.order) < 25
 
 
@@ -239,7 +239,7 @@ def test_oversized_group_is_explained_and_reserves_no_node(cluster: Cluster) -> 
     cluster.now_ms += placement.RESERVE_AFTER_MS
     cluster.submit(count=2)
     why = (int(group), "capacity for 3 tasks together; there is capacity for 2")
-    assert placement.explain(cluster.board, cluster.now_ms) == [why]
+    assert placement.explain(cluster.cache, cluster.now_ms) == [why]
     assert len(cluster.round()) == 2
 
 
@@ -251,7 +251,7 @@ def test_task_that_ended_with_its_group_is_not_placed_again(cluster: Cluster) ->
     first, second = (task_of(f"{name}.{number}") for number in (1, 2))
     endings = (Ending("n1", first, 1, started=False), Ending("n1", second, 1, 1))
     cluster.ok(tasks.Finish(endings))
-    assert placement.plan(cluster.board, cluster.now_ms) == []
+    assert placement.plan(cluster.cache, cluster.now_ms) == []
 
 
 def test_task_that_no_longer_fits_its_node_is_recalled(cluster: Cluster) -> None:
@@ -260,7 +260,7 @@ def test_task_that_no_longer_fits_its_node_is_recalled(cluster: Cluster) -> None
     name = cluster.submit(Spec(("true",), needs={"gpu": 1}), count=2)
     cluster.round()
     cluster.ok(agents.Register(1, "id-n1", "n1", capacity={"cpu": 8_000}))
-    assert stealing.plan(cluster.board, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
+    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
 
 
 def test_a_retry_does_not_wait_for_another_node(cluster: Cluster) -> None:
@@ -302,7 +302,7 @@ def test_a_round_does_not_look_at_every_queued_submission(cluster, monkeypatch):
     monkeypatch.setattr(placement, "MAX_PLACED", 10)
     names = [cluster.submit() for _ in range(60)]
     cluster.node("n1", cores=5)
-    queues = cluster.board.queues = Counting(cluster.board.queues)
-    started, *_ = placement.plan(cluster.board, cluster.now_ms)
+    queues = cluster.cache.queues = Counting(cluster.cache.queues)
+    started, *_ = placement.plan(cluster.cache, cluster.now_ms)
     assert list(started.tasks) == [task_of(name) for name in names[:5]]
     assert queues.lookups < 30

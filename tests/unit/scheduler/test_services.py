@@ -20,7 +20,7 @@ from raftos.state.domains.services import Autoscale, PutService, Route, ServiceS
 from raftos.state.domains.tasks import ASSIGNED, STOPPING
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
-from tests.unit.state.test_tasks import refusal
+from tests.unit.state.test_tasks import rejection_code
 
 
 class World:
@@ -127,7 +127,7 @@ def test_crash_loop_backs_off(world):
     final = world.run(100)[-1]
     assert (final.state, final.failure.reason) == ("degraded", "exit code 1")
     assert 6 <= final.failure.count <= 8
-    assert refusal(world.state, tasks.Retry(final.failure.task)) == "conflict"
+    assert rejection_code(world.state, tasks.Retry(final.failure.task)) == "conflict"
 
 
 def test_ten_versions_are_kept_including_the_last_healthy_one(world):
@@ -148,13 +148,13 @@ def test_host_belongs_to_its_first_owner(world):
 
     world.state.do(PutUser("first", "user"), PutUser("second", "user"))
     world.state.ok(routed("web", "first", "app.example"))
-    assert refusal(world.state, routed("login", "second", "app.example/login")) == "denied"
-    assert refusal(world.state, routed("web", "second", "other.example")) == "denied"
-    assert refusal(world.state, routed("copy", "first", "app.example/")) == "conflict"
+    assert rejection_code(world.state, routed("login", "second", "app.example/login")) == "denied"
+    assert rejection_code(world.state, routed("web", "second", "other.example")) == "denied"
+    assert rejection_code(world.state, routed("copy", "first", "app.example/")) == "conflict"
     by_task = msgspec.structs.replace(
         routed("web", "first", "a"), origin=Origin("user:first", "user", "task:1")
     )
-    assert refusal(world.state, by_task) == "denied"
+    assert rejection_code(world.state, by_task) == "denied"
     world.state.ok(services.RemoveService("web"))
     world.state.ok(routed("login", "second", "app.example/login"))
 

@@ -17,7 +17,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from raftos.api.cookies import Sessions
+from raftos.api.cookies import BrowserLogins
 from raftos.api.http import codec
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import JSON, MSGPACK
@@ -85,14 +85,14 @@ HEADERS = st.dictionaries(
 @given(HEADERS)
 def test_arbitrary_headers_cause_no_fault(headers: dict[bytes, bytes]) -> None:
     with suppress(RaftosError):
-        Sessions(tls=False).token_of(Request(headers=headers))
+        BrowserLogins(tls=False).token_of(Request(headers=headers))
 
 
 BODIES: list[Callable[[bytes], Any]] = [
     lambda raw: codec.typed(codec.decode_object(raw), LogIn),
     lambda raw: codec.typed(codec.decode_object(raw), Enter),
-    lambda raw: codec.unpacked(raw, LogIn),
-    lambda raw: codec.unpacked(raw, Enter),
+    lambda raw: codec.decode_msgpack(raw, LogIn),
+    lambda raw: codec.decode_msgpack(raw, Enter),
     lambda raw: batch._read(raw, JSON),
     lambda raw: batch._read(raw, MSGPACK),
     lambda raw: codec.typed(codec.parameters(raw.decode("latin-1")), LogIn, from_text=True),

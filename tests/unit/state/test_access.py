@@ -29,7 +29,7 @@ def level(feeder: Feeder) -> None:
     enabled(feeder.machine)
 
 
-def refusal(feeder: Feeder, command: Command) -> str:
+def rejection_code(feeder: Feeder, command: Command) -> str:
     """Apply a command that must be rejected, and return the error code."""
     [result] = feeder.do(command)
     assert isinstance(result, Rejected), result
@@ -45,10 +45,10 @@ def test_token_is_valid_until_revoked_or_expired(feeder: Feeder) -> None:
     feeder.ok(CreateToken("a", HASH, "backup", "viewer"))
     feeder.ok(CreateToken("b", HASH, "guest", "user", ttl_ms=1_000))
     assert tokens(feeder)["b"] == Token("b", "guest", "user", feeder.now_ms + 1_000, None)
-    assert refusal(feeder, CreateToken("a", HASH, "again", "admin")) == "conflict"
+    assert rejection_code(feeder, CreateToken("a", HASH, "again", "admin")) == "conflict"
     changes = feeder.machine.tallies[access.CHANGES]
     feeder.ok(RevokeToken("a"))
-    assert refusal(feeder, RevokeToken("a")) == "not_found"
+    assert rejection_code(feeder, RevokeToken("a")) == "not_found"
     assert feeder.due(feeder.now_ms + 999) == []
     feeder.now_ms += 1_000
     [expire] = feeder.due()
@@ -64,11 +64,11 @@ def test_token_uses_are_counted_once_per_host(feeder: Feeder) -> None:
     for by in ("m1", "m2", "m1"):
         feeder.ok(Use("a", by))
     assert tokens(feeder)["a"].uses_left == 0
-    assert refusal(feeder, Use("a", "m3")) == "denied"
-    assert refusal(feeder, Use("b", "m1")) == "denied"
+    assert rejection_code(feeder, Use("a", "m3")) == "denied"
+    assert rejection_code(feeder, Use("b", "m1")) == "denied"
     feeder.ok(CreateToken("b", HASH, "join", "member", ttl_ms=5))
     feeder.now_ms += 5
-    assert refusal(feeder, Use("b", "m1")) == "denied"
+    assert rejection_code(feeder, Use("b", "m1")) == "denied"
 
 
 def test_login_follows_its_users_current_role(feeder: Feeder) -> None:
@@ -78,13 +78,13 @@ def test_login_follows_its_users_current_role(feeder: Feeder) -> None:
         "role": "admin",
         "has_password": True,
     }
-    assert refusal(feeder, CreateToken("a", HASH, "ann", user="bob")) == "not_found"
+    assert rejection_code(feeder, CreateToken("a", HASH, "ann", user="bob")) == "not_found"
     feeder.ok(CreateToken("a", HASH, "ann", user="ann"))
     feeder.ok(PutUser("ann", "viewer"))
     assert tokens(feeder)["a"].role == "viewer"
     assert feeder.ask(access.ListUsers()).items == [User("ann", "viewer", has_password=True)]
     feeder.ok(RemoveUser("ann"))
-    assert refusal(feeder, RemoveUser("ann")) == "not_found"
+    assert rejection_code(feeder, RemoveUser("ann")) == "not_found"
     assert tokens(feeder) == {}
 
 
@@ -125,7 +125,7 @@ def test_derived_token_ends_with_its_parent(feeder: Feeder) -> None:
     feeder.ok(DeriveToken("deep", HASH, "d5", 5_000))
     feeder.ok(RevokeToken("a"))
     assert tokens(feeder) == {}
-    assert refusal(feeder, DeriveToken("late", HASH, "a", 5_000)) == "denied"
+    assert rejection_code(feeder, DeriveToken("late", HASH, "a", 5_000)) == "denied"
 
 
 def test_revoke_agent_deletes_only_that_agents_token(feeder: Feeder) -> None:

@@ -25,7 +25,7 @@ TEXTS = st.sampled_from(["hello", "hello there", "bye", "Hello again"])
 SEQUENCES = st.integers(1, 8)
 
 
-class Said(msgspec.Struct):
+class ModelMessage(msgspec.Struct):
     """The model of a message; `revision` is that of its post, and orders messages across rooms."""
 
     sender: str
@@ -43,7 +43,7 @@ class Room(msgspec.Struct):
     keep_ms: int | None
     archived: bool = False
     last: int = 0
-    messages: dict[int, Said] = {}
+    messages: dict[int, ModelMessage] = {}
     markers: dict[str, int] = {}
 
     def surplus(self, now_ms: int, before: int) -> list[int]:
@@ -108,7 +108,7 @@ class ChatModel(RuleBasedStateMachine):
         answer = self.send(Post(room, sender, text, reply_to), expected_code)
         if answer and known:
             known.last += 1
-            message = Said(sender, text, self.feeder.now_ms, self.revision, reply_to)
+            message = ModelMessage(sender, text, self.feeder.now_ms, self.revision, reply_to)
             known.messages[known.last] = message
             assert answer == {"room": room, "sequence": known.last, "revision": self.revision}
 

@@ -8,7 +8,7 @@ from datetime import datetime
 
 import pytest
 
-from raftos.state.clock import DIFFERENCE_MS, MOST_NOTED
+from raftos.state.clock import DIFFERENCE_MS, MAX_OFFSETS
 from raftos.state.command import Command, decode_result, encode_entry, encode_request
 from raftos.state.domains import chat, kv, members
 from tests.unit.state.feeder import START_MS, Feeder
@@ -85,11 +85,11 @@ def test_clock_offsets_are_bounded_and_independent_of_batching(feeders: Callable
     source = random.Random(3)
     entries = [
         encode_entry(START_MS + number, [], START_MS + source.randrange(10**9))
-        for number in range(MOST_NOTED + 50)
+        for number in range(MAX_OFFSETS + 50)
     ]
     one.apply(*entries)
     for start in range(0, len(entries), 100):
         other.apply(*entries[start : start + 100])
     assert one.rows()["clock"] == other.rows()["clock"]
-    assert len(one.rows()["clock"]) == MOST_NOTED + 1
+    assert len(one.rows()["clock"]) == MAX_OFFSETS + 1
     assert one.machine.state_hash == other.machine.state_hash

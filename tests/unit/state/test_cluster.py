@@ -67,7 +67,7 @@ def upgraded(feeder: Feeder, *levels: int) -> None:
         feeder.ok(registered(max(number, 1), level))
 
 
-def refusal(feeder: Feeder, command: Command) -> Rejected:
+def rejection(feeder: Feeder, command: Command) -> Rejected:
     [result] = feeder.do(command)
     assert isinstance(result, Rejected), result
     return result
@@ -77,7 +77,7 @@ def test_cluster_starts_at_its_first_members_level(feeder: Feeder) -> None:
     assert feeder.machine.level == 0
     feeder.ok(registered(1, 2))
     assert feeder.machine.level == feeder.ask(cluster.Show()).level == 2
-    assert refusal(feeder, registered(2, 1)).code == "conflict"
+    assert rejection(feeder, registered(2, 1)).code == "conflict"
 
 
 def test_enabled_level_persists_and_never_goes_down(feeder: Feeder) -> None:
@@ -86,8 +86,8 @@ def test_enabled_level_persists_and_never_goes_down(feeder: Feeder) -> None:
     assert feeder.ok(cluster.Enable(2, ("m-1", "m-2"))) == {"level": 2}
     feeder.reopen()
     assert feeder.machine.level == feeder.ask(cluster.Show()).level == 2
-    assert refusal(feeder, cluster.Enable(2, ("m-1", "m-2"))).code == "conflict"
-    assert refusal(feeder, cluster.Enable(1, ("m-1", "m-2"))).code == "conflict"
+    assert rejection(feeder, cluster.Enable(2, ("m-1", "m-2"))).code == "conflict"
+    assert rejection(feeder, cluster.Enable(1, ("m-1", "m-2"))).code == "conflict"
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_one_old_member_blocks_the_level(
 ) -> None:
     """The rejection names the member, whether it is listed, alive or not yet registered."""
     upgraded(feeder, *levels)
-    rejected = refusal(feeder, cluster.Enable(2, named))
+    rejected = rejection(feeder, cluster.Enable(2, named))
     assert rejected.code == "not_enabled"
     assert blamed in rejected.message
     assert feeder.machine.level == 1
@@ -112,14 +112,14 @@ def test_one_old_member_blocks_the_level(
 def test_down_member_outside_the_configuration_does_not_block(feeder: Feeder) -> None:
     upgraded(feeder, 2, 1)
     feeder.ok(members.Mark("m-2", state="down", expect_state="alive"))
-    assert refusal(feeder, cluster.Enable(2, ("m-1", "m-2"))).code == "not_enabled"
+    assert rejection(feeder, cluster.Enable(2, ("m-1", "m-2"))).code == "not_enabled"
     feeder.ok(cluster.Enable(2, ("m-1",)))
 
 
 def test_member_below_the_enabled_level_cannot_register(feeder: Feeder) -> None:
     upgraded(feeder, 2)
     feeder.ok(cluster.Enable(2, ("m-1",)))
-    rejected = refusal(feeder, registered(2, 1))
+    rejected = rejection(feeder, registered(2, 1))
     assert rejected.code == "conflict"
     assert "install the version" in rejected.message
     assert [member.id for member in feeder.ask(members.List()).items] == ["m-1"]
@@ -128,7 +128,7 @@ def test_member_below_the_enabled_level_cannot_register(feeder: Feeder) -> None:
 def test_command_is_rejected_until_its_level_is_enabled(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders(domains=(*DOMAINS, FRESH))
     upgraded(feeder, 2)
-    rejected = refusal(feeder, Fresh())
+    rejected = rejection(feeder, Fresh())
     assert rejected.code == "not_enabled"
     assert "fresh.do" in rejected.message
     feeder.do(cluster.Enable(2, ("m-1",)))
@@ -140,7 +140,7 @@ def test_quota_appears_once_its_level_is_enabled(feeders: Callable[..., Feeder])
     newer, older = feeders(domains=(*DOMAINS, FRESH)), feeders()
     for feeder in (newer, older):
         upgraded(feeder, 2)
-        assert refusal(feeder, quota.Set("fresh.things", 5)).code == "not_found"
+        assert rejection(feeder, quota.Set("fresh.things", 5)).code == "not_found"
         assert "fresh.things" not in [item.name for item in feeder.ask(quota.List()).items]
     assert newer.machine.state_hash == older.machine.state_hash
     newer.ok(cluster.Enable(2, ("m-1",)))

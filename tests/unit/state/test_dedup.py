@@ -16,11 +16,11 @@ PUT = kv.Put("a", b"1")
 MINUTE_MS = 60_000
 
 
-def refused(result: Result, code: str, words: str = "") -> bool:
+def is_rejected(result: Result, code: str, words: str = "") -> bool:
     return isinstance(result, Rejected) and result.code == code and words in result.message
 
 
-def counted(feeder: Feeder) -> int:
+def write_count(feeder: Feeder) -> int:
     """Return how many times the key `a` was actually written."""
     return int(feeder.ask(kv.Get("a")).version)
 
@@ -31,7 +31,7 @@ def test_retry_returns_the_first_result(feeder: Feeder) -> None:
     feeder.do(kv.Put("b", b"1"))
     events = feeder.rows()["events"]
     assert feeder.send(request) == first
-    assert (counted(feeder), feeder.machine.revision) == (1, 2)
+    assert (write_count(feeder), feeder.machine.revision) == (1, 2)
     assert feeder.rows()["events"] == events
 
 
@@ -39,14 +39,14 @@ def test_retry_within_one_entry_returns_the_first_result(feeder: Feeder) -> None
     request = (feeder.new_id(), PUT)
     results = feeder.send(request, (feeder.new_id(), kv.Put("b", b"1")), request, request)
     assert results[0] == results[2] == results[3] != results[1]
-    assert counted(feeder) == 1
+    assert write_count(feeder) == 1
 
 
 def test_retry_returns_the_first_rejection(feeder: Feeder) -> None:
     request = (feeder.new_id(), kv.Put("a", b"1", expect_version=1))
     [first] = feeder.send(request)
     feeder.do(PUT)
-    assert refused(first, "conflict")
+    assert is_rejected(first, "conflict")
     assert feeder.send(request) == [first]
 
 
@@ -55,7 +55,7 @@ def test_stored_results_survive_a_restart(feeder: Feeder) -> None:
     first = feeder.send(*batch)
     feeder.reopen()
     assert [feeder.send(request)[0] for request in reversed(batch)] == list(reversed(first))
-    assert counted(feeder) == 20
+    assert write_count(feeder) == 20
 
 
 @pytest.mark.parametrize("same_entry", [True, False])
@@ -66,7 +66,7 @@ def test_reused_id_with_another_body_is_a_conflict(feeder: Feeder, same_entry: b
     else:
         results = feeder.send((request, PUT)) + feeder.send((request, kv.Put("a", b"2")))
     assert isinstance(results[0], Ok)
-    assert refused(results[1], "conflict", "another command")
+    assert is_rejected(results[1], "conflict", "another command")
     assert feeder.ask(kv.Get("a")).value == b"1"
 
 
@@ -84,19 +84,19 @@ def test_id_is_valid_from_ten_minutes_back_to_one_minute_ahead(
     feeder: Feeder, created_after_ms: int, words: str | None
 ) -> None:
     [result] = feeder.send((feeder.new_id(START_MS + created_after_ms), PUT))
-    assert refused(result, "expired", words) if words else isinstance(result, Ok)
+    assert is_rejected(result, "expired", words) if words else isinstance(result, Ok)
 
 
 def test_future_id_is_accepted_once_cluster_time_catches_up(feeder: Feeder) -> None:
     request = (feeder.new_id(START_MS + 2 * MINUTE_MS), PUT)
-    assert refused(feeder.send(request)[0], "expired", "ahead")
+    assert is_rejected(feeder.send(request)[0], "expired", "ahead")
     feeder.now_ms += 2 * MINUTE_MS
     assert isinstance(feeder.send(request)[0], Ok)
 
 
 @pytest.mark.parametrize("request_id", [b"", b"short", b"\xff" * 15, START_MS.to_bytes(6, "big") + b"x" * 11])
 def test_id_of_wrong_length_is_rejected(feeder: Feeder, request_id: bytes) -> None:
-    assert refused(feeder.send((request_id, PUT))[0], "invalid", "16 bytes")
+    assert is_rejected(feeder.send((request_id, PUT))[0], "invalid", "16 bytes")
 
 
 def test_late_retry_is_rejected_and_never_reapplied(feeder: Feeder) -> None:
@@ -106,9 +106,9 @@ def test_late_retry_is_rejected_and_never_reapplied(feeder: Feeder) -> None:
         feeder.now_ms += MINUTE_MS
         feeder.apply(*[b""] * 63, feeder.entry((feeder.new_id(), kv.Put("b", b"1"))))
         [result] = feeder.send(request)
-        late = feeder.now_ms - START_MS > dedup.REFUSED_AFTER_MS
-        assert refused(result, "expired") if late else isinstance(result, Ok)
-    assert counted(feeder) == 1
+        late = feeder.now_ms - START_MS > dedup.REJECT_AFTER_MS
+        assert is_rejected(result, "expired") if late else isinstance(result, Ok)
+    assert write_count(feeder) == 1
     assert min(row[0] for row in feeder.rows()["requests"]) > 1
 
 
@@ -122,12 +122,12 @@ def test_eviction_by_count_advances_the_horizon(feeders: Callable[..., Feeder]) 
     kept = sum(len(dedup.split_ids(row[2])) for row in feeder.rows()["requests"])
     assert kept <= 50
     results = [feeder.send(request)[0] for request in sent]
-    assert all(refused(result, "expired") for result in results[: 100 - kept])
+    assert all(is_rejected(result, "expired") for result in results[: 100 - kept])
     assert all(isinstance(result, Ok) for result in results[100 - kept :])
     unsent = (feeder.new_id(START_MS + 100 - kept), PUT)
-    assert refused(feeder.send(unsent)[0], "expired")
+    assert is_rejected(feeder.send(unsent)[0], "expired")
     feeder.reopen()
-    assert refused(feeder.send(unsent)[0], "expired")
+    assert is_rejected(feeder.send(unsent)[0], "expired")
     assert feeder.machine.revision == 100
 
 
@@ -137,7 +137,7 @@ def test_entry_larger_than_the_table_is_applied(feeders: Callable[..., Feeder]) 
     assert all(isinstance(result, Ok) for result in feeder.send(*batch))
     feeder.now_ms += 1
     assert isinstance(feeder.do(PUT)[0], Ok)
-    assert refused(feeder.send(batch[0])[0], "expired")
+    assert is_rejected(feeder.send(batch[0])[0], "expired")
 
 
 def test_client_with_a_fast_clock_does_not_block_others(feeders: Callable[..., Feeder]) -> None:
@@ -158,7 +158,7 @@ def test_table_is_bounded_despite_future_ids(feeders: Callable[..., Feeder]) -> 
     for _ in range(300):
         feeder.send((feeder.new_id(feeder.now_ms + 5_000), PUT))
     assert len(feeder.rows()["requests"]) <= 101
-    assert refused(feeder.do(PUT)[0], "expired")
+    assert is_rejected(feeder.do(PUT)[0], "expired")
 
 
 def test_match_across_two_ids_is_ignored(feeder: Feeder) -> None:

@@ -184,7 +184,7 @@ def test_out_of_order_entries_raise_before_any_change(feeder: Feeder) -> None:
 def test_old_requests_are_evicted_at_fixed_indexes(feeder: Feeder) -> None:
     """The log index triggers the sweep, so restarts do not affect when it runs."""
     feeder.do(kv.Put("a", b"1"))
-    feeder.now_ms += requests.FORGOTTEN_AFTER_MS + 1
+    feeder.now_ms += requests.EVICT_AFTER_MS + 1
     feeder.apply(*[feeder.entry((feeder.new_id(), kv.Put("a", b"1")))] * (requests.SWEEP_INDEXES - 2))
     assert [row[0] for row in feeder.rows()["requests"]][:1] == [1]
     feeder.do(kv.Put("a", b"1"))

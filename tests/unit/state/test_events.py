@@ -13,7 +13,7 @@ from raftos.state.domains import kv, members
 from tests.unit.state.feeder import Feeder
 
 
-def kept(feeder: Feeder) -> list[list[Any]]:
+def stored_events(feeder: Feeder) -> list[list[Any]]:
     """Return all stored events, as `[revision, event]`."""
     rows = feeder.rows()["events"]
     return [stamped for row in rows for stamped in msgspec.msgpack.decode(row[2])]
@@ -31,7 +31,7 @@ def test_events_carry_their_commands_revision(feeder: Feeder) -> None:
     )
     feeder.now_ms += 1
     feeder.do(kv.Expire((kv.Seen("a", 1),)), kv.DeletePrefix(""))
-    assert kept(feeder) == [
+    assert stored_events(feeder) == [
         [1, {"type": "kv.written", "key": "a", "version": 1}],
         [2, {"type": "kv.written", "key": "b", "version": 1}],
         [2, {"type": "kv.written", "key": "c", "version": 1}],
@@ -54,7 +54,7 @@ def test_events_older_than_a_day_are_dropped(feeder: Feeder, passed_ms: int) -> 
     feeder.now_ms += passed_ms
     for _ in range(events.SWEEP_INDEXES):
         feeder.do(kv.Put("new", b"1"))
-    oldest = kept(feeder)[0]
+    oldest = stored_events(feeder)[0]
     assert (oldest[1]["key"] == "old") == (passed_ms == 0)
 
 
@@ -64,7 +64,7 @@ def test_events_of_more_than_100_000_revisions_ago_are_dropped(
     monkeypatch.setattr(events, "KEEP_REVISIONS", 100)
     for _ in range(events.SWEEP_INDEXES):
         feeder.do(*(kv.Put("a", b"1") for _ in range(5)))
-    revisions = [revision for revision, _ in kept(feeder)]
+    revisions = [revision for revision, _ in stored_events(feeder)]
     assert revisions == list(range(221, 321))
 
 
@@ -156,4 +156,4 @@ def test_failing_listener_does_not_reapply_the_entry(feeder: Feeder) -> None:
         feeder.do(kv.Put("a", b""))
     assert feeder.machine.applied_index == 1
     assert feeder.machine.revision == 1
-    assert len(kept(feeder)) == 1
+    assert len(stored_events(feeder)) == 1

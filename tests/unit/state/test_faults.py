@@ -106,7 +106,7 @@ MISTAKES = ["raise", "sql", "constraint", "binding", "none", "value", "event", "
 
 
 @pytest.mark.parametrize("how", MISTAKES)
-def test_a_bug_fails_one_command_and_no_other(broken: Feeder, how: str) -> None:
+def test_bug_fails_only_its_own_command(broken: Feeder, how: str) -> None:
     broken.do(kv.Put("before", b"1"))
     results = broken.do(kv.Put("a", b"1"), Break(how), Break("nothing"), kv.Put("a", b"2"))
     assert [type(result) for result in results] == [Ok, Failed, Ok, Ok]

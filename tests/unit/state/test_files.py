@@ -26,7 +26,7 @@ def cluster(feeders: Callable[..., Feeder]) -> Feeder:
     return feeder
 
 
-def refused(cluster: Feeder, command: Command) -> str:
+def rejection_code(cluster: Feeder, command: Command) -> str:
     [result] = cluster.do(command)
     assert isinstance(result, Rejected), result
     return result.code
@@ -121,7 +121,7 @@ def test_expired_upload_cannot_be_continued(cluster: Feeder) -> None:
     assert code_of(claim(cluster, grown.upload, "a")) == "ok"
     cluster.now_ms += HOUR_MS
     settle(cluster)
-    assert refused(cluster, grown) == "conflict"
+    assert rejection_code(cluster, grown) == "conflict"
     assert code_of(commit(cluster, grown.upload, "/x", "ab")) == "not_found"
 
 
@@ -156,11 +156,11 @@ def test_deleted_folder_can_be_restored_whole_or_in_part(cluster: Feeder) -> Non
     put(cluster, "/a/b/x", "ab")
     put(cluster, "/a/b/y", "c")
     put(cluster, "/a/z", "d")
-    assert refused(cluster, files.Remove("/a")) == "conflict"
+    assert rejection_code(cluster, files.Remove("/a")) == "conflict"
     assert cluster.ok(files.Remove("/a", recursive=True))["files"] == 3
     cluster.ok(files.Restore("/a/b/y"))
     assert text_of(cluster, "/a/b/y") == "c"
-    assert refused(cluster, files.Restore("/a")) == "conflict"
+    assert rejection_code(cluster, files.Restore("/a")) == "conflict"
     cluster.ok(files.Restore("/a", to="/old/a"))
     assert cluster.ask(files.Stat("/old")).size_bytes == size_of("abcd")
     assert text_of(cluster, "/old/a/b/x") == "ab"
@@ -179,13 +179,13 @@ def test_restore_picks_the_latest_deletion(cluster: Feeder) -> None:
 
 def test_folder_moves_atomically_and_never_into_itself(cluster: Feeder) -> None:
     put(cluster, "/a/b/x", "a")
-    assert refused(cluster, files.Move("/a", "/a/b/c")) == "conflict"
-    assert refused(cluster, files.Move("/a", "/a")) == "conflict"
-    assert refused(cluster, files.Move("/a", "/a/b/x/c")) == "conflict"
+    assert rejection_code(cluster, files.Move("/a", "/a/b/c")) == "conflict"
+    assert rejection_code(cluster, files.Move("/a", "/a")) == "conflict"
+    assert rejection_code(cluster, files.Move("/a", "/a/b/x/c")) == "conflict"
     cluster.ok(files.Move("/a", "/n/m"))
     assert text_of(cluster, "/n/m/b/x") == "a"
     put(cluster, "/y", "b")
-    assert refused(cluster, files.Move("/y", "/n/m/b/x")) == "conflict"
+    assert rejection_code(cluster, files.Move("/y", "/n/m/b/x")) == "conflict"
     cluster.ok(files.Move("/y", "/n/m/b/x", replace=True))
     assert text_of(cluster, "/n/m/b/x") == "b"
     cluster.ok(files.Restore("/n/m/b/x", to="/back"))
@@ -210,8 +210,8 @@ def test_folder_quota_covers_the_whole_subtree(cluster: Feeder) -> None:
     put(cluster, "/big", "bbb")
     cluster.ok(files.Set("/p", quota_bytes=size_of("aaa")))
     assert code_of(put(cluster, "/p/q/y", "cc")) == "limit_reached"
-    assert refused(cluster, files.Copy("/big", "/p/big")) == "limit_reached"
-    assert refused(cluster, files.Move("/big", "/p/big")) == "limit_reached"
+    assert rejection_code(cluster, files.Copy("/big", "/p/big")) == "limit_reached"
+    assert rejection_code(cluster, files.Move("/big", "/p/big")) == "limit_reached"
     assert code_of(put(cluster, "/p/q/x", "ccc")) == "ok"
     assert cluster.ask(files.Policy("/p/q/z")).room_bytes == 0
     assert cluster.ask(files.Policy("/p/q/x")).room_bytes == size_of("aaa")

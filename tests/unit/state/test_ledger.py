@@ -24,7 +24,7 @@ from raftos.state.domains.ledger import (
 )
 from raftos.state.limits import MAX_INTEGER
 from tests.unit.enabling import enabled
-from tests.unit.state.test_tasks import assigned, refusal, settled
+from tests.unit.state.test_tasks import assigned, rejection_code, settle
 
 ADMIN, USER = Origin("cluster"), Origin("user:dev")
 FLOORS = {"mint": -MAX_INTEGER, "a": 0, "b": -50, "c": 10}
@@ -126,16 +126,16 @@ def test_refusals_write_nothing(state):
             "conflict",
         ),
     ):
-        assert refusal(state, command) == code, command
+        assert rejection_code(state, command) == code, command
     assert state.ask(ledger.GetHead()) == head
 
 
 def test_hold_expires_also_in_a_full_ledger(state):
     state.do(PlaceHold(Transfer("b", "a", 50, "h"), 1000, ADMIN), quota.Set(ledger.ENTRIES, 1))
-    assert refusal(state, move("mint", "a", 1)) == "limit_reached"
+    assert rejection_code(state, move("mint", "a", 1)) == "limit_reached"
     state.now_ms += 1000
-    assert refusal(state, SettleHold("b", "h", origin=ADMIN)) == "conflict"
-    settled(state)
+    assert rejection_code(state, SettleHold("b", "h", origin=ADMIN)) == "conflict"
+    settle(state)
     assert state.ask(ledger.GetAccount("b")).available == 50
 
 
@@ -181,14 +181,14 @@ def test_budget_carries_fractions_posts_hourly_and_refuses_work_when_exhausted(s
     assigned(state, task, start=True)
     for _ in range(179):
         state.now_ms += 60_000
-        settled(state)
-    assert refusal(state, submit) == "denied"
+        settle(state)
+    assert rejection_code(state, submit) == "denied"
     state.now_ms += 55_000
     state.ok(tasks.Cancel(task))
     state.now_ms += 5_000
     ending = tasks.Ending("n1", tasks.task_of(task), 1, 143, usage=tasks.Usage(3 * 3_600_000, 1_800_000))
     state.do(tasks.Finish((ending,)), tasks.Finish((ending,)))
-    settled(state)
+    settle(state)
     assert state.ask(usage.GetUsage()).items == [usage.UsageRow("dev", "user:dev", 1, 1.5, 0.5, 6, 0, 0, 21)]
     assert [each.change for each in state.ask(ledger.GetHistory("c")).items] == [1, 6, 7, 7, 0]
     assert verify_lines(export(state)).balances["a"] == -1

@@ -84,7 +84,7 @@ def test_concurrent_readers_never_see_a_partial_batch(feeder: Feeder) -> None:
 def test_query_over_budget_is_aborted(
     feeders: Callable[..., Feeder], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reader_module, "MOST_TICKS", 20)
+    monkeypatch.setattr(reader_module, "MAX_TICKS", 20)
     feeder = feeders(domains=(*DOMAINS, ODD))
     feeder.do(kv.Put("a", b"1"))
     reader = feeder.machine.reader()
@@ -97,7 +97,7 @@ def test_query_over_budget_is_aborted(
 
 def test_budget_is_reset_for_each_query(feeder: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader_module, "STEPS_PER_TICK", 20)
-    monkeypatch.setattr(reader_module, "MOST_TICKS", 20)
+    monkeypatch.setattr(reader_module, "MAX_TICKS", 20)
     feeder.do(kv.Put("a", b"1"))
     reader = feeder.machine.reader()
     assert {reader.query(kv.Get("a")).version for _ in range(500)} == {1}

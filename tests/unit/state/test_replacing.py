@@ -142,7 +142,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_an_unfit_state_is_refused_and_nothing_changes(ahead: Feeder, behind: Feeder, what: str) -> None:
+def test_unfit_state_is_rejected_and_nothing_changes(ahead: Feeder, behind: Feeder, what: str) -> None:
     sql, sentence = REFUSED[what]
     before = stands(behind.machine)
     with pytest.raises(StartupError, match=sentence):

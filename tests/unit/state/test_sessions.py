@@ -8,7 +8,7 @@ from raftos.state.domains.agents import Mark, Register
 from raftos.state.domains.sessions import ExpireSession, ExtendSession, ListSessions, OpenSession, ShowSession
 from raftos.state.domains.tasks import Assign, Assignment, Show, task_of
 from tests.unit.enabling import enabled
-from tests.unit.state.test_tasks import refusal
+from tests.unit.state.test_tasks import rejection_code
 
 USER = Origin("user:dev")
 
@@ -40,9 +40,11 @@ def session(cluster):
 
 
 def test_node_without_kernel_limits_needs_unenforced(cluster):
-    assert refusal(cluster, OpenSession()) == "conflict"
+    assert rejection_code(cluster, OpenSession()) == "conflict"
     cluster.ok(PutUser("dev", "user"))
-    assert refusal(cluster, OpenSession(unenforced=True, origin=USER)) == "conflict", "it is not isolated"
+    assert rejection_code(cluster, OpenSession(unenforced=True, origin=USER)) == "conflict", (
+        "it is not isolated"
+    )
     assert not cluster.ask(ListSessions(closed=True)).items
 
 
@@ -50,7 +52,7 @@ def test_extension_overtakes_a_proposed_expiry(cluster, session):
     cluster.now_ms += 601_000
     assert ExpireSession(session) in cluster.due()
     cluster.ok(ExtendSession(session, 60_000, USER))
-    assert refusal(cluster, ExpireSession(session)) == "conflict"
+    assert rejection_code(cluster, ExpireSession(session)) == "conflict"
     cluster.now_ms += 60_000
     assert cluster.ok(ExpireSession(session))["state"] == "closing"
 
@@ -67,7 +69,7 @@ def test_session_closes_five_minutes_after_its_node_went_down(cluster, session):
 def test_new_user_of_the_same_name_does_not_own_it(cluster, session):
     cluster.do(RemoveUser("dev"), PutUser("dev", "admin"))
     assert cluster.ask(ShowSession(session)).principal is None
-    assert refusal(cluster, ExtendSession(session, 60_000, USER)) == "denied"
+    assert rejection_code(cluster, ExtendSession(session, 60_000, USER)) == "denied"
 
 
 def test_admin_session_avoids_nodes_where_users_share_a_uid(cluster):
@@ -83,7 +85,7 @@ def test_admin_session_avoids_nodes_where_users_share_a_uid(cluster):
     register("admins-only")
     assert not needs_private_uids()
     register("shared", isolated="yes")
-    assert refusal(cluster, OpenSession(origin=USER)) == "conflict"
+    assert rejection_code(cluster, OpenSession(origin=USER)) == "conflict"
     assert not needs_private_uids(where={"node": "admins-only"})
     assert not needs_private_uids(unenforced=True)
     register("private", isolated="yes", private_uids="yes")

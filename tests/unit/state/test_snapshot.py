@@ -21,7 +21,7 @@ from raftos.state.domains import chat, etcd, kv, members
 from raftos.state.machine import CannotApply, Copied, Machine
 from raftos.state.snapshot import copied, restore_file
 from tests.unit.enabling import enabled
-from tests.unit.filling import hardly_any_room
+from tests.unit.filling import full_disk
 from tests.unit.state.feeder import START_MS, Feeder, request_id
 from tests.unit.state.test_determinism import some_log
 
@@ -89,7 +89,7 @@ def test_copy_overwrites_an_existing_file(feeder: Feeder, tmp_path: Path) -> Non
 def test_copy_on_a_full_disk_fails_and_leaves_no_file(feeder: Feeder, tmp_path: Path) -> None:
     feeder.do(*(kv.Put(f"k{number}", bytes(50_000)) for number in range(10)))
     with (
-        hardly_any_room(200_000),
+        full_disk(200_000),
         pytest.raises(CannotApply, match=r"cannot copy the state: .*free some space"),
     ):
         feeder.machine.copy_to(tmp_path / "copy")
@@ -246,7 +246,7 @@ def test_failed_restore_raises_and_leaves_no_file(feeder: Feeder, tmp_path: Path
         restore_file([b"no state " * 1_000], folder, index=1, state_hash=b"")
     with pytest.raises(StartupError, match="no such table"):
         restore_file([], folder, index=1, state_hash=b"")
-    with hardly_any_room(100_000), pytest.raises(StartupError, match="free some space"):
+    with full_disk(100_000), pytest.raises(StartupError, match="free some space"):
         extracted(tmp_path / "copy", found, folder)
     assert list(folder.iterdir()) == []
 

@@ -17,7 +17,7 @@ from raftos.state.domains.tasks import (
     task_of,
 )
 from tests.unit.enabling import enabled
-from tests.unit.state.test_tasks import TRUE, assigned, refusal, settled
+from tests.unit.state.test_tasks import TRUE, assigned, rejection_code, settle
 
 USER = Origin("user:dev")
 
@@ -33,7 +33,7 @@ def cluster(feeders):
 
 def finish(cluster, task, attempt, code):
     cluster.ok(Finish((Ending("n1", task_of(task), attempt, code, result=b"1"),)))
-    settled(cluster)
+    settle(cluster)
 
 
 @pytest.mark.parametrize(
@@ -50,9 +50,9 @@ def test_new_user_of_the_same_name_inherits_nothing(cluster):
     old = cluster.ok(Submit(TRUE, origin=USER))["id"]
     cluster.do(RemoveUser("dev"), PutUser("dev", "admin"))
     new = cluster.ok(Submit(TRUE, origin=USER))["id"]
-    settled(cluster)
+    settle(cluster)
     assert [cluster.ask(Show(task)).state for task in (old, new)] == ["cancelled", "pending"]
-    assert refusal(cluster, Retry(old)) == "denied"
+    assert rejection_code(cluster, Retry(old)) == "denied"
 
 
 def test_revocation_cancels_large_arrays_and_spares_tasks_without_a_principal(cluster):
@@ -62,10 +62,10 @@ def test_revocation_cancels_large_arrays_and_spares_tasks_without_a_principal(cl
     ]
     legacy = cluster.ok(Submit(TRUE, owner="ci"))["id"]
     cluster.ok(RevokeToken("abc"))
-    settled(cluster)
+    settle(cluster)
     assert {cluster.ask(Show(array)).state for array in arrays} == {"cancelled"}
     assigned(cluster, legacy)
-    assert refusal(cluster, Submit(TRUE, origin=Origin("token:abc"))) == "denied"
+    assert rejection_code(cluster, Submit(TRUE, origin=Origin("token:abc"))) == "denied"
 
 
 @pytest.mark.parametrize("level", [TOKEN_NAMES_SINCE - 1, TOKEN_NAMES_SINCE])
@@ -81,7 +81,7 @@ def test_queued_task_outlives_its_tokens_expiry(feeders, monkeypatch, level):
     cluster.ok(Assign(1, (Assignment("n1", (task_of(plain), task_of(with_credential)), start=True),)))
     assert cluster.ask(Show(plain)).state == ("running" if level == TOKEN_NAMES_SINCE else "cancelled")
     assert cluster.ask(Show(with_credential)).state == "cancelled"
-    assert refusal(cluster, Submit(TRUE, origin=token)) == "denied"
+    assert rejection_code(cluster, Submit(TRUE, origin=token)) == "denied"
     cluster.machine.check()
 
 

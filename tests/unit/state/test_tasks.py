@@ -44,7 +44,7 @@ def cluster(feeders: Callable[..., Feeder]) -> Feeder:
     return feeder
 
 
-def settled(cluster: Feeder) -> None:
+def settle(cluster: Feeder) -> None:
     """Apply due commands until none remain."""
     while due := cluster.due():
         cluster.do(*due)
@@ -61,7 +61,7 @@ def run(cluster: Feeder, name: str, attempt: int = 1, node: str = "n1", **ending
     cluster.ok(Finish((Ending(node, task_of(name), attempt, **ending),)))
 
 
-def refusal(cluster: Feeder, command: Command) -> str:
+def rejection_code(cluster: Feeder, command: Command) -> str:
     [result] = cluster.do(command)
     assert isinstance(result, Rejected), result
     return result.code
@@ -117,14 +117,14 @@ def test_open_array_releases_dependents_only_when_complete(cluster: Feeder) -> N
     name = cluster.ok(Submit(TRUE, count=1, more=True))["id"]
     after = cluster.ok(Submit(TRUE, after=(name,)))["id"]
     run(cluster, f"{name}.1", exit_code=0)
-    settled(cluster)
+    settle(cluster)
     assert cluster.ask(Show(after)).waits_for == f"{name} to succeed"
     assert cluster.ok(Extend(name, count=1, more=True)) == {"id": name, "count": 2}
     run(cluster, f"{name}.2", exit_code=0)
     cluster.ok(Extend(name))
-    settled(cluster)
+    settle(cluster)
     assert cluster.ask(Show(after)).waits_for is None
-    assert refusal(cluster, Extend(name, count=1)) == "conflict"
+    assert rejection_code(cluster, Extend(name, count=1)) == "conflict"
 
 
 def test_failure_propagates_to_all_dependents(cluster: Feeder) -> None:
@@ -132,13 +132,13 @@ def test_failure_propagates_to_all_dependents(cluster: Feeder) -> None:
     second = cluster.ok(Submit(TRUE, count=3, after=(first,)))["id"]
     third = cluster.ok(Submit(TRUE, after=(second,)))["id"]
     run(cluster, first, exit_code=1)
-    settled(cluster)
+    settle(cluster)
     shown = cluster.ask(Show(third))
     assert (shown.state, shown.reason) == ("failed", f"{second}, which it waited for, did not succeed")
     late = cluster.ok(Submit(TRUE, after=(first,)))["id"]
-    settled(cluster)
+    settle(cluster)
     assert cluster.ask(Show(late)).state == "failed"
-    assert refusal(cluster, Submit(TRUE, after=("99999",))) == "not_found"
+    assert rejection_code(cluster, Submit(TRUE, after=("99999",))) == "not_found"
 
 
 def test_cancelled_running_task_ends_when_its_node_reports(cluster: Feeder) -> None:
@@ -149,14 +149,14 @@ def test_cancelled_running_task_ends_when_its_node_reports(cluster: Feeder) -> N
     assert cluster.ask(Show(f"{name}.1")).state == "running"
     cluster.ok(Finish((Ending("n1", task_of(f"{name}.1"), 1, 0),)))
     assert cluster.ask(Show(name)).states == {"cancelled": 2}
-    assert refusal(cluster, Cancel(name)) == "conflict"
+    assert rejection_code(cluster, Cancel(name)) == "conflict"
 
 
 def test_large_array_is_cancelled_in_steps(cluster: Feeder) -> None:
     name = cluster.ok(Submit(TRUE, count=1_000, more=True))["id"]
     cluster.ok(Extend(name, count=500))
     assert cluster.ok(Cancel(name))["more"]
-    settled(cluster)
+    settle(cluster)
     assert cluster.ask(Show(name)).states == {"cancelled": 1_500}
 
 
@@ -169,7 +169,7 @@ def test_retry_reruns_only_failed_tasks(cluster: Feeder) -> None:
     assert cluster.ask(Show(name)).state == "succeeded"
     attempts = cluster.ask(Show(f"{name}.2")).attempts
     assert [(each.state, each.accepted) for each in attempts] == [("failed", False), ("succeeded", True)]
-    assert refusal(cluster, Retry(name)) == "conflict"
+    assert rejection_code(cluster, Retry(name)) == "conflict"
 
 
 def test_commands_of_a_deposed_leader_are_rejected(cluster: Feeder) -> None:
@@ -185,7 +185,7 @@ def test_commands_of_a_deposed_leader_are_rejected(cluster: Feeder) -> None:
         agents.Mark(1, "n1", "down"),
         agents.Lead(1),
     ]
-    assert [refusal(cluster, command) for command in late] == ["conflict"] * len(late)
+    assert [rejection_code(cluster, command) for command in late] == ["conflict"] * len(late)
 
 
 def test_finished_tasks_are_retained_for_a_day(cluster: Feeder) -> None:
@@ -196,7 +196,7 @@ def test_finished_tasks_are_retained_for_a_day(cluster: Feeder) -> None:
     cluster.now_ms += KEEP_MS - 1
     assert not cluster.due()
     cluster.now_ms += 1
-    settled(cluster)
+    settle(cluster)
     assert cluster.machine.tallies["tasks.kept"] == 0
     assert cluster.machine.tallies["state.bytes"] == 0
 
@@ -209,10 +209,10 @@ def test_fresh_result_is_retained_even_above_the_task_limit(
     cluster.ok(Submit(TRUE, count=200))
     name = cluster.ok(Submit(TRUE))["id"]
     run(cluster, name, exit_code=0, result=b"[1]")
-    settled(cluster)
+    settle(cluster)
     assert cluster.ask(Show(name)).result == [1]
     cluster.now_ms += LEAST_MS
-    settled(cluster)
+    settle(cluster)
     with pytest.raises(NotFound):
         cluster.ask(Show(name))
 

@@ -15,7 +15,7 @@ from raftos.state import reader, storage, writer
 from raftos.state.domains import kv
 from raftos.state.machine import CannotApply
 from tests.unit.api.harness import run
-from tests.unit.filling import hardly_any_room
+from tests.unit.filling import full_disk
 from tests.unit.state.test_replacing import incoming
 
 
@@ -151,7 +151,7 @@ def unsaved(feeders, monkeypatch):
 
 def test_reads_work_with_a_full_disk(unsaved):
     local = unsaved.machine.local_reader()
-    with hardly_any_room():
+    with full_disk():
         for _ in range(2):
             assert unsaved.machine.try_save()
             assert len(local.query(kv.List(limit=400)).items) == 400
@@ -162,7 +162,7 @@ def test_reads_work_with_a_full_disk(unsaved):
 def test_reads_do_not_repeat_a_failed_replay(unsaved, monkeypatch):
     monkeypatch.setattr(writer, "MAX_REPLAY_PAGES", 30)
     local, statements = unsaved.machine.local_reader(), []
-    with hardly_any_room():
+    with full_disk():
         assert unsaved.machine.try_save()
         unsaved.machine._db.set_trace_callback(statements.append)
         for _ in range(3):
@@ -175,7 +175,7 @@ def test_reads_do_not_repeat_a_failed_replay(unsaved, monkeypatch):
 
 def test_step_budget_ends_a_local_scan_but_no_write(unsaved, monkeypatch):
     monkeypatch.setattr(reader, "STEPS_PER_TICK", 20)
-    monkeypatch.setattr(reader, "MOST_TICKS", 20)
+    monkeypatch.setattr(reader, "MAX_TICKS", 20)
     local = unsaved.machine.local_reader()
     unsaved.machine._db.rollback()
     with pytest.raises(InvalidInput, match="too many rows"):
@@ -187,7 +187,7 @@ def test_step_budget_ends_a_local_scan_but_no_write(unsaved, monkeypatch):
 def test_save_at_shutdown_does_not_hide_a_failed_snapshot_install(unsaved, feeder):
     feeder.apply(b"", b"")
     file = incoming(feeder, unsaved)
-    with hardly_any_room(), pytest.raises(StartupError):
+    with full_disk(), pytest.raises(StartupError):
         unsaved.machine.replace(file)
     assert unsaved.machine.try_save() is None
     unsaved.reopen()
@@ -198,7 +198,7 @@ def test_scans_yield_to_the_event_loop_with_a_full_disk(tmp_path):
     async def scenario(api):
         api.machine.write_behind, turns = True, []
         await api.member.submit_own(kv.Put("a", b"1"), time.monotonic() + 30)
-        with hardly_any_room():
+        with full_disk():
             assert api.machine.try_save()
         asyncio.get_running_loop().call_soon(turns.append, 1)
         [page] = await api.member.query(MEMBER, [kv.List()], "stale", time.monotonic() + 30)

@@ -87,7 +87,7 @@ class Chat(App[Exception]):
         """The room that the composer's text belongs to."""
         self._drafts: dict[str, str] = {}
         """Unsent composer text of the other rooms, by room name."""
-        self._aside = ""
+        self._saved_draft = ""
         """The draft that was in the composer when the user started to edit a message."""
         self._notice = Text()
 
@@ -251,7 +251,9 @@ class Chat(App[Exception]):
             return
         self._notice = Text()
         if self._draft_room != room:
-            self._drafts[self._draft_room] = self.composer.text if self._editing is None else self._aside
+            self._drafts[self._draft_room] = (
+                self.composer.text if self._editing is None else self._saved_draft
+            )
             self._write(self._drafts.get(room, ""))
             self._draft_room, self._reply_to, self._editing = room, None, None
         (self.composer if around is None else self.messages).focus()
@@ -281,7 +283,7 @@ class Chat(App[Exception]):
     def send(self, sent: Composer.Sent) -> None:
         if self._editing is not None:
             self.session.send(sent.text, edits=self._editing.sequence)
-            self._write(self._aside + self.composer.text)
+            self._write(self._saved_draft + self.composer.text)
         else:
             self.session.send(sent.text, reply_to=self._reply_to.sequence if self._reply_to else None)
         self._reply_to = self._editing = None
@@ -291,7 +293,7 @@ class Chat(App[Exception]):
     def cancel(self) -> None:
         """Cancel the reply or edit in progress."""
         if self._editing is not None:
-            self._write(self._aside)
+            self._write(self._saved_draft)
         self._reply_to = self._editing = None
         self._tick()
 
@@ -368,7 +370,7 @@ class Chat(App[Exception]):
         self._tick()
 
     def _edit(self, message: Message) -> None:
-        self._aside = self.composer.text if self._editing is None else self._aside
+        self._saved_draft = self.composer.text if self._editing is None else self._saved_draft
         self._reply_to, self._editing = None, message
         self._write(message.text)
         self.composer.focus()

@@ -160,7 +160,7 @@ class Model:
 
     # Events.
 
-    def happened(self, event: Event) -> None:
+    def apply_event(self, event: Event) -> None:
         """Apply a chat event. Idempotent."""
         fields = event.fields
         if event.type == "chat.created":
@@ -250,7 +250,7 @@ class Model:
         else:
             window.quoted[message.sequence] = message
 
-    def gone(self, sequence: int) -> None:
+    def mark_deleted(self, sequence: int) -> None:
         """Record that a requested message is no longer retained."""
         self.stale.discard(sequence)
         if self.window is not None:
@@ -298,7 +298,7 @@ class Model:
         self.window.unread_from = None
         return outgoing
 
-    def acknowledged(self, outgoing: Outgoing, sequence: int) -> None:
+    def mark_sent(self, outgoing: Outgoing, sequence: int) -> None:
         outgoing.state, outgoing.sequence = "sent", sequence
         self._own.add((outgoing.room, sequence))
         if outgoing.edits is not None:
@@ -309,13 +309,13 @@ class Model:
         else:
             self._remove(outgoing)
 
-    def refused(self, outgoing: Outgoing, reason: str) -> None:
+    def mark_failed(self, outgoing: Outgoing, reason: str) -> None:
         """Mark a message as failed. If it was matched to one in the window, that was another client's."""
         outgoing.state, outgoing.reason, outgoing.sequence = "failed", reason, None
         if outgoing not in self.outgoing:
             self.outgoing.append(outgoing)
 
-    def doubted(self, outgoing: Outgoing, reason: str) -> None:
+    def mark_unknown(self, outgoing: Outgoing, reason: str) -> None:
         """Record that the outcome of sending a message is unknown."""
         outgoing.state, outgoing.reason = "unknown", reason
         self._remove_delivered()

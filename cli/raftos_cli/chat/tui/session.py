@@ -36,7 +36,7 @@ from raftos.rpc.beacons import Beacon
 from raftos_cli.chat.tui.model import HERE, TYPING, Link, Model, Outgoing, Room
 
 PAGE = 100
-PAUSE_S = 0.5
+RETRY_DELAY_S = 0.5
 PRESENCE_INTERVAL_S = 0.5
 POLL_INTERVAL_S = 2.0
 HERE_AGAIN_S, HERE_TTL_S = 20.0, 45.0
@@ -44,7 +44,7 @@ TYPING_AGAIN_S, TYPING_TTL_S = 3.0, 6.0
 TYPING_FOR_S = 4.0
 """Seconds after the last keystroke for which the user is reported as typing."""
 GONE_TTL_S = 0.001
-FAREWELL_S = 0.5
+LEAVE_TIMEOUT_S = 0.5
 QUIET_S = 3.0
 """Seconds without a bookmark after which the stream counts as stalled. Members send one every 2 s."""
 
@@ -88,7 +88,7 @@ class Session:
             raise _first(errors) from None
         finally:
             with suppress(RaftosError, TimeoutError):
-                async with asyncio.timeout(FAREWELL_S):
+                async with asyncio.timeout(LEAVE_TIMEOUT_S):
                     await self._leave_room()
 
     # User actions. Each raises RaftosError on failure.
@@ -170,7 +170,7 @@ class Session:
             # The next events were compacted, so reload the current state and follow from there.
             with suppress(Unavailable):
                 await self._follow_once(self._reload_room)
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(RETRY_DELAY_S)
 
     async def _follow_once(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Load the rooms and follow events. Return if the next events have been compacted."""
@@ -200,7 +200,7 @@ class Session:
     def _apply_updates(self, updates: list[News[Event]]) -> None:
         for item in updates:
             if isinstance(item, Event):
-                self.model.happened(item)
+                self.model.apply_event(item)
             elif isinstance(item, Interruption):
                 self._on_interruption(item)
             else:
@@ -234,7 +234,7 @@ class Session:
             except NotFound:
                 continue  # The room no longer exists.
             except Unavailable:
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(RETRY_DELAY_S)
                 self._to_fetch.set()
             self._changed()
 
@@ -254,7 +254,7 @@ class Session:
         if page.items:
             self.model.replace(page.items[0])
         else:
-            self.model.gone(sequence)
+            self.model.mark_deleted(sequence)
 
     # Sending.
 
@@ -275,11 +275,11 @@ class Session:
         try:
             sequence = await self._submit(outgoing)
         except OutcomeUnknown as error:
-            self.model.doubted(outgoing, error.message)
+            self.model.mark_unknown(outgoing, error.message)
         except RaftosError as error:
-            self.model.refused(outgoing, error.message)
+            self.model.mark_failed(outgoing, error.message)
         else:
-            self.model.acknowledged(outgoing, sequence)
+            self.model.mark_sent(outgoing, sequence)
 
     async def _submit(self, outgoing: Outgoing) -> int:
         chat, user = self._client.chat, self.model.user

@@ -38,7 +38,7 @@ from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
-from raftos.state.search_query import MAX_SEARCH_BYTES, understood
+from raftos.state.search_query import MAX_SEARCH_BYTES, parse_search
 
 MAX_NAME_BYTES = 128
 MAX_TEXT_BYTES = 64 * 1024
@@ -296,7 +296,7 @@ class Search(Query, frozen=True, tag="chat.search"):
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_FOUND)] = 20
 
     def validate(self) -> None:
-        understood(self.text)
+        parse_search(self.text)
         check_number("limit", self.limit, 1, MAX_FOUND)
         if self.room is not None:
             check_name("room", self.room, MAX_NAME_BYTES)

@@ -9,7 +9,7 @@ from raftos import levels
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.cluster.types import ANSWERS, MOST_NAMED, Enable, Level, LevelEnabled, Show
+from raftos.state.domains.cluster.types import ANSWERS, MAX_NAMED, Enable, Level, LevelEnabled, Show
 from raftos.state.tally import CLUSTER_LEVEL
 
 SCHEMA = ""
@@ -35,7 +35,7 @@ def apply_enable(db: sqlite3.Connection, command: Enable, context: Context) -> R
                 "cannot enable level {level}, which is not supported by {members}; upgrade every "
                 "member first",
                 level=command.level,
-                members=", ".join(behind[:MOST_NAMED]),
+                members=", ".join(behind[:MAX_NAMED]),
             ),
         )
     context.enable(command.level)

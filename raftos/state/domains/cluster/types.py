@@ -27,7 +27,7 @@ from raftos.state.limits import check_name, check_number
 
 MAX_LEVEL = 1_000_000
 MAX_ID_BYTES = 256
-MOST_NAMED = 5
+MAX_NAMED = 5
 """The maximum number of blocking members that a rejection of `cluster.enable` lists."""
 
 

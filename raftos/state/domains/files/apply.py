@@ -18,17 +18,17 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
-from raftos.state.domains.files.contents import refer, refusal_of, seal
+from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
 from raftos.state.domains.files.history import link_predecessor, owner_of
 from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.replication import replicate_content, replicate_folder
 from raftos.state.domains.files.retention import (
     FILE,
     FOLDER,
+    add_to_trash,
     add_version,
-    bury,
     current,
-    dig_up,
+    remove_from_trash,
     supersede,
 )
 from raftos.state.domains.files.spec import OLD_BYTES, copies_of, parts_of
@@ -38,8 +38,8 @@ from raftos.state.domains.files.tree import (
     Ids,
     Spot,
     add_totals,
+    check_ancestors,
     check_room,
-    check_way,
     drop_folder,
     find,
     find_in,
@@ -79,12 +79,12 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
-def packed(headers: dict[str, str]) -> bytes:
+def encode_headers(headers: dict[str, str]) -> bytes:
     """Encode a file's headers for storage; empty bytes if there are none, as for most files."""
     return _encode(headers) if headers else b""
 
 
-def unpacked(headers: bytes) -> dict[str, str]:
+def decode_headers(headers: bytes) -> dict[str, str]:
     return _decode(headers) if headers else {}
 
 
@@ -113,7 +113,7 @@ def check_target(
     db: sqlite3.Connection, spot: Spot, expect_version: int | None, size_bytes: int
 ) -> Rejected | None:
     """Return a rejection if the path is blocked, the version is not the expected one, or a quota is full."""
-    if rejected := check_way(spot):
+    if rejected := check_ancestors(spot):
         return rejected
     if spot.folder is not None:
         return Rejected("conflict", f"{shown(spot.path)} is a folder; a file needs another name")
@@ -171,7 +171,7 @@ def _create_file(
             link_predecessor(db, file, last.file, last.version)
     else:
         file = last.file
-        dig_up(db, last.removal, spot.path, context)
+        remove_from_trash(db, last.removal, spot.path, context)
         supersede(db, file, rules_of(chain).keep_ms, context)
     link(db, chain[-1].number, spot.name, file, context)
     return file, max(each.version for each in deleted) if deleted else 0
@@ -209,7 +209,7 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
         )
     number, segments, size_bytes = upload
     if segments <= 0:
-        return Rejected("conflict", refusal_of(segments))
+        return Rejected("conflict", wrong_upload_kind(segments))
     if size_bytes != command.size_bytes:
         return Rejected(
             "conflict",
@@ -225,7 +225,7 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
     if rejected := check_target(db, spot, command.expect_version, size_bytes):
         return rejected
     seal(db, number, segments, command.sha256, context)
-    content = Content(number, size_bytes, command.sha256, packed(command.headers))
+    content = Content(number, size_bytes, command.sha256, encode_headers(command.headers))
     return Ok(write(db, spot, content, command.author, context))
 
 
@@ -241,10 +241,10 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
     target = find(db, command.to)
     if rejected := check_target(db, target, command.expect_version, content.size_bytes):
         return rejected
-    refer(db, content.number)
+    add_content_reference(db, content.number)
     replicate_content(db, content.number, target.chain, context)
     if command.headers is not None:
-        content = content._replace(headers=packed(command.headers))
+        content = content._replace(headers=encode_headers(command.headers))
     return Ok(write(db, target, content, command.author, context))
 
 
@@ -270,7 +270,7 @@ def _no_version(path: str, version: int | None) -> Rejected:
 
 def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Result:
     spot = find(db, command.path)
-    if rejected := check_way(spot):
+    if rejected := check_ancestors(spot):
         return rejected
     if spot.file is not None:
         return Rejected("conflict", f"{shown(command.path)} is a file; the folder needs another name")
@@ -342,7 +342,7 @@ def _detach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: 
 
 def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list[Folder]) -> Rejected | None:
     """Return a rejection if the path is blocked, taken or over quota. `beside` already counts the bytes."""
-    if rejected := check_way(spot):
+    if rejected := check_ancestors(spot):
         return rejected
     if spot.exists:
         return Rejected("conflict", f"{shown(spot.path)} exists already; delete it, or take another path")
@@ -398,7 +398,7 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
     last_version = 0
     if target.file is not None:
         last_version = current(db, target.file).version
-        bury_file(db, target, author, context)
+        trash_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
         last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
     if last_version:  # A write that expects a version of the earlier file must fail.
@@ -418,7 +418,7 @@ def _size_of(db: sqlite3.Connection, spot: Spot) -> int:
     return 0 if spot.file is None else current(db, spot.file).size_bytes
 
 
-def bury_file(
+def trash_file(
     db: sqlite3.Connection,
     spot: Spot,
     author: str,
@@ -431,7 +431,7 @@ def bury_file(
     keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
     version, size_bytes = supersede(db, spot.file, keep_ms, context)
     add_version(db, spot.file, version + 1, 0, author, context)
-    bury(db, spot.path, FILE, spot.file, keep_ms, context, removal or context.revision)
+    add_to_trash(db, spot.path, FILE, spot.file, keep_ms, context, removal or context.revision)
     unlink(db, spot.chain[-1].number, spot.name, context)
     add_totals(db, spot.chain, -1, -size_bytes)
     return size_bytes
@@ -446,7 +446,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> R
     if spot.folder is None:
         if rejected := check_target(db, spot, command.expect_version, 0):
             return rejected
-        files, size_bytes = 1, bury_file(db, spot, command.author, context)
+        files, size_bytes = 1, trash_file(db, spot, command.author, context)
     else:
         folder = spot.folder
         empty = is_empty(db, folder.number)
@@ -458,7 +458,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> R
             drop_folder(db, folder.number, context)
         else:
             keep_ms = rules_of([*spot.chain, folder]).keep_ms
-            bury(db, spot.path, FOLDER, folder.number, keep_ms, context, context.revision)
+            add_to_trash(db, spot.path, FOLDER, folder.number, keep_ms, context, context.revision)
             context.counts[OLD_BYTES] += size_bytes
     prune(db, spot.chain, context)
     context.emit(FileRemoved(command.path, _kind(spot)))
@@ -531,7 +531,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     expected = 0 if command.to is not None else None
     if rejected := check_target(db, target, expected, content.size_bytes):
         return rejected
-    refer(db, content.number)
+    add_content_reference(db, content.number)
     replicate_content(db, content.number, target.chain, context)
     write(db, target, content, command.author, context)
     return Ok(status_of(db, target.path))
@@ -545,7 +545,7 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
     if removal.is_within:
         _detach_folder(db, folder, removal.spot, context)
     else:
-        dig_up(db, removal.number, removal.spot.path, context)
+        remove_from_trash(db, removal.number, removal.spot.path, context)
     context.counts[OLD_BYTES] -= folder.size_bytes
     _attach_folder(db, folder, target, context)
     replicate_folder(db, folder, target.chain, 1, context)  # Its former parent may be gone.

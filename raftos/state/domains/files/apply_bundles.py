@@ -12,7 +12,7 @@ import sqlite3
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import released_text, reworded
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import Content, add_to, check_target, packed
+from raftos.state.domains.files.apply import Content, add_to, check_target, encode_headers
 from raftos.state.domains.files.bundle_types import (
     Bundled,
     ClaimedMany,
@@ -25,12 +25,12 @@ from raftos.state.domains.files.bundle_types import (
 from raftos.state.domains.files.contents import (
     BUNDLE,
     SEGMENT_BITS,
+    abort_upload,
     claim_chunks,
     count_stored,
     end_upload,
-    forget_upload,
     hashes_in,
-    take_apart,
+    release_segment,
 )
 from raftos.state.domains.files.spec import HASH_BYTES, UPLOAD_MS
 from raftos.state.domains.files.tree import (
@@ -102,10 +102,10 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
     db.execute(_LEFT_OVER, (left, bundle << SEGMENT_BITS))
     context.counts[STATE_BYTES] -= len(blob) - len(left)
     if left:
-        forget_upload(db, bundle, context)
+        abort_upload(db, bundle, context)
     else:
         end_upload(db, bundle)
-        take_apart(db, bundle, 0, context)
+        release_segment(db, bundle, 0, context)
     return Ok(WrittenMany(made))
 
 
@@ -140,7 +140,7 @@ class _BundleWriter:
             self._chain = make_folders(db, spot, self._ids, self._context)
             self._folder = folders_above(file.path)[0]
         number = self._numbers.mint()
-        content = Content(number, size_bytes, file.sha256, packed(file.headers))
+        content = Content(number, size_bytes, file.sha256, encode_headers(file.headers))
         version, more_bytes = add_to(db, self._chain, spot, content, self._author, self._ids, self._context)
         self._files += spot.file is None
         self._bytes += more_bytes

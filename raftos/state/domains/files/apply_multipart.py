@@ -14,7 +14,7 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import Content, check_target, packed, unpacked, write
+from raftos.state.domains.files.apply import Content, check_target, decode_headers, encode_headers, write
 from raftos.state.domains.files.contents import drop_part, forget_join, seal
 from raftos.state.domains.files.multipart_types import Begin, BegunFile, FilePart, Join, Part
 from raftos.state.domains.files.spec import JOINING_MS
@@ -60,13 +60,13 @@ def begun(db: sqlite3.Connection, upload: bytes) -> BegunFile | None:
 def begun_in(rows: Iterable[Any]) -> Iterator[BegunFile]:
     """Convert rows of the statement `BEGUN` to multipart uploads."""
     for upload, path, content, began_ms, headers in rows:
-        yield BegunFile(upload, path, content, began_ms, unpacked(headers))
+        yield BegunFile(upload, path, content, began_ms, decode_headers(headers))
 
 
 def parts_in(rows: Iterable[Any]) -> Iterator[FilePart]:
     """Convert rows of the statement `PARTS` to parts."""
     for number, content, size_bytes, modified_ms, headers in rows:
-        yield FilePart(number, content, size_bytes, modified_ms, unpacked(headers))
+        yield FilePart(number, content, size_bytes, modified_ms, decode_headers(headers))
 
 
 def _no_such_upload() -> Rejected:
@@ -84,7 +84,7 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
         return Rejected(
             "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
         )
-    content, headers = context.revision << ID_BITS, packed(command.headers)
+    content, headers = context.revision << ID_BITS, encode_headers(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
     # Every content needs a placement group; this placeholder is replaced by the group of the parts.
@@ -113,7 +113,7 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
                 size=command.size_bytes,
             ),
         )
-    headers = packed(command.headers)
+    headers = encode_headers(command.headers)
     seal(db, content, segments, command.sha256, context)
     for old, old_headers in db.execute(_OLD_PART, (whole.content, command.number)).fetchall():
         drop_part(db, whole.content, command.number, old, old_headers, context)
@@ -165,5 +165,5 @@ def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Resul
     db.execute(_SEAL, (size_bytes, sum(row.chunks for row in joined), whole.content))
     db.execute(_NO_UPLOAD, (whole.content,))
     forget_join(db, whole.content, context)
-    made = Content(whole.content, size_bytes, "", packed(command.headers))
+    made = Content(whole.content, size_bytes, "", encode_headers(command.headers))
     return Ok(write(db, spot, made, command.author, context))

@@ -7,7 +7,7 @@ import sqlite3
 from raftos.levels import FILE_ATTRIBUTES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import packed, unpacked
+from raftos.state.domains.files.apply import decode_headers, encode_headers
 from raftos.state.domains.files.attribute_types import Attributes, SetAttributes
 from raftos.state.domains.files.tree import find, missing
 from raftos.state.limits import shown
@@ -29,8 +29,8 @@ def apply_set_attributes(db: sqlite3.Connection, command: SetAttributes, context
     if spot.folder is not None:
         db.execute(_SET_FOLDER, (command.mode, command.mtime_ns, spot.folder.number))
         return Ok(Attributes(*db.execute(_FOLDER, (spot.folder.number,)).fetchone()))
-    headers = unpacked(before) | Attributes(command.mode, command.mtime_ns).headers()
-    after = packed(headers)
+    headers = decode_headers(before) | Attributes(command.mode, command.mtime_ns).headers()
+    after = encode_headers(headers)
     db.execute(_SET_FILE, (after, spot.file, version))
     context.counts[STATE_BYTES] += len(after) - len(before)
     return Ok(Attributes.from_headers(headers))

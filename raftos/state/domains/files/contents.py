@@ -90,7 +90,7 @@ _PARTS = "SELECT number, content, length(headers) FROM file_parts WHERE whole = 
 _DROP_PART = "DELETE FROM file_parts WHERE whole = ? AND number = ?"
 
 
-def leave(db: sqlite3.Connection, due_ms: int, kind: int, subject: int, part: int = 0) -> None:
+def schedule_expiry(db: sqlite3.Connection, due_ms: int, kind: int, subject: int, part: int = 0) -> None:
     db.execute(_LEAVE, (due_ms, kind, subject, part))
 
 
@@ -107,7 +107,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
     row = db.execute(_UPLOAD, (command.upload,)).fetchone()
     content, segments = row or (context.revision << ID_BITS, 0)
     if row is not None and segments <= 0:
-        return Rejected("conflict", refusal_of(segments))
+        return Rejected("conflict", wrong_upload_kind(segments))
     segment = content << SEGMENT_BITS | command.number
     sizes = list(command.sizes or fixed_sizes(command.size_bytes))
     if command.number < segments:
@@ -150,7 +150,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
     return Ok(Claimed([found[name].group for name in command.hashes]))
 
 
-def refusal_of(segments: int) -> str:
+def wrong_upload_kind(segments: int) -> str:
     """Return the error message for a bundle or multipart upload that is used as a plain upload."""
     if segments == BUNDLE:
         return "this upload is a bundle; `files.commit_many` makes files of it"
@@ -227,15 +227,15 @@ def apply_abandon(db: sqlite3.Connection, command: Abandon, context: Context) ->
     if row is None:
         return Rejected("not_found", "there is no such upload; it was committed, or has expired")
     content, _ = row
-    forget_upload(db, content, context)
+    abort_upload(db, content, context)
     return Ok(Abandoned())
 
 
-def forget_upload(db: sqlite3.Connection, content: int, context: Context) -> None:
+def abort_upload(db: sqlite3.Connection, content: int, context: Context) -> None:
     # The content was never part of a file, so it has no readers to wait for.
     end_upload(db, content)
     forget_join(db, content, context)
-    leave(db, context.time_ms, CONTENT, content)
+    schedule_expiry(db, context.time_ms, CONTENT, content)
 
 
 def forget_join(db: sqlite3.Connection, content: int, context: Context) -> None:
@@ -267,27 +267,29 @@ def drop_part(
     db.execute(_DROP_PART, (whole, number))
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     db.execute(_REFER_CONTENT, (-1, content))
-    leave(db, context.time_ms, kind, content)
+    schedule_expiry(db, context.time_ms, kind, content)
 
 
 # References from versions to contents
 
 
-def refer(db: sqlite3.Connection, content: int) -> None:
+def add_content_reference(db: sqlite3.Connection, content: int) -> None:
     db.execute(_REFER_CONTENT, (1, content))
 
 
-def give_back(db: sqlite3.Connection, content: int, context: Context, *, is_purged: bool = False) -> None:
+def release_content(
+    db: sqlite3.Connection, content: int, context: Context, *, is_purged: bool = False
+) -> None:
     """Drop a reference to a content. The last one schedules its deletion, after a grace period for
     readers.
     """
     db.execute(_REFER_CONTENT, (-1, content))
     if db.execute(_REFS, (content,)).fetchone() == (0,):
         wait_ms, kind = (0, PURGED_CONTENT) if is_purged else (READERS_MS, CONTENT)
-        leave(db, context.time_ms + wait_ms, kind, content)
+        schedule_expiry(db, context.time_ms + wait_ms, kind, content)
 
 
-def take_apart(
+def release_segment(
     db: sqlite3.Connection, content: int, number: int, context: Context, kind: int = CONTENT
 ) -> tuple[int, int | None]:
     """Release one segment's chunks. Returns their count, and the next segment's number or None."""

@@ -47,11 +47,11 @@ from raftos.state.domains.files.multipart_types import Begin, Begun, Join, Part,
 from raftos.state.domains.files.purge import apply_purge, retained
 from raftos.state.domains.files.purge_types import ChunksPurged, Purge, Retained
 from raftos.state.domains.files.queries import (
-    at_once,
     begun_file,
     chunks,
     due,
     groups,
+    in_one_transaction,
     list_folder,
     log,
     needed,
@@ -299,7 +299,7 @@ DOMAIN = Domain(
         Uploads: uploads,
         Parts: parts,
         Walk: walk,
-        Retained: at_once(retained),
+        Retained: in_one_transaction(retained),
         Needed: needed,
         Chunks: chunks,
         Groups: groups,

@@ -10,7 +10,7 @@ import sqlite3
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import bury_file
+from raftos.state.domains.files.apply import trash_file
 from raftos.state.domains.files.retention import FOLDER, current, drop_version, find_version
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.tree import Spot, find, prune, rules_of
@@ -33,10 +33,10 @@ def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Resul
         if command.deletion:
             keep_ms = rules_of([*live.chain, *spot.chain]).keep_ms
             # A negative number sorts first, so `restore` still prefers what a user deleted at this path.
-            size_bytes = bury_file(db, spot, command.author, context, keep_ms, -context.revision)
+            size_bytes = trash_file(db, spot, command.author, context, keep_ms, -context.revision)
             context.counts[OLD_BYTES] -= size_bytes  # They were counted when the folder was deleted.
         else:
-            bury_file(db, spot, command.author, context)
+            trash_file(db, spot, command.author, context)
             context.emit(FileRemoved(command.path, "file"))
         prune(db, spot.chain, context)
     drop_version(db, command.file, found, context)

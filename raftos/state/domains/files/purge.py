@@ -12,9 +12,16 @@ from itertools import chain
 
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
-from raftos.state.domains.files.contents import CONTENT, PURGED_CONTENT, TREE, leave
+from raftos.state.domains.files.contents import CONTENT, PURGED_CONTENT, TREE, schedule_expiry
 from raftos.state.domains.files.purge_types import Purge, Purged, Retained, RetainedSize
-from raftos.state.domains.files.retention import FILE, FOLDER, IS_PURGED, current, dig_up, drop_file
+from raftos.state.domains.files.retention import (
+    FILE,
+    FOLDER,
+    IS_PURGED,
+    current,
+    drop_file,
+    remove_from_trash,
+)
 from raftos.state.domains.files.spec import OLD_BYTES, READERS_MS, parts_of
 from raftos.state.domains.files.tree import Spot, add_totals, find, folder_of, unlink
 
@@ -78,7 +85,7 @@ class _Step:
                 if kind == FILE:
                     yield from self._drop_old(subject)
                 self._drop(kind, subject)
-                dig_up(self._db, number, path, self._context)
+                remove_from_trash(self._db, number, path, self._context)
                 yield 2 + VERSION_ROWS
 
     def inside_deleted_folders(self) -> Iterator[int]:
@@ -124,7 +131,7 @@ class _Step:
             self._drop_versions(subject, 1)
         else:
             self.size_bytes += folder_of(self._db, subject).size_bytes
-            leave(self._db, self._context.time_ms, TREE, subject, IS_PURGED)
+            schedule_expiry(self._db, self._context.time_ms, TREE, subject, IS_PURGED)
 
     def _drop_versions(self, file: int, count: int) -> None:
         before = self._context.counts[OLD_BYTES]

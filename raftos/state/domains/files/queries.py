@@ -13,7 +13,7 @@ from typing import TypeVar
 from raftos.errors import Conflict, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
-from raftos.state.domains.files.apply import find_removed, status_of, unpacked
+from raftos.state.domains.files.apply import decode_headers, find_removed, status_of
 from raftos.state.domains.files.apply_multipart import BEGUN, PARTS, begun, begun_in, parts_in
 from raftos.state.domains.files.apply_placement import decode_members
 from raftos.state.domains.files.chunk_sizes import stored_sizes
@@ -44,7 +44,7 @@ from raftos.state.domains.files.multipart_types import (
 from raftos.state.domains.files.replication import replication_due
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import copies_of
-from raftos.state.domains.files.tree import ID_BITS, check_way, find, missing, rules_of
+from raftos.state.domains.files.tree import ID_BITS, check_ancestors, find, missing, rules_of
 from raftos.state.domains.files.types import (
     Entries,
     Entry,
@@ -119,7 +119,7 @@ Asked = TypeVar("Asked")
 Answer = TypeVar("Answer")
 
 
-def at_once(
+def in_one_transaction(
     ask: Callable[[sqlite3.Connection, Asked], Answer],
 ) -> Callable[[sqlite3.Connection, Asked], Answer]:
     """Wrap a query function in a read transaction, so that all its statements see one state."""
@@ -137,12 +137,12 @@ def at_once(
     return run
 
 
-@at_once
+@in_one_transaction
 def stat(db: sqlite3.Connection, query: Stat) -> Status:
     return status_of(db, query.path)
 
 
-@at_once
+@in_one_transaction
 def list_folder(db: sqlite3.Connection, query: List) -> Entries:
     return list_entries(db, query, None)
 
@@ -165,7 +165,7 @@ def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -
     return Entries(items, rows[query.limit - 1][0] if more else None)
 
 
-@at_once
+@in_one_transaction
 def log(db: sqlite3.Connection, query: Log) -> Versions:
     file = _file_at(db, query.path)
     rows = db.execute(_LOG, (file, query.before, query.limit)).fetchall()
@@ -194,10 +194,10 @@ def _file_at(db: sqlite3.Connection, path: str) -> int:
     return spot.file
 
 
-@at_once
+@in_one_transaction
 def policy(db: sqlite3.Connection, query: Policy) -> Policies:
     spot = find(db, query.path)
-    if rejected := check_way(spot):
+    if rejected := check_ancestors(spot):
         raise Conflict(rejected.message)
     copies, keep_ms, room = rules_of(spot.chain if spot.folder is None else [*spot.chain, spot.folder])
     if room is not None and spot.file is not None:
@@ -205,7 +205,7 @@ def policy(db: sqlite3.Connection, query: Policy) -> Policies:
     return Policies(copies, keep_ms, room, enabled_level(db))
 
 
-@at_once
+@in_one_transaction
 def open_file(db: sqlite3.Connection, query: Open) -> Opened:
     spot = find(db, query.path)
     if spot.folder is not None:
@@ -228,11 +228,19 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
         for number, held_bytes in found or db.execute(_JOINED, (content,))
     ]
     return Opened(
-        query.path, version, size_bytes, sha256, modified_ms, group, content, segments, unpacked(headers)
+        query.path,
+        version,
+        size_bytes,
+        sha256,
+        modified_ms,
+        group,
+        content,
+        segments,
+        decode_headers(headers),
     )
 
 
-@at_once
+@in_one_transaction
 def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
     number = query.content << SEGMENT_BITS | query.number
     row = db.execute(_SEGMENT, (number,)).fetchone()
@@ -281,7 +289,7 @@ def parts(db: sqlite3.Connection, query: Parts) -> FileParts:
     return FileParts(list(parts_in(rows)))
 
 
-@at_once
+@in_one_transaction
 def needed(db: sqlite3.Connection, query: Needed) -> NeededChunks:
     rows = [(name, db.execute(_CHUNK, (name,)).fetchone()) for name in hashes_in(query.hashes)]
     known = [(name, row) for name, row in rows if row]

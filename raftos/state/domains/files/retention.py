@@ -21,11 +21,11 @@ from raftos.state.domains.files.contents import (
     TRASH,
     TREE,
     VERSION,
+    abort_upload,
     drop_parts,
-    forget_upload,
-    give_back,
-    leave,
-    take_apart,
+    release_content,
+    release_segment,
+    schedule_expiry,
 )
 from raftos.state.domains.files.history import unlink_predecessor
 from raftos.state.domains.files.spec import MAX_CHUNKS, OLD_BYTES
@@ -104,21 +104,21 @@ def add_version(
 def supersede(db: sqlite3.Connection, file: int, keep_ms: int, context: Context) -> tuple[int, int]:
     """Make a file's newest version an old one that expires after `keep_ms`; return its number and size."""
     version, _, size_bytes = current(db, file)
-    leave(db, context.time_ms + keep_ms, VERSION, file, version)
+    schedule_expiry(db, context.time_ms + keep_ms, VERSION, file, version)
     context.counts[OLD_BYTES] += size_bytes
     return version, size_bytes
 
 
-def bury(
+def add_to_trash(
     db: sqlite3.Connection, path: str, kind: int, subject: int, keep_ms: int, context: Context, number: int
 ) -> None:
     """Put an unlinked file or folder in the trash under its former path, to expire after `keep_ms`."""
     db.execute(_ADD_TRASH, (number, path, kind, subject))
-    leave(db, context.time_ms + keep_ms, TRASH, number)
+    schedule_expiry(db, context.time_ms + keep_ms, TRASH, number)
     context.counts[STATE_BYTES] += ROW_BYTES + len(path.encode())
 
 
-def dig_up(db: sqlite3.Connection, number: int, path: str, context: Context) -> None:
+def remove_from_trash(db: sqlite3.Connection, number: int, path: str, context: Context) -> None:
     db.execute(_DELETE_TRASH, (number,))
     context.counts[STATE_BYTES] -= ROW_BYTES + len(path.encode())
 
@@ -147,7 +147,7 @@ _MAX_STEP_ITEMS = 100
 def _expire_upload(db: sqlite3.Connection, content: int, context: Context) -> int:
     """Abort an expired upload, unless a claim has extended it meanwhile."""
     if db.execute(_IS_UPLOAD_EXPIRED, (content, context.time_ms)).fetchone() is not None:
-        forget_upload(db, content, context)
+        abort_upload(db, content, context)
     return 2
 
 
@@ -156,7 +156,7 @@ def _expire_content(
 ) -> int:
     if dropped := drop_parts(db, content, _MAX_STEP_ITEMS, context, kind):
         return 4 * dropped
-    chunks, following = take_apart(db, content, part, context, kind)
+    chunks, following = release_segment(db, content, part, context, kind)
     if following is None:
         db.execute(_DEQUEUE, (number,))
     else:
@@ -191,7 +191,7 @@ def drop_version(
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     context.counts[OLD_BYTES] -= size_bytes
     if content:
-        give_back(db, content, context, is_purged=is_purged)
+        release_content(db, content, context, is_purged=is_purged)
 
 
 def drop_file(
@@ -215,9 +215,9 @@ def _expire_trash(db: sqlite3.Connection, number: int, removal: int, _part: int,
             dropped, is_done = drop_file(db, subject, _MAX_STEP_ITEMS, context)
             rows += 4 * dropped
         else:
-            leave(db, context.time_ms, TREE, subject)
+            schedule_expiry(db, context.time_ms, TREE, subject)
         if is_done:
-            dig_up(db, removal, path, context)
+            remove_from_trash(db, removal, path, context)
     if is_done:
         db.execute(_DEQUEUE, (number,))
     return rows + 2
@@ -230,7 +230,7 @@ def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, co
         if left <= 0:
             return 4 * _MAX_STEP_ITEMS
         if name.endswith("/"):
-            leave(db, context.time_ms, TREE, subject, part)
+            schedule_expiry(db, context.time_ms, TREE, subject, part)
             left -= 1
         else:
             dropped, is_done = drop_file(db, subject, left, context, is_purged=part == IS_PURGED)

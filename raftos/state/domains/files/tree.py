@@ -133,7 +133,7 @@ def rules_of(chain: list[Folder]) -> Rules:
     return Rules(COPIES if copies is None else copies, KEEP_MS if keep_ms is None else keep_ms, room)
 
 
-def check_way(spot: Spot) -> Rejected | None:
+def check_ancestors(spot: Spot) -> Rejected | None:
     """Return a `conflict` if one of the path's ancestors is a file."""
     if spot.obstacle:
         return Rejected(

@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 from raftos.errors import NotFound
 from raftos.state.clock import wall_of
-from raftos.state.domains.files.apply import unpacked
+from raftos.state.domains.files.apply import decode_headers
 from raftos.state.domains.files.attributes import folder_attributes
 from raftos.state.domains.files.multipart_types import Found, FoundFiles, Walk
-from raftos.state.domains.files.queries import at_once
+from raftos.state.domains.files.queries import in_one_transaction
 from raftos.state.domains.files.tree import find, missing
 
 _ENTRIES = f"""
@@ -33,7 +33,7 @@ WHERE file_entries.parent = ? AND file_entries.name = ?
 """  # noqa: S608
 
 
-@at_once
+@in_one_transaction
 def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
     return walk_visible(db, query, lambda _name: True)
 
@@ -97,7 +97,7 @@ class _Walker:
                 continue
             if lasting is None:
                 size_bytes, version, modified_ms, sha256 = described
-                found = Found(at + name, size_bytes, version, modified_ms, sha256, unpacked(headers))
+                found = Found(at + name, size_bytes, version, modified_ms, sha256, decode_headers(headers))
                 if name != passed and not self.add(found):
                     return False
                 continue

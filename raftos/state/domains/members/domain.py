@@ -65,7 +65,7 @@ _NAME = "SELECT name FROM members WHERE id = ?"
 _COUNT = "SELECT COUNT(*) FROM members"
 _DELETE = "DELETE FROM members WHERE id = ?"
 _ADD_REMOVED = "INSERT INTO members_removed VALUES (?, ?, ?)"
-_BOUND = """
+_TRIM_REMOVED = """
 DELETE FROM members_removed WHERE id IN
     (SELECT id FROM members_removed ORDER BY removed_ms DESC, id LIMIT -1 OFFSET ?)
 """
@@ -147,7 +147,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
     (name,) = db.execute(_NAME, (command.id,)).fetchone() or ("",)
     db.execute(_DELETE, (command.id,))
     db.execute(_ADD_REMOVED, (command.id, name, context.time_ms))
-    db.execute(_BOUND, (MAX_REMOVED,))
+    db.execute(_TRIM_REMOVED, (MAX_REMOVED,))
     context.emit(MemberRemoved(command.id, name))
     return Ok(RemovedMember(command.id, name, context.wall_of(context.time_ms)))
 

@@ -122,7 +122,7 @@ def apply_expire(db: sqlite3.Connection, command: ExpireSession, context: Contex
         meter(db, [lost], context)
         ended = Ended(db, context)
         ended.attempt(lost)
-        ended.tell()
+        ended.flush()
     else:
         cancel_submission(db, int(command.id), 1, reason, context)
     return Ok(queries.detail(db, command.id))

@@ -22,7 +22,7 @@ from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS, PENDING, RUNNING, 
 from raftos.state.domains.tasks import queries as tasks
 from raftos.state.domains.tasks.instance import SessionOptions
 from raftos.state.domains.tasks.lifecycle import decode_kept
-from raftos.state.limits import MOST_COLUMN
+from raftos.state.limits import MAX_COLUMN
 from raftos.state.tally import enabled_level
 
 LOST_AFTER_MS = 5 * 60_000
@@ -125,7 +125,7 @@ def session_ids(db: sqlite3.Connection, query: ListSessions, principal: int | No
     """One more than the query's limit, if there are more."""
     if enabled_level(db) < SESSIONS_SINCE:
         return []
-    values = query.closed, int(query.cursor or MOST_COLUMN), query.limit + 1
+    values = query.closed, int(query.cursor or MAX_COLUMN), query.limit + 1
     return [str(number) for (number,) in db.execute(_LIST.format(tasks.owned_by(principal)), values)]
 
 

@@ -24,12 +24,12 @@ from raftos.state.domains.tasks.lifecycle import (
     Ended,
     Kept,
     by_submission,
+    check_launch_allowed,
     decode_kept,
     demand_of,
     encode,
     missing,
-    refuse_owner,
-    taken,
+    take_noted,
 )
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.owners import cancel_forbidden
@@ -106,7 +106,7 @@ def apply_submit(
         if found[0]:
             del waits_for[each]
     origin = None if command.origin is msgspec.UNSET else command.origin
-    if rejected := _check_task_quota(count, context) or refuse_owner(db, origin, command.spec):
+    if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
         return rejected
     spec, number, now = command.spec, context.revision, context.time_ms
     if origin is not None:
@@ -174,7 +174,7 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
             "limit_reached", f"an array has at most {MAX_ARRAY} tasks; submit the rest as another one"
         )
     kept = decode_kept(blob)
-    if rejected := _check_task_quota(count, context) or refuse_owner(db, kept.origin, kept.spec):
+    if rejected := _check_task_quota(count, context) or check_launch_allowed(db, kept.origin, kept.spec):
         return rejected
     db.execute(_GROW, (count, command.more, context.time_ms, number))
     if not count:
@@ -249,7 +249,7 @@ def apply_recall(db: sqlite3.Connection, command: Recall, context: Context) -> R
     if rejected := deposed(command.term, context):
         return rejected
     db.executemany(_RECALL, [(context.time_ms, *item) for item in command.items])
-    recalled = taken(context.noted)
+    recalled = take_noted(context.noted)
     for submission, tasks in by_submission(recalled):
         context.emit(TasksReturned(str(submission), [name_of(task) for task in tasks], 0, "recalled"))
     return Ok(Done(recalled))
@@ -265,7 +265,7 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
     for item in command.items:
         cancel_forbidden(db, item.node, (item.task,), context)
     db.executemany(_START, rows)
-    started = taken(context.noted)
+    started = take_noted(context.noted)
     nodes = {item.task: item.node for item in command.items}
     by_node: defaultdict[str, list[str]] = defaultdict(list)
     for task in started:
@@ -295,7 +295,7 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
             for item in successes
         ],
     )
-    succeeded = taken(context.noted)
+    succeeded = take_noted(context.noted)
     context.counts[STATE_BYTES] += sum(len(endings[task].result) for task in succeeded)
     ended = Ended(db, context, ends_groups=command.groups)
     for task in succeeded:
@@ -304,7 +304,7 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
         if reason.startswith(RESULT_DROPPED) and context.level >= TASK_OUTPUT_SINCE:
             db.execute(_SET_REASON, (reason, task))
     changed = succeeded + [item.task for item in endings.values() if ended.attempt(item)]
-    ended.tell()
+    ended.flush()
     return Ok(Done(changed))
 
 
@@ -316,7 +316,7 @@ def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Resul
     lost = [Ending(command.node, task, attempt, reason=reason) for task, attempt in command.items]
     meter(db, lost, context)
     changed = [item.task for item in lost if ended.attempt(item)]
-    ended.tell()
+    ended.flush()
     return Ok(Done(changed))
 
 

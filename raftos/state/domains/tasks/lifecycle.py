@@ -133,13 +133,13 @@ def missing(name: str) -> Rejected:
     )
 
 
-def refuse_owner(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
+def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
     """Return a `denied` rejection if the owner may not launch this task; else None."""
     reason = "" if origin is None else principals.launch_refusal(db, origin, spec.image)
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
 
-def taken(noted: list[int]) -> list[int]:
+def take_noted(noted: list[int]) -> list[int]:
     """Empty the list that the SQL function `noted` has filled, and return its values."""
     values = noted.copy()
     noted.clear()
@@ -283,7 +283,7 @@ class Ended:
         self._db.execute(_REQUEUE, (self._context.time_ms, not_before_ms, failed, lost, item.task))
         self._returned[item.task >> NUMBER_BITS, not_before_ms, why].append(item.task)
 
-    def tell(self) -> None:
+    def flush(self) -> None:
         """Update the submissions' counts, and emit the events for the finished and requeued tasks."""
         context = self._context
         for (submission, not_before_ms, why), tasks in self._returned.items():
@@ -296,7 +296,9 @@ class Ended:
             failed, cancelled = count * (state == FAILED), count * (state == CANCELLED)
             rows.append((count, failed, cancelled, context.time_ms, submission))
         self._db.executemany(_COUNT_ENDED, rows)
-        for ((submission, state), tasks), left in zip(self._ended.items(), taken(context.noted), strict=True):
+        for ((submission, state), tasks), left in zip(
+            self._ended.items(), take_noted(context.noted), strict=True
+        ):
             context.emit(TasksEnded(str(submission), [name_of(task) for task in tasks], _ENDS[state], left))
 
 
@@ -380,7 +382,7 @@ def end_some(
             ended.note(task, state)
     for node, tasks in stopping.items():
         context.emit(TasksStopping(node, tasks))
-    ended.tell()
+    ended.flush()
     stopping_count = sum(map(len, stopping.values()))
     return len(rows) - stopping_count, stopping_count
 
@@ -405,7 +407,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
                 db.execute(_DOOM, (f"{submission}, which it waited for, did not succeed", waiting))
                 continue
             db.execute(_RELEASE, (waiting,))
-            if taken(context.noted) == [0]:
+            if take_noted(context.noted) == [0]:
                 context.emit(TasksReleased(str(waiting)))
     return Ok(Done([]))
 
@@ -444,7 +446,7 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         )
     if kept.session is not None:
         return Rejected("conflict", f"{command.id} is a session; open a new one")
-    if rejected := refuse_owner(db, kept.origin, kept.spec):
+    if rejected := check_launch_allowed(db, kept.origin, kept.spec):
         return rejected
     retryable = db.execute(_RETRYABLE, (first, last, MAX_BULK)).fetchall()
     if not retryable:

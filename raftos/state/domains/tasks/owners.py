@@ -58,7 +58,7 @@ def cancel_forbidden(db: sqlite3.Connection, node: str, tasks: Iterable[int], co
             for task in numbers:
                 if db.execute(_REFUSE, (context.time_ms, reason, task)).rowcount:
                     ended.note(task, CANCELLED)
-            ended.tell()
+            ended.flush()
 
 
 def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:

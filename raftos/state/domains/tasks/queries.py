@@ -61,7 +61,7 @@ STATES: dict[int, State] = {
     FAILED: "failed",
     CANCELLED: "cancelled",
 }
-MOST_SHOWN = 200
+MAX_COMMAND_CHARACTERS = 200
 """The maximum number of characters of a task's command in a listing."""
 MAX_SHOWN_ATTEMPTS = 100
 """The maximum number of a task's latest attempts that `tasks.show` returns."""
@@ -255,7 +255,9 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
     for task, state, node, attempt, exit_code, reason, since_ms, kept in rows[: query.limit]:
         command = commands.get(task >> NUMBER_BITS)
         if command is None:
-            command = commands[task >> NUMBER_BITS] = shlex.join(decode_kept(kept).spec.argv)[:MOST_SHOWN]
+            command = commands[task >> NUMBER_BITS] = shlex.join(decode_kept(kept).spec.argv)[
+                :MAX_COMMAND_CHARACTERS
+            ]
         where = node if state else None
         items.append(Task(name_of(task), STATES[state], where, attempt, exit_code, reason, since_ms, command))
     return Page(items, items[-1].id if len(rows) > query.limit else None)

@@ -13,7 +13,7 @@ import msgspec
 from raftos.errors import NotFound
 from raftos.state.command import MAX_ROWS, Answers, Query, described
 from raftos.state.domains.tasks.lifecycle import decode_kept, demand_of, missing, range_of
-from raftos.state.domains.tasks.queries import MOST_SHOWN, STATES, owned_by, show, submission_of
+from raftos.state.domains.tasks.queries import MAX_COMMAND_CHARACTERS, STATES, owned_by, show, submission_of
 from raftos.state.domains.tasks.spec import (
     MAX_COUNT,
     MAX_TEXT_BYTES,
@@ -168,7 +168,7 @@ def list_submissions(
             kept = decode_kept(blob)
             if search in " ".join((str(number), *kept.spec.argv, kept.owner, key)).casefold():
                 task = show(db, Show(str(number)))
-                command = shlex.join(task.argv)[:MOST_SHOWN]
+                command = shlex.join(task.argv)[:MAX_COMMAND_CHARACTERS]
                 items.append(
                     SubmissionRow(task.id, task.state, task.node, task.since_ms, command, task.states)
                 )
