@@ -57,10 +57,10 @@ class Scanner:
         member, check = self._member, self._member.content_check
         if member.lost:
             return True
-        for table in await run_in_background(member.machine.tables):
-            if damage := await run_in_background(member.machine.damage, table):
-                member.distrust(damage)
-                return True
+        first, *others = await run_in_background(member.machine.tables)
+        if damage := await run_in_background(lambda: member.machine.damage(first, *others)):
+            member.distrust(damage)
+            return True
         status = member.consensus.status()
         is_alone = len(status.voters) == 1 and status.member_id in status.voters and not status.learners
         if status.role != Role.LEADER and check.digests and not check.problem:

@@ -450,9 +450,9 @@ class Machine:
         """Return the table names that `damage` accepts. Call both on a thread."""
         return self._inspect_file(storage.tables)
 
-    def damage(self, table: str) -> str | None:
-        """Describe the on-disk corruption of a table, or return None. Raises sqlite3.Error if unreadable."""
-        return self._inspect_file(lambda path: storage.damage(path, table))
+    def damage(self, table: str, *others: str) -> str | None:
+        """Describe the on-disk corruption of tables, or return None. Raises sqlite3.Error if unreadable."""
+        return self._inspect_file(lambda path: storage.damage(path, table, *others))
 
     def _inspect_file(self, inspect: Callable[[Path], Seen]) -> Seen:
         """Call `inspect` with the current state file, and retry if the file was replaced meanwhile."""

@@ -268,16 +268,21 @@ def tables(path: Path) -> list[str]:
         return [LIST_OF_TABLES]
 
 
-def damage(path: Path, table: str) -> str | None:
-    """Describe the corruption in one table's pages, read on a new connection; None if they are intact.
+def damage(path: Path, *names: str) -> str | None:
+    """Describe the first corruption in the pages of some tables, read on a new connection; None if intact.
 
     Finds broken pages, trees and indexes. A value that merely changed is found by comparing digests
     (`digest.py`). Raises sqlite3.Error if the file cannot be read now.
     """
-    quoted = table.replace("'", "''")
+    table, found = names[0], []
     try:
         with closing(connect_reader(path)) as db:
-            found = [row[0] for row in db.execute(f"PRAGMA integrity_check('{quoted}')") if row[0] != "ok"]
+            for table in names:
+                quoted = table.replace("'", "''")
+                if found := [
+                    text for (text,) in db.execute(f"PRAGMA integrity_check('{quoted}')") if text != "ok"
+                ]:
+                    break
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
             raise
