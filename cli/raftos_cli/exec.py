@@ -94,7 +94,7 @@ async def _input(run: Invocation) -> AsyncIterator[bytes]:
         return
     if run.shell is not None:
         return  # The pipe carries the shell's next commands.
-    if sys.platform == "win32":  # Its event loop cannot wait for an inherited pipe.
+    if sys.platform == "win32":  # The Windows event loop cannot wait for an inherited pipe.
         while data := await read_on_thread(READ_BYTES):
             yield data
         return

@@ -1,8 +1,8 @@
 """`raftos start`: runs one node on this host, in the foreground.
 
-With `--seeds`, the daemon finds its cluster or bootstraps it with the other seeds (`raftos/node/start`). The
-same command serves the first start and every later one, even on a replaced host. Containers pass the options
-as environment variables.
+With `--seeds`, the daemon finds its cluster or bootstraps it with the other seeds (`raftos/node/bootstrap`).
+The same command serves the first start and every later one, even on a replaced host. Containers pass the
+options as environment variables.
 
 Without seeds, the first start joins a running cluster through any member, using the context's credential.
 Later starts need only the data directory.

@@ -38,7 +38,7 @@ _log = structlog.get_logger(__name__)
 
 
 class InstanceCertificates:
-    """`on_end` is told of orders that never reach the supervisor."""
+    """`on_end` is called for orders that never reach the supervisor."""
 
     def __init__(
         self,

@@ -1,16 +1,16 @@
 """Renews the leases of running tasks while their daemon restarts.
 
-    keeper -- says what runs, and when the daemon's connection ends --> stand-in -- sync --> cluster
-       ^---------------------------- covers what the answers cover ---------|
+    supervisor -- running commands, daemon disconnected --> lease renewer -- heartbeat --> cluster
+        ^------------------------ lease extensions -------------|
 
-A daemon that is killed or upgraded needs a while to be back, on a busy machine longer than a lease lasts. So
-this small process takes its place, which knows the cluster and nothing else: it says which commands run, and
-passes on for how long they may. It takes nothing on and reports no end: both wait for the daemon. After
-`MOST_S` it gives up, and the leases end. The keeper starts it for commands that run for longer than a moment,
-before it is needed, as that takes long on a busy machine too.
+On a busy host, a daemon that is killed or upgraded can take longer to restart than a lease lasts. Meanwhile
+this small process sends heartbeats that list the running attempts, and passes the granted leases to the
+supervisor. New tasks and the reporting of exits wait for the daemon. After `MAX_DAEMON_DOWN_S` the renewer
+gives up, and the leases expire. The supervisor starts the renewer in advance, for any command that is not
+short-lived, because starting a process is also slow on a busy host.
 
-The rules of leases (`raftos/rpc/agents.py`) are kept as by the daemon itself: to the cluster it is the
-same agent. A daemon that is paused or cut off is not away: its connection to the keeper is still there.
+The renewer follows the same lease rules as the daemon (`raftos/rpc/agents.py`), and the cluster sees the same
+agent. A paused or partitioned daemon does not count as down, as it is still connected to the supervisor.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ from raftos.client.core import Core
 from raftos.errors import RaftosError
 from raftos.rpc.agents import SYNC, Sync, Told
 
-MOST_S = 10.0
-"""How long a daemon may be away."""
-EVERY_S = 0.5
+MAX_DAEMON_DOWN_S = 10.0
+"""How long leases are renewed after the daemon disconnects, in seconds."""
+HEARTBEAT_INTERVAL_S = 0.5
 ANSWER_S = 1.0
 IDLE_S = 10.0
-"""How long it stays when nothing runs any more."""
+"""The renewer exits after this many seconds without an update, if no command is running."""
 
 
 class Part(msgspec.Struct, frozen=True):
-    """All that a stand-in has to know: whose place it takes, and the way to the cluster."""
+    """The renewer's configuration: the ID of the agent that it acts for, and how to reach the cluster."""
 
     agent: str
     access: Target
@@ -53,11 +53,11 @@ class LeaseRenewer:
         self._writer = writer
         self._runs: dict[str, Allocation] = {}
         self._until_s = 0.0
-        """When it gives up; 0 while the daemon is there."""
-        self._news = asyncio.Event()
+        """The `boot_s` time at which renewal stops; 0 while the daemon is connected."""
+        self._updated = asyncio.Event()
 
     async def run(self) -> None:
-        """Be ready, and renew when it is needed; until there is no keeper, or nothing for it to keep."""
+        """Renew leases whenever the daemon is down, until the supervisor disconnects or no command runs."""
         self._writer.write(b'{"do":"stand_in"}\n')
         listening = asyncio.create_task(self._listen())
         core = Core(self._part.access, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
@@ -66,10 +66,10 @@ class LeaseRenewer:
                 is_needed = bool(self._runs) and boot_s() < self._until_s
                 if is_needed:
                     await self._renew(core)
-                self._news.clear()
+                self._updated.clear()
                 try:
-                    async with asyncio.timeout(EVERY_S if is_needed else IDLE_S):
-                        await self._news.wait()
+                    async with asyncio.timeout(HEARTBEAT_INTERVAL_S if is_needed else IDLE_S):
+                        await self._updated.wait()
                 except TimeoutError:
                     if not self._runs:
                         break
@@ -86,22 +86,22 @@ class LeaseRenewer:
             elif isinstance(event, Ended):
                 self._runs.pop(event.run, None)
             elif isinstance(event, Away):
-                self._until_s = boot_s() + MOST_S if event.away else 0.0
-                self._news.set()
-        self._news.set()
+                self._until_s = boot_s() + MAX_DAEMON_DOWN_S if event.away else 0.0
+                self._updated.set()
+        self._updated.set()
 
     async def _renew(self, core: Core) -> None:
         sync = Sync(agent=self._part.agent, held=tuple(map(attempt_of, self._runs)))
         sent_s = boot_s()
-        with suppress(RaftosError):  # The next one may come through, and until then the lease holds.
-            self._pass_on(await core.ask(SYNC, sync), sent_s)
+        with suppress(RaftosError):  # The next heartbeat may succeed before the lease expires.
+            self._forward_to_supervisor(await core.ask(SYNC, sync), sent_s)
 
-    def _pass_on(self, told: Told, sent_s: float) -> None:
-        stopped = {run_of(each.task, each.attempt): each.cancelled for each in told.stop}
+    def _forward_to_supervisor(self, response: Told, sent_s: float) -> None:
+        stopped = {run_of(each.task, each.attempt): each.cancelled for each in response.stop}
         leases = {
-            run: sent_s + max(told.lease_ms / 1000, taken.lease_s)
-            for run, taken in self._runs.items()
-            if told.lease_ms and run not in stopped
+            run: sent_s + max(response.lease_ms / 1000, allocation.lease_s)
+            for run, allocation in self._runs.items()
+            if response.lease_ms and run not in stopped
         }
         messages: list[dict[str, object]] = [{"do": "cover", "runs": leases}]
         for run, cancelled in stopped.items():
@@ -110,7 +110,7 @@ class LeaseRenewer:
 
 
 async def stand_in(folder: Path, part: Part) -> None:
-    """Take the place of the daemon at the keeper of a folder. Raises OSError if there is none."""
+    """Run a lease renewer for the supervisor in `folder`. Raises OSError if no supervisor is listening."""
     reader, writer = await asyncio.open_unix_connection(sock=connect(folder), limit=MAX_LINE_BYTES)
     await LeaseRenewer(part, reader, writer).run()
 

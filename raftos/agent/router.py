@@ -57,10 +57,10 @@ class NodeRouter:
         access: Target,
         *,
         runs: bool = True,
-        errand: CallAgent | None = None,
+        relay_call: CallAgent | None = None,
     ) -> None:
-        """`runs` is whether this node runs commands. `errand` calls agents that have no API listener."""
-        self._call_agent = errand
+        """`runs` is whether this node runs commands. `relay_call` reaches agents without a listener."""
+        self._call_agent = relay_call
         self._name = name
         self._runs = runs
         self._agent = agent

@@ -1,4 +1,4 @@
-"""Resumable byte streams over descriptors. Output is kept until the reader confirms it, up to a page."""
+"""Resumable byte streams over descriptors. Up to a page of output is buffered until it is acknowledged."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftos.rpc.sessions import ReadStream, WriteStream
 UNREAD_S = 30.0
 READ_BYTES = 64 * 1024
 WRITE_WAIT_S = 1.0
-"""An input that the command does not read is tried for so long, before the answer says how far it got."""
+"""How long a write waits for the command to read its input before it reports partial progress, in seconds."""
 
 
 class Stream:
@@ -28,7 +28,7 @@ class Stream:
         self._writing = asyncio.Lock()
         self._written = 0
         self._output: deque[Piece] = deque()
-        """Pieces that were not confirmed yet; the first one begins at `_confirmed`."""
+        """Output that the reader has not acknowledged; the first piece starts at offset `_confirmed`."""
         self._confirmed = self._produced = 0
         self._change = asyncio.Event()
         self._end: End | None = None
@@ -43,10 +43,10 @@ class Stream:
             asyncio.get_running_loop().call_soon(self._task.cancel)
         self._close_input()
 
-    # Its output.
+    # Output.
 
     async def read(self, wanted: Read | ReadStream) -> Execution:
-        """The page from `after` on; all before it is confirmed. Raises InvalidInput."""
+        """Return the output from offset `after`, and discard everything before it. Raises InvalidInput."""
         if not self._confirmed <= wanted.after <= self._produced:
             raise InvalidInput(
                 f"resume from position {self._confirmed}; earlier output was read and discarded"
@@ -68,7 +68,7 @@ class Stream:
         )
 
     def _tell(self) -> None:
-        """Wake everybody who waits for a change."""
+        """Wake all tasks that are waiting for the stream to change."""
         waited_for, self._change = self._change, asyncio.Event()
         waited_for.set()
 
@@ -89,10 +89,10 @@ class Stream:
         finally:
             os.close(descriptor)
 
-    # Its input.
+    # Input.
 
     async def write(self, wanted: Write | WriteStream) -> Written:
-        """Write as much as the command takes within a moment. Raises InvalidInput."""
+        """Write as much input as the command accepts within `WRITE_WAIT_S`. Raises InvalidInput."""
         async with self._writing:
             if wanted.at > self._written:
                 raise InvalidInput(f"expected input at position {self._written}, not {wanted.at}")
@@ -103,7 +103,8 @@ class Stream:
                         taken = await self._write_some(self._input, left)
                         left = left[taken:]
                         self._written += taken
-            if self._input is None:  # Nobody reads it any more, as if it had.
+            # The command's input is closed: discard the rest, but count it as written.
+            if self._input is None:
                 self._written += len(left)
             elif wanted.end and not left:
                 self._close_input()

@@ -16,7 +16,9 @@ class Destination(Protocol):
     """The cluster to restore into."""
 
     def lacking(self, names: list[bytes]) -> dict[bytes, int]:
-        """Those chunks that the cluster needs and has not stored durably, each with its placement group."""
+        """Return the placement group of each named chunk that the cluster needs but has not stored
+        durably.
+        """
 
     def store(self, chunks: list[tuple[bytes, Content, int]]) -> None:
         """Store chunks durably, given as hash, content and placement group."""
@@ -30,7 +32,7 @@ def export_state(repository: Repository, backup_id: str | None, output: IO[bytes
 
 
 def send_contents(repository: Repository, cluster: Destination, progress: Progress) -> tuple[int, list[str]]:
-    """Send what the cluster lacks; returns the bytes sent and the damaged packs that were met."""
+    """Upload the chunks that the cluster is missing. Returns the bytes sent and the damaged packs found."""
     sent_bytes = done_bytes = 0
     with open_index(repository) as index:
         damaged, total_bytes = set(index.damaged), sum(index.packs.values())

@@ -115,7 +115,7 @@ class S3Target:
             released.set()
             renewer.join(LEASE_S)
             self._renewed_s = None
-            with suppress(RaftosError):  # It expires.
+            with suppress(RaftosError):  # If the delete fails, the lock expires.
                 self.delete(name)
 
     def _renew(self, name: str) -> None:

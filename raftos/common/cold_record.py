@@ -1,4 +1,4 @@
-"""Where a member's cold chunks are, as recorded beside its hot ones.
+"""Records the location of a member's cold tier in a file next to its hot chunks.
 
 The record is durable before the first chunk moves. A recorded directory is never created again, so an
 unmounted disk is not mistaken for an empty one.
@@ -18,7 +18,7 @@ RECORD_FILE = "cold.json"
 class ColdRecord(msgspec.Struct, frozen=True):
     directory: str
     capacity_bytes: int = 0
-    """What the cold disk adds to the hot one; 0 if they share a filesystem."""
+    """The capacity that the cold disk adds to the hot disk; 0 if they share a filesystem."""
 
     def locate(self, cold_dir: str | None) -> Path:
         """The member's directory under the current setting, or its last place if that is unset."""

@@ -136,7 +136,7 @@ def _is_blocking(stream: IO[bytes]) -> bool:
         return True
     try:
         return os.get_blocking(stream.fileno())
-    except OSError:  # It has no descriptor.
+    except OSError:  # The stream has no descriptor.
         return True
 
 

@@ -133,10 +133,10 @@ class Consensus(Protocol):
     def on_applied(self, listener: Callable[[int], None]) -> None:
         """Call `listener(applied_index)` on the event loop after entries were applied."""
 
-    def distrust(self, sentence: str) -> None:
+    def distrust(self, reason: str) -> None:
         """Mark the local state as permanently corrupt, so that this member neither serves nor leads.
 
-        `sentence` is the error message to report. May be called before `start`.
+        `reason` is the error message to report. May be called before `start`.
         """
 
     def watching(self, watching: bool) -> None:

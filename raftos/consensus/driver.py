@@ -245,12 +245,12 @@ class Driver:
     def on_applied(self, listener: Callable[[int], None]) -> None:
         self._applied_listeners.append(listener)
 
-    def distrust(self, sentence: str) -> None:
+    def distrust(self, reason: str) -> None:
         if self._started:
-            self._snapshot_manager.distrust(sentence)
-            self._set_trouble("distrust", sentence)
+            self._snapshot_manager.distrust(reason)
+            self._set_trouble("distrust", reason)
         else:
-            self._troubles.note("distrust", sentence)  # `start` passes it to the replica.
+            self._troubles.note("distrust", reason)  # `start` passes it to the replica.
 
     def watching(self, watching: bool) -> None:
         self._replica.watching = watching

@@ -199,9 +199,9 @@ class MemoryConsensus:
     def on_applied(self, listener: Callable[[int], None]) -> None:
         self._applied_listeners.append(listener)
 
-    def distrust(self, sentence: str) -> None:
+    def distrust(self, reason: str) -> None:
         """Mark the member as permanently unhealthy. If it leads, the next reachable member takes over."""
-        self.trouble = sentence
+        self.trouble = reason
         if self.role == Role.LEADER:
             others = [name for name in self.cluster.reachable() if name != self.member_id]
             self.cluster.elect(next(iter(others), self.member_id))

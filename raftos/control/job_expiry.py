@@ -103,7 +103,7 @@ async def _oldest_jobs(query: Read) -> dict[str, str]:
 
 async def _pages(query: Read, folder: str) -> AsyncIterator[list[files.Entry]]:
     after: str | None = ""
-    with suppress(NotFound, Conflict):  # It does not exist, or it is a file.
+    with suppress(NotFound, Conflict):  # The folder does not exist, or is a file.
         while after is not None:
             page = await query(files.List(folder, after))
             yield page.items

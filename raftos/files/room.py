@@ -1,4 +1,4 @@
-"""What this member knows of all members' free space, for the choice of a placement group."""
+"""Caches every member's free disk space, for choosing a placement group."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REJECTED_S = 3.0
 
 
 class Room:
-    """`reports` asks all members. Uploads never wait for that, unless a full disk has rejected them."""
+    """`reports` queries all members. An upload waits for that only after a full disk has rejected it."""
 
     def __init__(self, reports: Callable[[], Awaitable[Mapping[str, Report]]]) -> None:
         self._reports = reports
@@ -24,7 +24,7 @@ class Room:
         self._rejected: dict[int, float] = {}
 
     def free_bytes(self) -> Mapping[str, int]:
-        """By member, as last reported. Starts a refresh if that was a while ago."""
+        """Return each member's last reported free space, and start a refresh if it is out of date."""
         if time.monotonic() > self._asked_s + FRESH_S:
             self._asked_s = time.monotonic()
             self._asking = asyncio.create_task(self.refresh(), name="ask for free space")

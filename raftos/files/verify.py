@@ -22,7 +22,7 @@ from raftos.state.limits import check_number
 
 STEP_S = 2.0
 PAGE = 16
-"""Chunks between two looks at the clock: up to 64 MiB from each member."""
+"""Chunks verified between deadline checks: up to 64 MiB from each member."""
 
 
 class Verifier:
@@ -32,10 +32,10 @@ class Verifier:
         self._peers = peers
         self.served = (verbs.VERIFY.by(self._verify),)
 
-    async def _verify(self, wanted: verbs.VerifyFiles, _who: Identity, deadline: float) -> verbs.Verified:
+    async def _verify(self, request: verbs.VerifyFiles, _who: Identity, deadline: float) -> verbs.Verified:
         now_s = time.monotonic()
         until_s = now_s + min(STEP_S, (deadline - now_s) / 4)
-        group, revision, name = _parse_cursor(wanted.after)
+        group, revision, name = _parse_cursor(request.after)
         known: members.Members = await self._groups.ask(members.List(), fresh=True)
         live = {each.id: each.name for each in known.items if each.state == "alive"}
         placed: set[str] = set()
@@ -76,7 +76,7 @@ class Verifier:
     async def _read(
         self, member: str, member_name: str, page: Sequence[files.StoredChunk]
     ) -> tuple[int, list[bytes]]:
-        """How many of the chunks a member has, and those of them that are damaged. Raises Unavailable."""
+        """Return how many of the chunks a member stores, and the damaged ones. Raises Unavailable."""
         try:
             unread = await self._peers.on_disk(member, [each.hash for each in page])
             count = len(unread)

@@ -45,11 +45,11 @@ HEARTBEAT_TIMEOUT_S = 3.5
 class LocalAgent:
     """A member's agent, and its router for requests about nodes. Raises StartupError.
 
-    `access` points to this member's own API. `errand` calls agents that have no API listener.
+    `access` points to this member's own API. `relay_call` calls agents that have no API listener.
     """
 
     def __init__(
-        self, config: Config, data: Path, access: Target, probe: LoadSampler, errand: CallAgent
+        self, config: Config, data: Path, access: Target, probe: LoadSampler, relay_call: CallAgent
     ) -> None:
         endpoint = access.endpoints[0]
         others = tuple(voter.endpoint for voter in config.voters if voter.id != config.member_id)
@@ -64,7 +64,7 @@ class LocalAgent:
         settings = settings_of(config, data, endpoint, renewer_access)
         self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))
         self._router = NodeRouter(
-            config.name, self._agent, self._core, access, runs=config.tasks, errand=errand
+            config.name, self._agent, self._core, access, runs=config.tasks, relay_call=relay_call
         )
         self.served = self._router.served
         """The handlers of the node RPCs, for the API to serve."""

@@ -14,10 +14,10 @@ from raftos.rpc.cluster import LoadForecast
 
 STEP_S = 10
 HORIZON = 18
-"""In steps, as are the following."""
+"""How far ahead the load is predicted. This and the following constants count steps of `STEP_S`."""
 MEANS = (6, 60)
 PERIODS = (30, 60, 90, 180, 360)
-"""Those of common schedules: 5, 10, 15, 30 and 60 minutes."""
+"""The periods of common schedules, in steps: 5, 10, 15, 30 and 60 minutes."""
 ERROR_MEMORY = 90
 MIN_SCORED = 12
 
@@ -38,7 +38,7 @@ class Forecaster:
     def observe(self, load: float, now_s: float) -> float:
         """Add a sample. Returns the load to place tasks by: the forecast only while it beats "no change"."""
         step = int(now_s // STEP_S)
-        if step > self._step + 1:  # The node was away, so the history no longer lines up.
+        if step > self._step + 1:  # The node was offline, so the history has a gap.
             self._history.clear()
             self._pending.clear()
             self.forecast, self._scored = None, 0

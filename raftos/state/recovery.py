@@ -62,7 +62,7 @@ def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_
 
 
 def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
-    """Everything before is compacted, so a watcher of the lost history is told to read the state again."""
+    """Raise the revisions and mark earlier ones compacted, so watchers of the lost history must reload."""
     counts = context.counts
     counts[EVENTS_DROPPED] = raised(context.revision - 1, wall_ms)
     context.revision = counts[EVENTS_DROPPED] + 1

@@ -20,7 +20,7 @@ class RowBuffer:
         self.known: defaultdict[str, dict[str, Row]] = defaultdict(dict)
         """Current rows, whether or not the table has them yet."""
         self.dirty: defaultdict[str, dict[str, Row]] = defaultdict(dict)
-        """Those that the table lacks."""
+        """Rows that have changed since the last flush."""
 
     def flush(self, db: sqlite3.Connection) -> None:
         """Write the dirty rows into the open transaction, in key order. Raises sqlite3.Error."""

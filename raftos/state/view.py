@@ -32,7 +32,7 @@ class LongReads:
 
 
 class StateView:
-    """What was last saved to a state file. Its write-ahead log grows until `close`. Raises sqlite3.Error."""
+    """A read transaction on a state file, whose write-ahead log grows until `close`. Raises sqlite3.Error."""
 
     def __init__(self, path: Path, long_reads: LongReads) -> None:
         self._folder = path.parent

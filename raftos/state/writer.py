@@ -58,7 +58,7 @@ class StateWriter:
         self._is_flushed = True
         self._needs_rollback = False
         self._read_error = ""
-        """Why a replay for a read failed. Only `apply` and `save` try again, or each read would cost one."""
+        """The error of a failed replay. Reads raise it without another replay; `apply` and `save` retry."""
 
     def apply(
         self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool
@@ -120,7 +120,7 @@ class StateWriter:
         self._needs_rollback = False
 
     def _begin(self) -> None:
-        """Have an open transaction with exactly the unsaved entries."""
+        """Ensure that a transaction is open and contains exactly the unsaved entries."""
         if self._unsaved and not self._needs_rollback and self._db.in_transaction:
             return
         self._read_error = ""

@@ -142,7 +142,7 @@ def test_rolling_upgrade(cluster):
         cluster.client.kv.put("lock/x", b"x")
         cluster.check_wait_works()
 
-    # Neither the old agent nor the old keeper that still runs n1's task is given a new field.
+    # Neither the old agent nor the old supervisor that runs n1's task is given a new field.
     waiting = {
         node: cluster.submit(node, "echo", "hi", output_limit_bytes=1 << 30) for node in ("n1", cluster.agent)
     }

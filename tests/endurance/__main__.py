@@ -1,4 +1,4 @@
-"""Endurance test: after a long mixed load, every daemon and keeper is back at its baseline.
+"""Endurance test: after a long mixed load, every daemon and supervisor is back at its baseline.
 
     tox -e endurance                          all loads at full scale
     tox -e endurance -- --scale 0.1 files     a tenth of one load
@@ -66,7 +66,7 @@ def endure(cluster, names, scale, seconds):
     """Run the test on a started cluster; one message for each failure."""
     began_s, baseline, memory = time.monotonic(), None, []
     with cluster.client() as client:
-        for member in cluster.members:  # A keeper starts with its node's first task.
+        for member in cluster.members:  # A supervisor starts with its node's first task.
             tasks.run_one(client, member.name)
     processes = resources.find_processes(cluster)
     for number in range(1, ROUNDS + 1):

@@ -1,4 +1,4 @@
-"""Measures the resources of each daemon and keeper from outside, and judges them.
+"""Measures the resources of each daemon and supervisor from outside, and checks them for leaks.
 
 To watch another resource, add its metric to `IDLE_GAUGES` or its files to `SCRATCH`.
 """
@@ -43,7 +43,7 @@ def find_processes(cluster):
     for member in cluster.members:
         guard_pid = int(Path(_config(cluster, member).data_dir, "agent/lock").read_bytes())
         found[member.name, "daemon"] = psutil.Process(member.pid)
-        [found[member.name, "keeper"]] = psutil.Process(guard_pid).children()
+        [found[member.name, "supervisor"]] = psutil.Process(guard_pid).children()
     return found
 
 
@@ -63,8 +63,8 @@ def measure(cluster, processes):
         config = _config(cluster, member)
         data = Path(config.data_dir)
         work = settings_of(config, data, "", None).work
-        counts[member.name, "keeper", "scratch files"] = len(list(work.iterdir()))
-        counts[member.name, "keeper", "record bytes"] = (data / "agent/record").stat().st_size
+        counts[member.name, "supervisor", "scratch files"] = len(list(work.iterdir()))
+        counts[member.name, "supervisor", "record bytes"] = (data / "agent/record").stat().st_size
         counts[member.name, "daemon", "scratch files"] = sum(len(list(data.glob(each))) for each in SCRATCH)
         text = cluster.request(member, "/metrics").body.decode()
         metrics = {family.name: family.samples for family in text_string_to_metric_families(text)}

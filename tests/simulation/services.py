@@ -1,6 +1,6 @@
-"""A user of services, and what has to be true of them after the faults have healed.
+"""A simulated client of services, and the invariants that must hold after the faults have healed.
 
-`Yard.begins` checks at every start that the singleton has no other live process.
+`begins` in `machines.py` checks at every start that the singleton has no other live process.
 """
 
 from collections import Counter

@@ -8,11 +8,11 @@ from raftos.errors import Conflict, NotEnabled
 
 
 def require_joinable(endpoints: Sequence[str] | None, context: str | None, timeout_s: float) -> None:
-    """Raises Conflict for such a cluster, which would accept a new member. Only it lacks `whoami`."""
+    """Raise Conflict for a 0.1.0 cluster, which would accept the join. Only 0.1.0 has no `whoami`."""
     from raftos.client import Client, contexts
 
     if not contexts.resolve(endpoints, context).token.isalnum():
-        return  # It accepts no newer token, and a join token may not call `whoami`.
+        return  # 0.1.0 accepts no newer token, and a join token may not call `whoami`.
     try:
         with Client(endpoints, context, timeout_s=timeout_s) as client:
             client.access.whoami()

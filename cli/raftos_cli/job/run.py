@@ -119,7 +119,7 @@ def _follow(
         count = len(client.jobs.fetch(job, output_dir, only=only))
         output.say(f"Fetched {count} {'file' if count == 1 else 'files'} into {output_dir}.")
     else:
-        with suppress(NotFound, InvalidInput):  # It stored nothing, or it is a plain task.
+        with suppress(NotFound, InvalidInput):  # The job stored nothing, or is a plain task.
             folder = client.files.status(client.jobs.folder(job)).path
             output.say(f"Stored in {folder}; `raftos run --attach {job} --output-dir DIR` fetches outputs.")
     return code

@@ -77,7 +77,7 @@ class V1Group:
         if path := self._paths.get("memory"):
             write(f"{path}/memory.limit_in_bytes", str(limits.memory))
             write(f"{path}/memory.swappiness", "0")
-            with suppress(OSError):  # It needs swap accounting.
+            with suppress(OSError):  # This limit requires swap accounting.
                 write(f"{path}/memory.memsw.limit_in_bytes", str(limits.memory))
         return self._inner.limit(limits).union(self._paths)
 

@@ -138,6 +138,6 @@ async def _drop(core: Core, files: RemoteFiles, lost: LostVersion) -> bool:
         if any(not kept.deleted and kept.version != lost.version for kept in history):
             return False
         await core.command(Drop(lost.path, lost.version, lost.file, lost.deletion), _decode_removed)
-    except (NotFound, Conflict):  # It expired or moved after the check; the next one shows what is left.
+    except (NotFound, Conflict):  # The version has expired or moved; the next check shows the rest.
         return False
     return True

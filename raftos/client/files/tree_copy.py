@@ -174,7 +174,7 @@ class TreeUpload(TreeCopy[Uploaded]):
                 )
             )
         for name in sorted((name for name in names if nodes[name].is_folder), reverse=True):
-            with suppress(NotFound):  # It was removed with its last file.
+            with suppress(NotFound):  # The folder was removed with its last file.
                 await self._files.rm(self.remote_path(name), expect_version=0)
         # So may have been folders that are to stay.
         parents = {"", *(each for name in names for each in lineage(name))}

@@ -94,7 +94,7 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool) -> Tree:
             path = root / name[1:]
             try:
                 status = path.lstat()
-            except FileNotFoundError:  # It was deleted after the listing.
+            except FileNotFoundError:  # The entry was deleted after the listing.
                 continue
             is_folder = stat.S_ISDIR(status.st_mode) and getattr(status, "st_reparse_tag", 0) != JUNCTION_TAG
             if excludes.match(name, is_folder=is_folder):

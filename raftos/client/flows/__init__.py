@@ -187,7 +187,7 @@ class AsyncFlows:
 
     async def _cancel(self, step: FlowStep) -> None:
         if step.task and step.state in ACTIVE:
-            with suppress(Conflict):  # It has ended since.
+            with suppress(Conflict):  # The task has already ended.
                 await self._tasks.cancel(step.task)
 
     async def _verify(self, run: str) -> tuple[Record, Manifest, FlowRun]:

@@ -85,7 +85,7 @@ class Scanner:
         self._at += 1
 
     def _commands(self, end: str, *, is_array: bool = False) -> None:
-        words: list[str] = []  # Of the current command, without keywords and assignments before it.
+        words: list[str] = []  # The current command's words, without leading keywords and assignments.
         in_pattern = False
         while self._more() and (in_pattern or not self._take(end)):
             character = self._script[self._at]

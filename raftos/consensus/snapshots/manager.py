@@ -205,9 +205,9 @@ class SnapshotManager:
         else:
             self.snapshot_transfer.serve_piece(self._io.now(), peer, generation, message)
 
-    def distrust(self, sentence: str) -> None:
+    def distrust(self, reason: str) -> None:
         """Mark the state as permanently corrupt, so that a snapshot being written is discarded."""
-        self._distrust = sentence
+        self._distrust = reason
 
     def tick(self) -> None:
         """Drive transfers, and create a snapshot or compact if due. Call it several times a second."""

@@ -28,9 +28,9 @@ class Authorizer:
         self._read = read
 
     async def identify(self, token: str, deadline: float) -> Identity:
-        """The identity behind a token. Raises Unauthorized, Unavailable.
+        """Return the identity that a token authenticates. Raises Unauthorized, Unavailable.
 
-        One sentence has to do for whatever is wrong with it: a stranger shall learn nothing.
+        Every invalid token gets the same error message, so that an unauthenticated client learns nothing.
         """
         known = self._credentials.identify(token)
         if known is None and self._credentials.may_be_new(token):
@@ -41,7 +41,7 @@ class Authorizer:
         return known
 
     async def identify_signer(self, access_key: str, deadline: float) -> tuple[Identity, tuple[str, ...]]:
-        """The identity behind an access key of S3, and the secrets it may sign with. Raises as `identify`."""
+        """Return an S3 access key's identity and valid signing secrets. Raises Unauthorized, Unavailable."""
         known = self._credentials.signing(access_key)
         if known is None and login_of(access_key):
             await self._consensus.read_barrier(deadline)
@@ -88,7 +88,7 @@ class Authorizer:
         return known
 
     async def authorize(self, who: Identity, name: str, request: msgspec.Struct, deadline: float) -> None:
-        """The whole check of an RPC, including its lookup. Raises as `allow`, Unavailable."""
+        """Fully authorize an RPC, including its rule's lookup. Raises Unauthorized, Denied, Unavailable."""
         rule = self.allow(who, name, request)
         if rule.lookup and (errors := await self.look_up(who, {0: (rule, request)}, deadline)):
             raise errors[0]

@@ -19,5 +19,5 @@ def list_readable(db: sqlite3.Connection, who: Identity, query: List) -> Secrets
 
 def check_spec(cipher: SecretCipher, db: sqlite3.Connection, who: Identity, command: Any) -> None:
     """Raises Denied, NotFound, InvalidInput."""
-    with suppress(Conflict):  # Its tasks wait until the secrets are unlocked.
+    with suppress(Conflict):  # The tasks will wait until the secrets are unlocked.
         cipher.variables(db, command.spec.secrets, who.grants)

@@ -39,12 +39,12 @@ class Admission:
             self.uploads[place] = command
 
     def accepted(self) -> list[Write]:
-        """The admitted writes that no later check refused."""
+        """Return the admitted writes that no later check rejected."""
         return [write for place, write in self.admitted.items() if place not in self.refused]
 
 
 def in_order(refused: Mapping[int, RaftosError], outcomes: Sequence[Value]) -> list[Value | RaftosError]:
-    """The outcomes of the accepted requests, with the refusals in their places."""
+    """Merge the outcomes of accepted requests with the errors of rejected ones, in request order."""
     if not refused:
         return list(outcomes)
     others = iter(outcomes)

@@ -18,7 +18,7 @@ from raftos.state.domains.tasks.queries import submission_of_task
 
 
 class Footprint(msgspec.Struct, frozen=True):
-    """What an instance takes of a node."""
+    """The resources and fixed ports that a service instance occupies on a node."""
 
     demand: Demand = Demand()
     ports: frozenset[int] = frozenset()
@@ -48,9 +48,9 @@ class ServiceView(msgspec.Struct):
     instances: list[Instance] = []
     externals: list[ExternalInstance] = []
     footprint: Footprint = Footprint()
-    """Of a new instance."""
+    """The resources and ports that a new instance would occupy."""
     suspended: str = ""
-    """Why its owner cannot launch tasks."""
+    """Why the service's owner cannot launch tasks; empty if the owner can."""
 
 
 def read_services(db: sqlite3.Connection) -> list[ServiceView]:

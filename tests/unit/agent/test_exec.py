@@ -1,4 +1,4 @@
-"""`exec` sessions against a real keeper."""
+"""`exec` sessions against a real supervisor."""
 
 from raftos.agent.exec import MAX_EXEC_COMMANDS, ExecCommands
 from raftos.rpc.machines import Execute, Read, Write

@@ -34,7 +34,7 @@ def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Resul
             keep_ms = rules_of([*live.chain, *spot.chain]).keep_ms
             # A negative number sorts first, so `restore` still prefers what a user deleted at this path.
             size_bytes = trash_file(db, spot, command.author, context, keep_ms, -context.revision)
-            context.counts[OLD_BYTES] -= size_bytes  # They were counted when the folder was deleted.
+            context.counts[OLD_BYTES] -= size_bytes  # Already counted when the folder was deleted.
         else:
             trash_file(db, spot, command.author, context)
             context.emit(FileRemoved(command.path, "file"))

@@ -82,7 +82,7 @@ class Transfer(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True
             _check_hex("signature", self.signature.value, 128)
 
     def entry(self, unit: str = "", timeout_ms: int = 0) -> LedgerEntry:
-        """Its entry: a hold if it has a timeout."""
+        """Build the ledger entry: a hold if `timeout_ms` is set, otherwise a transfer."""
         kind, proof = "hold" if timeout_ms else "transfer", self.signature.value if self.signature else ""
         return LedgerEntry(
             kind, self.id, self.debit, self.credit, self.amount, unit, self.memo, timeout_ms, proof

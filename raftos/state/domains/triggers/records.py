@@ -34,7 +34,7 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     origin: Origin
     settings: Settings
     revision: int = 0
-    """Of the last change of its definition."""
+    """The revision at which the trigger's definition last changed."""
     modified: int = 0
     """The revision of the last change of any kind."""
     cursor: int = 0
