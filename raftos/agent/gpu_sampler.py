@@ -21,7 +21,7 @@ _FIELDS = {
     "temperature.gpu": 1,
     "power.draw": 1,
 }
-"""In the order of `GpuLoad`, each with the factor from percent or MiB."""
+"""The fields to query, in `GpuLoad` order, each with its conversion factor from percent or MiB."""
 _log = structlog.get_logger(__name__)
 
 

@@ -47,7 +47,7 @@ class InstanceMonitor:
         self._certificates = certificates
         self._on_change = on_change
         self.monitors: dict[str, HealthMonitor] = {}
-        """By run."""
+        """The health monitor of each running instance, by run ID."""
         self._cpu: dict[str, int] = {}
 
     def watch(self, run: str, taken: Allocation) -> None:

@@ -26,7 +26,7 @@ class ChunkIndex:
         self.packs = repository.packs()
         """The size of each pack that existed when the index was built."""
         self.damaged: dict[str, str] = {}
-        """By pack, what is wrong with its index or its size."""
+        """For each damaged pack, a description of the error in its index or size."""
         db.executescript(_SCHEMA)
         names = list(self.packs)
         with ThreadPoolExecutor(READERS) as readers:

@@ -12,7 +12,7 @@ PASSPHRASE = "RAFTOS_BACKUP_PASSPHRASE"  # noqa: S105 - the name of a variable
 
 
 def read_passphrase(file: str | None) -> str | None:
-    """From a file (`-` is stdin), or else from the environment. Raises InvalidInput."""
+    """Read the passphrase from a file (`-` is stdin), or else the environment. Raises InvalidInput."""
     if file is not None:
         text = read_text(sys.stdin.buffer if file == "-" else file, MAX_SECRET_BYTES)
     elif PASSPHRASE in os.environ:

@@ -1,4 +1,4 @@
-"""What every bundled job shares: argument types, errors, and the result and plot that it writes."""
+"""Helpers for the bundled jobs: argument types, errors, and writing results and plots."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def between(least: int, most: int) -> Callable[[str], int]:
 
 
 def output(name: str) -> Path:
-    """In an array, the tasks after the first write to directories of their own."""
+    """Return an output file's path. In an array, each task after the first has its own directory."""
     number = int(os.environ["RAFTOS_TASK_INDEX"]) + 1
     directory = Path(os.environ["RAFTOS_OUTPUT"], str(number) if number > 1 else "")
     directory.mkdir(exist_ok=True)

@@ -59,7 +59,7 @@ class ColdTier:
 
     @property
     def capacity_bytes(self) -> int:
-        """What it adds to the member's capacity; stable while the disk is unmounted."""
+        """The capacity that the cold tier adds to the member; unchanged while its disk is unmounted."""
         return self._record.capacity_bytes if self._record and not self.is_draining else 0
 
     @property

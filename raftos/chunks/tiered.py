@@ -30,10 +30,10 @@ class TieredDisk(Disk):
         super().__init__(folder, buffers, floor_bytes)
         self.cold = cold
         self.hot_bytes = 0
-        """As of the last scan."""
+        """The size of the hot tier at the last scan."""
         self._locks = [threading.Lock() for _ in range(256)]
         self._moves = [0] * 256
-        """By first byte; raised between the copy and the deletion."""
+        """Move counters by a hash's first byte, incremented between a chunk's copy and its deletion."""
 
     def has(self, names: Collection[bytes]) -> set[bytes]:
         moves = self._moves.copy()

@@ -1,4 +1,4 @@
-"""What services and triggers share: staging their files, and writing only a definition that differs."""
+"""Helpers for services and triggers: stage their files, and write a definition only if it changed."""
 
 from __future__ import annotations
 

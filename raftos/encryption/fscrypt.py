@@ -60,7 +60,7 @@ def key_id_of(directory: Path) -> str | None:
 
 
 def is_locked(directory: Path) -> bool:
-    """Whether it is encrypted and the kernel lacks the key. Every file in it then appears to be missing."""
+    """Whether the directory is encrypted and its key is not loaded. Its files then appear to be missing."""
     if (key_id := key_id_of(directory)) is None:
         return False
     result = _ioctl(directory, _KEY_STATUS, _specifier(key_id) + bytes(88))

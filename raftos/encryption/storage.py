@@ -134,7 +134,7 @@ class NodeStorage:
         self.protect_contexts()
 
     def warnings(self, config_file: Path, config: Config | AgentConfig) -> list[str]:
-        """What a stolen disk would still reveal."""
+        """Return warnings about data that a stolen disk would still reveal."""
         if (keyring := self.keyring()) is None:
             return []
         files = {"the key file": (self.source or keyring.source).file}

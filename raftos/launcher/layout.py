@@ -23,7 +23,7 @@ RESULT_FILE = "result.json"
 STEPS_FOLDER = "steps"
 
 FileTable = dict[str, tuple[str, bool]]
-"""By relative path: the SHA-256 (empty for a directory), and whether the file is executable."""
+"""Maps a relative path to its SHA-256 (empty for a directory) and whether the file is executable."""
 
 
 class Manifest(TypedDict):

@@ -27,7 +27,7 @@ UPLOAD_TIMEOUT_S = 600.0
 
 
 def check_installation() -> None:
-    """Raises RaftosError that says what to install."""
+    """Check the mount's prerequisites. Raises a RaftosError that names the one to install."""
     if not shutil.which("rclone"):
         raise RaftosError(
             "rclone is not installed; run `apt install rclone`, or see https://rclone.org/install"
@@ -116,7 +116,7 @@ class Mount:
         self._stop_requests = 0
 
     def request_stop(self) -> None:
-        """For signal handlers. A second request ends the wait for uploads."""
+        """Request a stop from a signal handler. A second request ends the wait for uploads."""
         self._stop_requests += 1
 
     def run(self, keys: S3Keys, authority: str, *, read_only: bool, cache: bool) -> None:

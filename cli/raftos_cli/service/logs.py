@@ -16,7 +16,7 @@ MAX_LINE_BYTES = 64 * 1024
 
 
 def _tasks_of(service: ServiceDetail) -> list[str]:
-    """In a crash loop, the output of interest is that of the instance that has ended."""
+    """Return the tasks whose logs to show, including the last failed one if the service is unhealthy."""
     failed = [service.failure.task] if service.failure is not None and service.state != "healthy" else []
     started = [each.id for each in service.instances if each.node and each.state != "pending"]
     return list(dict.fromkeys(failed + started))

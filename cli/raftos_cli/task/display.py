@@ -71,7 +71,7 @@ def _row(found: Task, now_ms: float) -> list[Any]:
 
 
 def age_text(age_ms: float) -> str:
-    """A duration as people say it: `12s`, `5m`, `3h`, `2d`."""
+    """Format a duration compactly: `12s`, `5m`, `3h`, `2d`."""
     seconds = max(0, int(age_ms / 1000))
     for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60)):
         if seconds >= 2 * size:

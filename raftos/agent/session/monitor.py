@@ -23,7 +23,7 @@ class SessionMonitor:
         self._supervisor = supervisor
         self._gpus = gpus
         self.running: dict[str, SessionRuntime] = {}
-        """By run."""
+        """The sessions that run on this node, by run ID."""
         self.show: Callable[[str], Awaitable[SessionDetail]] | None = None
         """Reads a session from the cluster."""
 

@@ -32,9 +32,9 @@ class ChunkReader:
         self._core = core
         self._stale = stale
         self._pools: dict[str, Pool] = {}
-        """By URL."""
+        """Connection pools by URL."""
         self._reachable: dict[str, Pool] = {}
-        """By member id."""
+        """The connection pools of reachable members, by member id."""
         self._holders: dict[int, tuple[str, ...]] = {}
         self._refreshed_s = 0.0
 

@@ -64,7 +64,7 @@ class Synced(msgspec.Struct, frozen=True):
 async def synchronize(
     copy: TreeUpload | TreeDownload, excludes: Excludes, *, delete: bool, dry_run: bool
 ) -> Synced:
-    """As `AsyncFiles.sync`."""
+    """Synchronize a local directory and a stored folder; implements `AsyncFiles.sync`."""
     await copy.scan_source(excludes)
     await copy.scan_target(excludes)
     plan = _Plan(copy, await _equal_files(copy), delete=delete)

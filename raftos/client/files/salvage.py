@@ -114,7 +114,7 @@ def _read(file: Path, extent: _Extent) -> Chunk:
 
 
 async def drop_lost(core: Core, files: RemoteFiles) -> list[LostVersion]:
-    """As `AsyncFiles.drop_lost`."""
+    """Delete the file versions whose contents are lost; implements `AsyncFiles.drop_lost`."""
     checked = await files.fsck()
     if checked.lost and checked.down:
         raise Unavailable(

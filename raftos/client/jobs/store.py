@@ -42,7 +42,7 @@ class JobStore:
     async def upload(
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
     ) -> None:
-        """Store the contents that the folder lacks."""
+        """Upload the contents that are missing from the staging folder."""
         hashes, missing = list(contents), list[str]()
         for at in range(0, len(hashes), BATCH):
             batch = hashes[at : at + BATCH]

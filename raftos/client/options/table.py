@@ -12,7 +12,7 @@ from typing import Any, Literal, NamedTuple
 from raftos.client.options.values import parse_cores, parse_duration, parse_memory, parse_size, whole_number
 
 Kind = Literal["task", "flow", "trigger", "service", "session"]
-"""What the options describe. A job has the options of a task."""
+"""The kind of object that options apply to. A job has the options of a task."""
 
 _TASK: tuple[Kind, ...] = ("task",)
 _BATCH: tuple[Kind, ...] = (*_TASK, "flow")

@@ -27,7 +27,7 @@ DURATION = re.compile(f"(?:{_PART.pattern})+")
 _CLOCK = re.compile("(?:([0-9]+)-)?([0-9]+):([0-5][0-9]):([0-5][0-9])")
 """[DAYS-]HH:MM:SS. `01:30` is rejected, since it could mean hours or minutes."""
 _MAX_DURATION_S = 1e15
-"""In milliseconds, this still fits a 64-bit integer."""
+"""The longest accepted duration. Converted to milliseconds, it still fits a 64-bit integer."""
 
 _UNITS_BYTES = {
     "": 1, "B": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12,

@@ -234,7 +234,7 @@ class AsyncServices:
 
 
 def _has_settled(service: ServiceDetail, version: int) -> bool:
-    """Raises RaftosError if it will not settle at this version by itself."""
+    """Whether the service has settled at `version`. Raises RaftosError if it cannot without intervention."""
     rollout, subject = service.rollout, f"version {version} of {service.name}"
     if service.state in {"stopped", "removing"}:
         return service.state == "stopped" and not service.total

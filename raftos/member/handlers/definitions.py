@@ -90,7 +90,7 @@ def _fields(value: Any, path: str = "") -> dict[str, Any]:
 
 
 def _changes(old: tuple[Any, ...], new: tuple[Any, ...], *, is_new: bool) -> list[rpc.FieldChange]:
-    """For a new object, `old` has the defaults, which are left out."""
+    """List the fields that differ. For a new object, `old` has the defaults, which are left out."""
     before, after = ({k: v for part in parts for k, v in _fields(part).items()} for parts in (old, new))
 
     def shown(fields: dict[str, Any], name: str) -> Any:

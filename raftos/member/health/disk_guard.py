@@ -30,7 +30,7 @@ class DiskGuard:
         self._consensus = consensus
         self._machine = machine
         self._full_until_s: dict[str, float] = {}
-        """By member id, this member included."""
+        """The time until which each member's disk counts as full, by member id, including this member."""
 
     @property
     def is_rejecting(self) -> bool:

@@ -16,7 +16,7 @@ from raftos.state.domains.services import (
 
 
 def check_launch(who: Identity, command: ServiceCommand) -> None:
-    """For commands that can start instances."""
+    """Authorize a command that can start service instances."""
     who.grants.require("write", "service", command.name)
     who.grants.require("write", "tasks")
 

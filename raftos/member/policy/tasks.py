@@ -21,7 +21,7 @@ def check_submitter(who: Identity, _request: object) -> None:
 
 
 def check_owner(db: sqlite3.Connection, who: Identity, request: Any) -> None:
-    """For a request that names a task in its field `id`."""
+    """Check that the caller owns the task named by `request.id`."""
     _require_own(db, who, request.id)
 
 

@@ -9,7 +9,7 @@ from raftos.state.domains.triggers import ListTriggers, TriggerCommand, Triggers
 
 
 def check_launch(who: Identity, command: TriggerCommand) -> None:
-    """For commands that can start runs."""
+    """Authorize a command that can start a trigger's runs."""
     who.grants.require("write", "trigger", command.name)
     who.grants.require("write", "tasks")
 

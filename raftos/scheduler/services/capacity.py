@@ -51,7 +51,7 @@ class Capacity:
         return self._held[node.name]["cpu"] / (node.capacity.get("cpu") or 1)
 
     def obstacle(self, footprint: Footprint) -> str:
-        """What an instance waits for that fits on no node."""
+        """Describe the resources that an instance is waiting for when it fits on no node."""
         ports = f" and port {', '.join(map(str, sorted(footprint.ports)))} free" if footprint.ports else ""
         return (
             placement.obstacle(self._cache, footprint.demand)

@@ -31,9 +31,9 @@ from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, 
 MAX_BACKOFF_MS = 60_000
 MOVE_PENDING_AFTER_MS = 5_000
 STOP_MS = 10_000
-"""From SIGTERM to SIGKILL: a rollout may have to wait that long for an old instance."""
+"""The grace period from SIGTERM to SIGKILL. A rollout may wait this long for an old instance."""
 MAX_LAUNCHES = 100
-"""For one service in one round."""
+"""The maximum number of instances launched for one service in one planning round."""
 
 
 def backoff_ms(failures: int) -> int:

@@ -51,7 +51,7 @@ def parse_resource(text: str) -> tuple[Kind, str]:
 
 
 def check_grant(text: str, mode: Mode) -> None:
-    """Also rejects patterns that would not match what they appear to. Raises InvalidInput, TooLarge."""
+    """Validate a grant, and reject patterns that would match unexpectedly. Raises InvalidInput, TooLarge."""
     kind, pattern = parse_resource(text)
     if kind == "tasks" and mode == "read":
         raise InvalidInput("`tasks` is a write grant; reading one's own tasks needs no grant")

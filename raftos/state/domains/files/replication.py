@@ -61,7 +61,7 @@ _groups_of = cache(groups_of)
 
 
 def replicate_content(db: sqlite3.Connection, content: int, chain: list[Folder], context: Context) -> None:
-    """Give a content the copies that a folder asks for; the first segment at once."""
+    """Raise a content's replication factor to its folder's. The first segment is handled immediately."""
     if context.level >= FILE_REPLICATION_SINCE:
         copies = rules_of(chain).copies
         if _queue_content(db, content, copies):

@@ -60,7 +60,7 @@ def block_hash(previous: str, height: int, time_ms: int, entries: Iterable[Ledge
 
 
 def signed_bytes(anchor: str, entry: LedgerEntry) -> bytes:
-    """What a wallet signs. `anchor`, the hash of the block that opened the account, ties it to one ledger."""
+    """The bytes that a wallet signs. `anchor`, the account's opening block hash, ties them to one ledger."""
     fields = (
         anchor,
         entry.kind,

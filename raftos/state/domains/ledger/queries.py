@@ -45,7 +45,7 @@ def get_account(db: sqlite3.Connection, query: GetAccount) -> Account:
 
 
 def list_accounts(db: sqlite3.Connection, query: ListAccounts, prefixes: Sequence[str] = ("",)) -> Accounts:
-    """Only names with one of the sorted, disjoint `prefixes`."""
+    """List the accounts whose names start with one of the sorted, disjoint `prefixes`."""
     items: list[Account] = []
     for prefix in prefixes:
         rows = db.execute(_ACCOUNTS, (query.after, prefix, query.limit - len(items)))

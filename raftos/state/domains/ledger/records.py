@@ -21,7 +21,7 @@ from raftos.state.tally import STATE_BYTES
 
 POSITION_BITS = 7
 ENTRY_BYTES = 256
-"""What an entry counts in `state.bytes`, besides its id, memo and proof."""
+"""The fixed size charged to `state.bytes` for a ledger entry, besides its id, memo and proof."""
 ENTRY_COLUMNS = "kind, id, debit, credit, amount, unit, memo, timeout_ms, proof"
 
 _HEAD = "SELECT number >> 7, hash FROM ledger_entries ORDER BY number DESC LIMIT 1"

@@ -121,7 +121,7 @@ def _resume(record: ServiceRecord, context: Context) -> None:
 def resolve(
     command: PutService, record: ServiceRecord, current: Template | None
 ) -> tuple[Template, ServiceSettings]:
-    """What a command asks for, with its defaults and the values that it keeps."""
+    """Return the template and settings that a command requests, with defaults and retained values."""
     spec, settings = command.spec, command.settings
     stored = current.spec.env if current else {}
     env = {name: stored[name] for name in command.keep_env if name in stored} | spec.env

@@ -27,7 +27,7 @@ MAX_EXTERNAL = 100
 MAX_ROUTES = 20
 KEPT_VERSIONS = 10
 DEFAULT_CPU = 100
-"""In thousandths of a core."""
+"""The default CPU request of an instance, in thousandths of a core."""
 
 _LABEL = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 DNS_LABEL = re.compile(_LABEL)
