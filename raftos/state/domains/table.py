@@ -56,7 +56,7 @@ OFFERED: dict[str, type[Command]] = {tag_of(kind): kind for domain in DOMAINS fo
 EVENTS: dict[str, str] = {
     tag_of(kind): kind.__struct_fields__[0] for domain in DOMAINS for kind in domain.events
 }
-"""For each event tag, the name of its subject field, which watchers filter by."""
+"""For each event tag, the name of the event's first field, which watchers filter by."""
 
 CONTENTS = frozenset(tag_of(kind) for domain in DOMAINS for kind in domain.contents)
 """The tags of events that can carry content, such as the new value, for watchers that request it."""

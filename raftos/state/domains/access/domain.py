@@ -78,7 +78,7 @@ token, and is never a derived token itself.
 KEPT_MS = 24 * 3600 * 1000
 """How long a revoked invitation is retained after its expiry, to allow for clock skew."""
 
-# Apply
+# Apply functions of the commands
 
 _USER = "SELECT role, password FROM users WHERE name = ?"
 _PUT_USER = "REPLACE INTO users VALUES (?, ?, ?)"
@@ -108,7 +108,11 @@ def _invalidate_credentials(context: Context) -> None:
 
 
 def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> list[str]:
-    """The tokens of this name that would exchange `{user}` grants with a user who is added or removed."""
+    """Return the ids of tokens called `name` that would share `{user}` grants with that user.
+
+    A policy expands `{user}` to the caller's name, so adding or removing a user of the same name would pass
+    access from one to the other.
+    """
     if context.level < POLICIES_SINCE:
         return []
     tokens = [token_id for (token_id,) in db.execute(_TOKENS_NAMED, (name,))]
@@ -199,13 +203,13 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
 
 
 def _evict_oldest(db: sqlite3.Connection, oldest: str, parameters: tuple[str, int], context: Context) -> None:
-    """Delete the oldest logins or derived tokens, as selected by `oldest`, to make room for a new one."""
+    """Delete the tokens that the SQL query `oldest` selects, to make room for a new one."""
     for (token_id,) in db.execute(oldest, parameters).fetchall():
         _delete(db, token_id, context)
 
 
 def _delete(db: sqlite3.Connection, token_id: str, context: Context) -> None:
-    """Delete a token and all that are derived from it."""
+    """Delete a token and all tokens derived from it."""
     principals.retire(db, f"token:{token_id}", context, cancel_tasks=True)
     context.counts[TOKENS] -= db.execute(_DELETE, (token_id,)).rowcount
     policies.delete_attached(db, f"token:{token_id}", context)

@@ -57,13 +57,13 @@ MAX_PASSWORD_BYTES = 256
 INVITATION = re.compile("join([a-z2-7]{8})")
 """Matches the id of an invitation; the group is its expiry in Unix seconds, in base32."""
 CLUSTER_PRINCIPAL = "cluster"
-"""The principal of the holder of the cluster secret. The others are `user:NAME` and `token:ID`."""
+"""The principal of a client that uses the cluster secret. Other principals are `user:NAME` and `token:ID`."""
 _HASH = re.compile("[0-9a-f]{64}")
 
 Role = Literal["viewer", "user", "operator", "admin", "member", "agent"]
 UserRole = Literal["viewer", "user", "operator", "admin"]
 POLICY_ROLES = frozenset({"viewer", "user", "operator"})
-"""The roles that can have policies. For an operator, only secret grants and the rate apply."""
+"""The roles that can have access policies. For an operator, only secret grants and the rate limit apply."""
 USER_ROLES: tuple[UserRole, ...] = ("viewer", "user", "operator", "admin")
 CLUSTER_LOGIN = "admin"
 """The id of the credential derived from the cluster secret. It can be the parent of a derived token."""
@@ -76,7 +76,7 @@ TokenId = Annotated[str, described("The public part of a token.", minLength=1, m
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The owner of a piece of work, and the limits of the credential that created it."""
+    """The principal that submitted a workload, and the limits of the credential that it used."""
 
     principal: str
     role_limit: Annotated[UserRole | None, described("The role of the JWT or task credential.")] = None
@@ -281,7 +281,7 @@ class Token(msgspec.Struct, frozen=True):
 
 
 class Tokens(msgspec.Struct, frozen=True):
-    """The newest tokens; `more`: there are older ones."""
+    """The newest tokens; `more` is true if older tokens were omitted."""
 
     items: list[Token]
     more: bool

@@ -53,7 +53,7 @@ CREATE TABLE IF NOT EXISTS agents (
 """
 
 
-# Apply
+# Apply functions of the commands
 
 
 class Details(msgspec.Struct, frozen=True, array_like=True):
@@ -70,7 +70,7 @@ decode_details = msgspec.msgpack.Decoder(Details).decode
 
 _BY_ID = "SELECT name FROM agents WHERE id = ?"
 _ALL = (
-    # Constants
+    # Only constants are interpolated, so SQL injection is impossible.
     f"SELECT name, id, endpoint, version, state, draining, {wall_of('since_ms')}, more "  # noqa: S608
     "FROM agents"
 )
@@ -172,7 +172,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
         context.counts[AGENTS] += 1
     draining = agent is not None and agent.draining
     optional = takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address))
-    more = _encode((command.capacity, command.labels, *optional))  # A `Details`; arrays cannot encode UNSET.
+    # Encoded as a tuple of the fields of `Details`, because an array-like struct cannot encode UNSET.
+    more = _encode((command.capacity, command.labels, *optional))
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
     db.execute(_WRITE, row)
     context.emit(AgentRegistered(command.name))

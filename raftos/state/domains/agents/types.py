@@ -37,17 +37,17 @@ MAX_NAMES = 64
 """The maximum number of resources, and of labels, of one agent."""
 
 ENCRYPTED = "disk_encrypted"
-"""The label, `yes`, of a node whose data directory is encrypted with fscrypt."""
+"""The node label that is `yes` if the node's data directory is encrypted with fscrypt."""
 PRIVATE_UIDS = "private_uids"
-"""The label, `yes`, of a node that gives each principal its own uid."""
+"""The node label that is `yes` if the node runs each principal's tasks under a separate uid."""
 CONTAINERS = "containers"
 TMUX = "tmux"
 ENFORCES = "enforces"
-"""The label that lists the limits which a node's kernel enforces; at most ALL_LIMITS."""
+"""The node label that lists the resource limits which its kernel enforces, out of `ALL_LIMITS`."""
 ALL_LIMITS = "cpu,memory,pids"
 ISOLATED = "isolated"
-"""The label, `yes`, of a node whose tasks run as a different user than its daemon. On other nodes a task
-could read the daemon's files, including the cluster secret, so only an admin's tasks run there.
+"""The node label that is `yes` if the node's tasks run as a different user than its daemon. On other nodes a
+task could read the daemon's files, including the cluster secret, so only an admin's tasks run there.
 """
 
 State = Literal["alive", "down"]
@@ -74,7 +74,10 @@ def _check_name(request: Mark | Drain | Undrain | Forget | Get) -> None:
 
 
 class Lead(Command, frozen=True, tag="agents.lead"):
-    """Claim planning for the leader of a term. Rejected with `conflict` if a later term has claimed it."""
+    """Record a new leader's term, so that scheduling commands of earlier leaders are rejected.
+
+    Rejected with `conflict` if a later term is already recorded.
+    """
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True

@@ -37,7 +37,9 @@ CREATE TABLE IF NOT EXISTS audit (
     hash BLOB NOT NULL
 ) STRICT;
 """
-"""The last entry is never deleted, because the next entry's hash covers it."""
+"""The audit log's schema. The newest entry is never deleted, because the next entry's hash includes its
+hash.
+"""
 
 _LAST = "SELECT number, hash FROM audit ORDER BY number DESC LIMIT 1"
 _ADD = "INSERT INTO audit VALUES (?, ?, ?, ?, ?, ?, ?, ?)"

@@ -48,7 +48,7 @@ class Note(Command, frozen=True, tag="audit.note"):
 
 
 class Trim(Command, frozen=True, tag="audit.trim"):
-    """Delete the entries up to a number."""
+    """Delete the oldest audit entries, up to a given entry number."""
 
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
@@ -73,7 +73,7 @@ class List(Query, frozen=True, tag="audit.list"):
 
 
 class Entry(msgspec.Struct, frozen=True, rename={"address": "from"}):
-    """An action that needs the role `operator` or higher, a login, or one minute of denied requests."""
+    """An audit entry: an action that needs at least `operator`, a login, or a minute of denied requests."""
 
     number: int
     at_ms: int

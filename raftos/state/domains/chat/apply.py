@@ -48,8 +48,9 @@ ROOM_BY_NAME = "SELECT number, last, trimmed, archived, keep_messages, keep_ms F
 
 _CREATE = "INSERT INTO chat_rooms VALUES (?, ?, 0, 0, 0, NULL, FALSE, ?, ?)"
 _ARCHIVE = "UPDATE chat_rooms SET archived = TRUE WHERE room = ?"
-# Allocates the next sequence number, if the room accepts the message. `noted` returns the room's number and,
-# in the low 40 bits, the sequence; a separate SELECT would make a post 50 % more expensive.
+# Allocates the next sequence number, if the room accepts the message. The SQL function `noted` passes the
+# room's number and, in the low 40 bits, the sequence back to Python; a separate SELECT would make a post 50 %
+# slower.
 _NEXT = """
     UPDATE chat_rooms SET last = ifnull(noted(number << 40 | last + 1), last + 1),
     posted_ms = ?2, oldest_ms = iif(last = trimmed, ?2, oldest_ms)
@@ -262,7 +263,7 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
 
 
 def _check_marker_limit(db: sqlite3.Connection, number: int, context: Context) -> Rejected | None:
-    """Return a rejection if the state or the room has no space for another read marker."""
+    """Return a rejection if another read marker would exceed the state's quota or the room's limit."""
     if _is_full(context):
         return Rejected(
             "no_space",
@@ -285,7 +286,7 @@ def _check_marker_limit(db: sqlite3.Connection, number: int, context: Context) -
 
 
 class _OldMessage(NamedTuple):
-    """A row of `_OLDEST`."""
+    """One of a room's oldest messages, as a candidate for deletion (a row of `_OLDEST`)."""
 
     sequence: int
     sent_ms: int

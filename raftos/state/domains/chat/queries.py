@@ -123,7 +123,7 @@ def _login_column(db: sqlite3.Connection) -> str:
 
 
 def _fields(columns: tuple[Any, ...]) -> dict[str, Any]:
-    """The fields of a message, from `_COLUMNS`."""
+    """Convert a message's row, in the order of `_COLUMNS`, to keyword arguments for `Message`."""
     names = ("sequence", "sender", "text", "sent_at", "reply_to", "edited_at", "login")
     _, _, text, *_ = columns
     return dict(zip(names, columns, strict=False), redacted=not text)

@@ -54,7 +54,7 @@ They are listed explicitly because Python's idea of whitespace depends on its Un
 MAX_KEEP_MESSAGES = 1_000_000_000
 MAX_KEEP_MS = 10 * 365 * 24 * 3_600_000
 ROOMS = "chat.rooms"
-"""The tally and quota of chat rooms."""
+"""The name of the counter of chat rooms, and of its quota."""
 MAX_ROOMS = 10_000
 MAX_READERS = MAX_ROWS
 MAX_FOUND = 100
@@ -108,7 +108,10 @@ def _check_text(text: str) -> None:
 
 
 def _check_fields(request: Command | Query) -> None:
-    """Validate each field by the limit that goes with its name. Requests with other limits do their own."""
+    """Validate each field against the standard limit for its name: as a number, a message text or a name.
+
+    Requests with other limits define their own `validate`.
+    """
     for name in request.__struct_fields__:
         value = getattr(request, name)
         if value is None or value is msgspec.UNSET:
@@ -329,7 +332,7 @@ class Marker(msgspec.Struct, frozen=True):
 
 
 class Marked(msgspec.Struct, frozen=True):
-    """The marker's new position; 0 if there is none."""
+    """A read marker's new position; 0 if the reader has no marker."""
 
     room: str
     reader: str
@@ -345,7 +348,7 @@ class Trimmed(msgspec.Struct, frozen=True):
 
 
 class Indexed(msgspec.Struct, frozen=True):
-    """Every message up to this revision is in the index now."""
+    """The revision up to which all messages are now in the full-text index."""
 
     indexed: int
 
@@ -419,7 +422,7 @@ class FoundPage(msgspec.Struct, frozen=True):
 
 
 class Readers(msgspec.Struct, frozen=True):
-    """The markers of a room, by reader, and its newest message."""
+    """A room's read markers, by reader, and its newest message."""
 
     room: str
     items: list[Marker]
@@ -472,7 +475,7 @@ class MarkerMoved(Event, frozen=True, tag="chat.marked"):
 
 
 class RoomTrimmed(Event, frozen=True, tag="chat.trimmed"):
-    """Messages before `first` are no longer kept."""
+    """Retention deleted a room's messages before the sequence number `first`."""
 
     room: str
     first: int

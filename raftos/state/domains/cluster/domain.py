@@ -13,10 +13,10 @@ from raftos.state.domains.cluster.types import ANSWERS, MAX_NAMED, Enable, Level
 from raftos.state.tally import CLUSTER_LEVEL
 
 SCHEMA = ""
-"""No tables: the enabled level is a tally, and each member's supported level is a column of `members`."""
+"""No tables: the enabled level is a row of `tallies`, and each member's level is a column of `members`."""
 
 
-# Apply
+# Apply functions of the commands
 
 _LEVEL = "SELECT value FROM tallies WHERE name = ?"
 _MEMBERS = "SELECT id, name, state, level FROM members ORDER BY name LIMIT ?"

@@ -82,7 +82,7 @@ class Level(msgspec.Struct, frozen=True):
 
 
 class LevelEnabled(Event, frozen=True, tag="cluster.enabled"):
-    """A feature level was enabled. Its `name` is `cluster.level`."""
+    """A feature level was enabled. `name`, which watchers filter by, is always `cluster.level`."""
 
     name: str
     level: int

@@ -137,7 +137,7 @@ class _Writer:
         return self.before + (self.rows > 0)
 
     def done(self) -> int:
-        """Advance the revision tally if anything was written, and return the current revision."""
+        """Store the new etcd revision if anything was written, and return the current revision."""
         self.context.counts[REVISION] += self.rows > 0
         return self.revision
 
@@ -193,7 +193,10 @@ class _Writer:
 
 
 def _holds(db: sqlite3.Connection, compare: Compare) -> bool:
-    """Whether a comparison holds for all keys of its range. A missing key has zeros and no value."""
+    """Whether a comparison holds for all keys of its range.
+
+    A missing key has no value, and 0 for its version, revisions and lease.
+    """
     where, values = within(compare.key, compare.range_end)
     rows = db.execute(
         f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT}",  # noqa: S608
@@ -325,7 +328,10 @@ def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Res
 
 
 def _revoke_lease(writer: _Writer, lease: int) -> None:
-    """Delete a lease and its keys. With over `MAX_DELETED` keys, the lease stays as expired for the rest."""
+    """Delete a lease and its keys, at most `MAX_DELETED` of them.
+
+    If more keys remain, mark the lease as expired instead, so that later `Expire` commands delete them.
+    """
     keys = writer.db.execute(_BOUND, (lease,)).fetchall()
     for [key] in keys[:MAX_DELETED]:
         writer.delete(key)
@@ -352,11 +358,12 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
             continue
         _, expires_ms = row
         if expires_ms == seen.expires_ms <= context.time_ms and writer.rows == 0:
-            _revoke_lease(writer, seen.id)  # one lease per command: it may use the whole row limit
+            # Revoke only one lease per command, because its keys may use up the command's row limit.
+            _revoke_lease(writer, seen.id)
     return Ok(Reached(writer.done()))
 
 
-# History
+# Compaction of old revisions
 
 
 def apply_compact(_db: sqlite3.Connection, command: Compact, context: Context) -> Result:

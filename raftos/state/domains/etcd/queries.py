@@ -73,7 +73,7 @@ _LEASES = f"WITH now AS ({_NOW}) SELECT now.revision, id FROM now LEFT JOIN etcd
 
 
 def find(db: sqlite3.Connection, query: Range) -> Found:
-    """Read a range. The same SELECT tells whether the requested revision has been compacted."""
+    """Read a range of keys, and check in the same SELECT whether the requested revision was compacted."""
     where, select, values = selection(query, revision=query.revision + 1 if query.revision else NEWEST)
     rows = db.execute(
         f"""
@@ -111,7 +111,7 @@ def changes(db: sqlite3.Connection, query: Changes) -> Page:
         for row in rows
         if row[3] is not None
     ]
-    # A truncated page is complete up to its last change; any other page is complete up to now.
+    # A truncated page covers revisions up to its last change; a complete page, up to the current revision.
     return Page(found, last or revision)
 
 
@@ -133,10 +133,10 @@ def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return an `Expire` for each expired lease, and enough `Trim` commands to outpace the writes.
+    """Return an `Expire` for each expired lease, and enough `Trim` commands to keep up with writes.
 
-    The shortest leases come first: a new leader postpones the expiry of long ones (`control/expiry.py`), so
-    those must not fill the list.
+    Leases with the shortest TTL come first. A new leader postpones the expiry of long leases
+    (`control/expiry.py`), so they could otherwise fill the bounded list and delay the short ones.
     """
     seen = db.execute(
         "SELECT id, expires_ms, ttl_ms FROM etcd_leases WHERE expires_ms <= ? "

@@ -38,7 +38,7 @@ MAX_ENDING = 100
 MAX_TRIMS = 10
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2**20
-"""A page of changes ends with the revision at which its values reach this size."""
+"""A page of changes ends after the revision that brings its values to this many bytes."""
 
 EMPTY_KEY = "etcdserver: key is not provided"
 NO_KEY = "etcdserver: key not found"
@@ -103,7 +103,7 @@ class Remove(msgspec.Struct, frozen=True, tag_field="type", tag="remove", omit_d
 
 
 class Nested(msgspec.Struct, frozen=True, tag_field="type", tag="nested"):
-    """Another branch of the transaction, by its index."""
+    """A step that runs a nested transaction, given by its index in `Txn.branches`."""
 
     branch: int
 
@@ -147,7 +147,8 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
         for place, branch in enumerate(self.branches):
             for step in (*branch.success, *branch.failure):
                 if isinstance(step, Nested):
-                    # A branch that two steps refer to would double the work, at every level of nesting.
+                    # Reject a branch that two steps refer to: it would double the work at every level of
+                    # nesting.
                     if not place < step.branch < len(self.branches) or step.branch in known:
                         raise InvalidInput(
                             reworded(
@@ -166,7 +167,8 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
         if sum(len(step.key) + len(step.value) for step in puts) > MAX_REQUEST_BYTES:
             raise TooLarge(TOO_LARGE)
         # As in etcd, a transaction may delete an open-ended range and write keys in it, to replace everything
-        # atomically. But then no old value or lease is left to keep.
+        # atomically. That is rejected if a put keeps its old value or lease, which the deletion would have
+        # removed.
         is_strict = any(step.keep_value or step.keep_lease for step in puts)
         written(self, self.branches[0].success, is_strict=is_strict)
         written(self, self.branches[0].failure, is_strict=is_strict)
@@ -284,7 +286,7 @@ class Ending(msgspec.Struct, frozen=True):
 
 
 class Expire(Command, frozen=True, tag="etcd.expire"):
-    """Expire leases, unless they were renewed since."""
+    """Delete expired leases and their keys, unless a lease was renewed after this was proposed."""
 
     since: ClassVar[int] = ETCD_SINCE
     internal: ClassVar[bool] = True
@@ -296,7 +298,7 @@ class Expire(Command, frozen=True, tag="etcd.expire"):
 
 
 class Trim(Command, frozen=True, tag="etcd.trim"):
-    """Remove some of the rows that were compacted."""
+    """Delete a bounded batch of the key versions that compaction has made unreadable."""
 
     since: ClassVar[int] = ETCD_SINCE
     internal: ClassVar[bool] = True
@@ -399,7 +401,7 @@ class Taken(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The branches that were taken, the root first."""
+    """A transaction's result: the outcome of each branch that ran, starting with the root."""
 
     revision: int
     branches: list[Taken]

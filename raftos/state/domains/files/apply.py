@@ -112,7 +112,7 @@ class Content(NamedTuple):
 def check_target(
     db: sqlite3.Connection, spot: Spot, expect_version: int | None, size_bytes: int
 ) -> Rejected | None:
-    """Return a rejection if the path is blocked, the version is not the expected one, or a quota is full."""
+    """Return a rejection if an entry obstructs the path, the version is unexpected, or a quota is full."""
     if rejected := check_ancestors(spot):
         return rejected
     if spot.folder is not None:
@@ -162,7 +162,7 @@ def add_to(
 def _create_file(
     db: sqlite3.Connection, chain: list[Folder], spot: Spot, ids: Ids, context: Context
 ) -> tuple[int, int]:
-    """Create a file at a free path; return its id, and the highest version that the path has had."""
+    """Create a file at an unused path; return its id, and the highest version that the path has had."""
     deleted = _deleted_files(db, spot.path, context)
     last = max(deleted) if deleted else None
     if last is None or last.is_within:
@@ -185,7 +185,7 @@ class _DeletedFile(NamedTuple):
 
 
 def _deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[_DeletedFile]:
-    """The file that was last deleted at a path, and those that were deleted with a folder above it."""
+    """Return the latest files deleted at `path`, either directly or along with an ancestor folder."""
     found = []
     for number, kind, file in db.execute(_TRASHED, (path,)).fetchall():
         if kind == FILE:
@@ -328,7 +328,7 @@ _RENAME = "UPDATE file_folders SET parent = ?, name = ? WHERE id = ?"
 
 
 def _attach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: Context) -> None:
-    """Link a folder, with its whole subtree, at a free path."""
+    """Link a folder, with its whole subtree, at an unused path."""
     chain = make_folders(db, spot, Ids(context), context)
     link(db, chain[-1].number, f"{spot.name}/", folder.number, context)
     db.execute(_RENAME, (chain[-1].number, spot.name, folder.number))
@@ -341,7 +341,10 @@ def _detach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: 
 
 
 def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list[Folder]) -> Rejected | None:
-    """Return a rejection if the path is blocked, taken or over quota. `beside` already counts the bytes."""
+    """Return a rejection if an ancestor is a file, the path exists, or `more_bytes` exceed a quota.
+
+    The folders in `beside` are not checked, because their totals already include these bytes.
+    """
     if rejected := check_ancestors(spot):
         return rejected
     if spot.exists:
@@ -362,7 +365,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
         )
     folder, _, name = command.to.rpartition("/")
     if name and command.path == f"{folder}/{source.name}":
-        # Most moves stay in their folder, whose chain is already resolved.
+        # Most moves are renames within one folder, so reuse the source's already resolved ancestors.
         target = find_in(db, source.chain, command.to, name)
     else:
         target = find(db, command.to)
@@ -401,7 +404,9 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
         trash_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
         last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
-    if last_version:  # A write that expects a version of the earlier file must fail.
+    # Continue above the versions of the path's previous file, so that a conditional write meant for that file
+    # fails.
+    if last_version:
         db.execute(_RENUMBER, (max(version, last_version + 1), source.file, version))
     unlink(db, source.chain[-1].number, source.name, context)
     chain = make_folders(db, target, Ids(context), context)
@@ -426,7 +431,10 @@ def trash_file(
     keep_ms: int | None = None,
     removal: int = 0,
 ) -> int:
-    """Move a file to the trash without pruning its folders; return its size. `removal` is the trash id."""
+    """Move a file to the trash and return its size; parent folders are kept even if now empty.
+
+    `removal` is the id of the trash entry, by default the command's revision.
+    """
     assert spot.file is not None
     keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
     version, size_bytes = supersede(db, spot.file, keep_ms, context)
@@ -548,7 +556,9 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
         remove_from_trash(db, removal.number, removal.spot.path, context)
     context.counts[OLD_BYTES] -= folder.size_bytes
     _attach_folder(db, folder, target, context)
-    replicate_folder(db, folder, target.chain, 1, context)  # Its former parent may be gone.
+    # Assume that the folder inherited a replication factor of 1, because its former parent may have been
+    # deleted.
+    replicate_folder(db, folder, target.chain, 1, context)
     context.emit(FolderMade(target.path))
     return Ok(status_of(db, target.path))
 

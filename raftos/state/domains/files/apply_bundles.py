@@ -97,7 +97,7 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
     writer = _BundleWriter(db, hashes, group, command.author, context)
     made = [writer.make(each) for each in command.files]
     writer.end()
-    # Chunks that no file uses are released like those of an aborted upload.
+    # Claimed chunks that no committed file uses are released, as when an upload is aborted.
     left = b"".join(name for place, name in enumerate(hashes) if place not in writer.taken)
     db.execute(_LEFT_OVER, (left, bundle << SEGMENT_BITS))
     context.counts[STATE_BYTES] -= len(blob) - len(left)
@@ -144,7 +144,8 @@ class _BundleWriter:
         version, more_bytes = add_to(db, self._chain, spot, content, self._author, self._ids, self._context)
         self._files += spot.file is None
         self._bytes += more_bytes
-        for folder in self._chain:  # The next file's quota counts this one.
+        # Update the cached totals, so that the next file's quota check includes this file.
+        for folder in self._chain:
             folder.size_bytes += more_bytes
         self._contents.append((number, 1, size_bytes, 1, bytes.fromhex(file.sha256), self._group))
         self._segments.append((number << SEGMENT_BITS, size_bytes, name))
@@ -167,7 +168,7 @@ class _BundleWriter:
         self._files = self._bytes = 0
 
     def end(self) -> None:
-        """Write the deferred rows and folder totals."""
+        """Write the rows and folder totals that were buffered while the files were added."""
         db, counts = self._db, self._context.counts
         self._write_totals()
         db.executemany(_NEW_CONTENT, self._contents)

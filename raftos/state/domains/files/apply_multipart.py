@@ -87,7 +87,7 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
     content, headers = context.revision << ID_BITS, encode_headers(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
-    # Every content needs a placement group; this placeholder is replaced by the group of the parts.
+    # The content's row requires a placement group; this placeholder is later replaced by that of the parts.
     db.execute(_NEW_CONTENT, (content, _FIRST_GROUP))
     db.execute(_NEW_JOIN, (content, command.path, headers, context.time_ms))
     context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(command.path.encode()) + len(headers)
@@ -125,7 +125,7 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
 
 
 class _PartSizes(NamedTuple):
-    """A row of `_SIZES`."""
+    """An uploaded part of a multipart upload, with its sizes and chunk count (a row of `_SIZES`)."""
 
     content: int
     number: int

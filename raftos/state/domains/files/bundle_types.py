@@ -36,9 +36,9 @@ from raftos.state.domains.files.spec import (
 from raftos.state.limits import check_count, check_number
 
 MAX_BUNDLED = 100
-"""The maximum number of files in a bundle; each touches up to seven rows."""
+"""The maximum number of files in one batched upload; each file writes up to seven rows."""
 MAX_FOLDERS = 150
-"""The maximum number of folders that a bundle may have to create; each touches up to two rows."""
+"""The maximum number of folders that one batched upload may create; each writes up to two rows."""
 
 
 def folders_above(path: str) -> tuple[str, int]:
@@ -48,7 +48,7 @@ def folders_above(path: str) -> tuple[str, int]:
 
 
 class ClaimMany(Command, frozen=True, tag="files.claim_many"):
-    """Claim the contents of many small files, each of them one chunk, before any is sent.
+    """Start a batched upload of small files, one chunk each, by reserving the chunks before they are sent.
 
     Rejected with `conflict` when there is an upload with this id.
     """
@@ -87,7 +87,7 @@ class ClaimMany(Command, frozen=True, tag="files.claim_many"):
 
 
 class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A file of a bundle. `chunk` is the index of its content in the claim."""
+    """One file of a batched upload. `chunk` is the index of its content in `files.claim_many`."""
 
     path: Path
     chunk: Annotated[int, described("The index of its content in the claim, from 0.", minimum=0)]
@@ -98,10 +98,10 @@ class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
 
 class CommitMany(Command, frozen=True, tag="files.commit_many"):
-    """Commit the files of a bundle whose chunks are synced by a majority of their replicas, in this order.
+    """Create the files of a batched upload, in order, once a majority of replicas has synced each chunk.
 
     Paths and chunks must be unique. Each file is committed or rejected as by `files.commit`, and the upload
-    ends in either case. Rejected with `not_found` without the upload.
+    ends in either case. Rejected with `not_found` if the upload does not exist.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -145,10 +145,10 @@ class CommitMany(Command, frozen=True, tag="files.commit_many"):
 
 
 class ClaimedMany(msgspec.Struct, frozen=True):
-    """Each chunk's placement group, and whether it is already stored.
+    """Each chunk's placement group, and whether the chunk is already stored.
 
-    Upload the chunks that are not stored. For the others, the client may check whether replicas are missing
-    them.
+    The client uploads the chunks that are not stored. It may also check whether any replica is missing a
+    stored chunk.
     """
 
     groups: list[int]
@@ -170,4 +170,4 @@ class WrittenMany(msgspec.Struct, frozen=True):
 
 
 ANSWERS: Answers = {ClaimMany: ClaimedMany, CommitMany: WrittenMany}
-"""The response type of each bundle command."""
+"""The response type of each command for batched uploads."""

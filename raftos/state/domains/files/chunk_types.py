@@ -80,7 +80,7 @@ def _check_store(command: Withdraw) -> None:
 
 
 class Claim(Command, frozen=True, tag="files.claim"):
-    """Claim the next chunks of an upload, before any of them is sent; finishes the previous segment.
+    """Reserve an upload's next segment (batch of chunks) before it is sent, and mark the previous one stored.
 
     Segments are numbered from 0. Repeating a claim returns the same result and extends the upload by an hour;
     it may also append chunks to the last segment. An empty file claims segment 0 without chunks. Rejected
@@ -131,7 +131,7 @@ class Claim(Command, frozen=True, tag="files.claim"):
 
 
 class Abandon(Command, frozen=True, tag="files.abandon"):
-    """Abort an upload and release the chunks that only it claimed. Rejected with `not_found`."""
+    """Abort an upload and release the chunks that nothing else references. Rejected with `not_found`."""
 
     since: ClassVar[int] = FILES_SINCE
 
@@ -142,7 +142,9 @@ class Abandon(Command, frozen=True, tag="files.abandon"):
 
 
 class Enroll(Command, frozen=True, tag="files.enroll"):
-    """Register a member as a chunk store, or mark it as leaving so that its groups move elsewhere."""
+    """Register a member as a chunk store, or drain it (`leaving`) so that its chunks move to other
+    members.
+    """
 
     since: ClassVar[int] = FILES_SINCE
     internal: ClassVar[bool] = True
@@ -219,14 +221,20 @@ class Expire(Command, frozen=True, tag="files.expire"):
 
 
 class Replicate(Command, frozen=True, tag="files.replicate"):
-    """Move queued chunks to placement groups with more copies. A bounded step, proposed until done."""
+    """Move queued chunks to placement groups with a higher replication factor.
+
+    Each command moves a bounded batch; the leader proposes it until the queue is empty.
+    """
 
     since: ClassVar[int] = FILE_REPLICATION_SINCE
     internal: ClassVar[bool] = True
 
 
 class Segment(Query, frozen=True, tag="files.segment"):
-    """The chunks of one segment; available for an hour after the content becomes unreferenced."""
+    """Get the chunks of one segment (up to 400 consecutive chunks) of a file's content.
+
+    They remain available for an hour after the content becomes unreferenced.
+    """
 
     content: Annotated[int, described("The content id.", minimum=0, maximum=MAX_CONTENT)]
     number: Annotated[int, described("The segment's number.", minimum=0, maximum=MAX_SEGMENTS - 1)] = 0
@@ -239,7 +247,8 @@ class Segment(Query, frozen=True, tag="files.segment"):
 class Needed(Query, frozen=True, tag="files.needed"):
     """Find which of the given chunks are still referenced.
 
-    A replica may delete the others if it blocked their uploads first and this read was linearizable.
+    A replica may delete the unreferenced ones, provided that it blocked writes of them before this query and
+    the read was linearizable.
     """
 
     hashes: Annotated[
@@ -284,7 +293,7 @@ class Stores(Query, frozen=True, tag="files.stores"):
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """Each chunk's placement group, which may differ from the upload's; store the chunk there."""
+    """The placement group in which to store each claimed chunk; it may differ from the upload's group."""
 
     groups: list[int]
 
@@ -302,12 +311,12 @@ class SegmentChunks(msgspec.Struct, frozen=True):
     sizes: Annotated[tuple[int, ...], described("Chunk sizes; empty if all but the last have 4 MiB.")] = ()
 
     def chunks(self) -> list[tuple[bytes, int, int]]:
-        """The hash, group and size of each chunk."""
+        """The hash, placement group and size of each chunk."""
         return list(zip(self.hashes, self.groups, self.sizes or fixed_sizes(self.size_bytes), strict=True))
 
 
 class NeededChunk(msgspec.Struct, frozen=True):
-    """A chunk that is claimed by an upload or stored, and its group."""
+    """A chunk that an upload or a file still references, and its placement group."""
 
     hash: bytes
     group: int
@@ -319,7 +328,7 @@ class NeededChunks(msgspec.Struct, frozen=True):
 
 
 class StoredChunk(msgspec.Struct, frozen=True):
-    """A chunk that all replicas of its group must store."""
+    """A chunk that all replica nodes of its placement group must store."""
 
     hash: bytes
     size_bytes: int
@@ -333,7 +342,10 @@ class StoredChunks(msgspec.Struct, frozen=True):
 
 
 class GroupHolders(msgspec.Struct, frozen=True):
-    """A placement group: its replicas by rank, former replicas that may have chunks, and when it changed."""
+    """A placement group's replica nodes in rank order, and the revision of its last change.
+
+    `former` lists previous replica nodes that may still have its chunks.
+    """
 
     group: int
     copies: int
@@ -372,7 +384,7 @@ class Done(msgspec.Struct, frozen=True):
 
 
 class ChunksStored(Event, frozen=True, tag="files.stored"):
-    """Chunks were stored in these groups: their replicas fetch the missing ones."""
+    """Chunks were stored in these placement groups; replica nodes fetch any that they are missing."""
 
     groups: list[int]
 
@@ -384,7 +396,7 @@ class ChunksReleased(Event, frozen=True, tag="files.released"):
 
 
 class GroupsPlaced(Event, frozen=True, tag="files.placed"):
-    """The replicas of these groups changed."""
+    """The replica nodes of these placement groups changed."""
 
     groups: list[int]
 

@@ -53,7 +53,7 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT = range(5)
 
 TAKES_PARTS, BUNDLE = 0, -1
-"""Special values of an upload's `segments` column: it is a multipart upload, or a bundle."""
+"""Special values of an upload's `segments` column, for a multipart upload and a batch of small files."""
 SEGMENT_BITS = 10
 """The bits of the segment number in a segment id, which is `content << SEGMENT_BITS | number`."""
 
@@ -72,8 +72,8 @@ _DROP_SEGMENT = "DELETE FROM file_segments WHERE id = ?"
 _CHUNK = "SELECT grp, refs, revision FROM file_chunks WHERE hash = ?"
 _NEW_CHUNK = "INSERT INTO file_chunks VALUES (?, ?, ?, ?, 0)"
 _REFER = "UPDATE file_chunks SET refs = refs + ? WHERE hash = ?"
-# A stored chunk that changes group gets a new revision, because the group's replicas find new chunks by
-# revision.
+# A stored chunk that moves to another placement group gets a new revision, because that group's replica nodes
+# find new chunks by revision.
 _REGROUP = """
 UPDATE file_chunks SET refs = refs + ?, grp = ?, revision = CASE WHEN revision THEN ? ELSE 0 END
 WHERE hash = ?
@@ -128,7 +128,8 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
             claim_chunks(db, more, sizes[len(known_sizes) :], command.group, context)
         return Ok(Claimed(_groups(db, command.hashes)))
     if command.number > segments or command.sent:
-        # Restarting the upload would create a file whose earlier chunks were deleted and are not resent.
+        # The upload has expired. Restarting it would create a file whose earlier chunks were deleted and are
+        # not resent.
         return Rejected(
             "conflict",
             reworded(
@@ -151,7 +152,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
 
 
 def wrong_upload_kind(segments: int) -> str:
-    """Return the error message for a bundle or multipart upload that is used as a plain upload."""
+    """Return the error message for a batched or multipart upload that is used as a plain upload."""
     if segments == BUNDLE:
         return "this upload is a bundle; `files.commit_many` makes files of it"
     return "this upload takes parts, each an upload with an id of its own; `files.join` makes the file"
@@ -167,7 +168,7 @@ class ChunkClaim(NamedTuple):
 def claim_chunks(
     db: sqlite3.Connection, hashes: Sequence[bytes], sizes: Sequence[int], group: int, context: Context
 ) -> dict[bytes, ChunkClaim]:
-    """Add a reference per occurrence of each chunk. Returns, by hash, its group and whether it is stored."""
+    """Add a reference per occurrence of each chunk; return each one's placement group and stored flag."""
     size_of = dict(zip(hashes, sizes, strict=False))
     new: list[tuple[bytes, int, int, int]] = []
     found: dict[bytes, ChunkClaim] = {}
@@ -232,7 +233,7 @@ def apply_abandon(db: sqlite3.Connection, command: Abandon, context: Context) ->
 
 
 def abort_upload(db: sqlite3.Connection, content: int, context: Context) -> None:
-    # The content was never part of a file, so it has no readers to wait for.
+    # Expire the content immediately: it was never part of a file, so no client can be reading it.
     end_upload(db, content)
     forget_join(db, content, context)
     schedule_expiry(db, context.time_ms, CONTENT, content)

@@ -157,8 +157,8 @@ class Parts(Query, frozen=True, tag="files.parts"):
 class Walk(Query, frozen=True, tag="files.walk"):
     """List the files under a folder, by relative path.
 
-    Folders that persist when empty are included, with a trailing `/`. Without `deep`, all direct subfolders
-    are listed, but not their contents.
+    Explicitly created folders and those with a policy are included, with a trailing `/`. Without `deep`, all
+    direct subfolders are listed, but not their contents.
     """
 
     path: Path = "/"
@@ -198,7 +198,7 @@ class BegunFiles(msgspec.Struct, frozen=True):
 
 
 class FilePart(msgspec.Struct, frozen=True):
-    """A part and its content id."""
+    """An uploaded part of a multipart upload, and its content id."""
 
     number: int
     content: int

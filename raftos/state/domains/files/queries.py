@@ -1,4 +1,4 @@
-"""The file queries (tree, versions, chunks of a content or a group), and the expiries that are due."""
+"""The file queries (tree, versions, chunks of a content or placement group), and due expiries."""
 
 from __future__ import annotations
 
@@ -297,7 +297,8 @@ def needed(db: sqlite3.Connection, query: Needed) -> NeededChunks:
 
 
 def chunks(db: sqlite3.Connection, query: Chunks) -> StoredChunks:
-    # Without a hash, start at the next revision: this value sorts after every hash.
+    # Without `after_hash`, use a value that sorts after every hash, so that the page starts at the next
+    # revision.
     after = query.after_hash or b"\xff" * 33
     rows = db.execute(_CHUNKS, (query.group, query.after_revision, after, query.limit))
     return StoredChunks([StoredChunk(*row) for row in rows])
@@ -332,7 +333,10 @@ def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:
 
 
 def moved_chunks(db: sqlite3.Connection, upload: bytes) -> dict[int, list[bytes]]:
-    """Return, by group, an upload's chunks whose group got new replica nodes since it began; usually none."""
+    """Return an upload's chunks whose replica nodes changed since it began, by placement group.
+
+    The result is usually empty.
+    """
     row = db.execute(_UPLOAD, (upload,)).fetchone()
     if row is None:
         return {}

@@ -34,7 +34,7 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 FILE, FOLDER = 0, 1
 IS_PURGED = 1
-"""The `part` value of a queued TREE whose contents are released without waiting for readers."""
+"""Flags a queued folder deletion as a purge, which skips the grace period for reads in progress."""
 
 _CURRENT = """
 SELECT version, content, ifnull(bytes, 0) FROM file_versions LEFT JOIN file_contents ON id = content
@@ -73,7 +73,7 @@ class CurrentVersion(NamedTuple):
 
 
 class VersionRow(NamedTuple):
-    """A version of a file, with the sizes that dropping it frees."""
+    """A version of a file, with the numbers of bytes that deleting it releases."""
 
     version: int
     content: int
@@ -129,7 +129,8 @@ def remove_from_trash(db: sqlite3.Connection, number: int, path: str, context: C
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
     rows = 0
     for number in command.items:
-        # Stop while the largest possible step, a full segment of chunks, still fits the row limit.
+        # Stop unless the largest possible step, releasing `MAX_CHUNKS` chunks, still fits the command's row
+        # limit.
         if rows > MAX_ROWS - MAX_CHUNKS - 10:
             break
         if number < 0:
@@ -145,7 +146,7 @@ _MAX_STEP_ITEMS = 100
 
 
 def _expire_upload(db: sqlite3.Connection, content: int, context: Context) -> int:
-    """Abort an expired upload, unless a claim has extended it meanwhile."""
+    """Abort an expired upload, unless the client has extended it since by claiming more chunks."""
     if db.execute(_IS_UPLOAD_EXPIRED, (content, context.time_ms)).fetchone() is not None:
         abort_upload(db, content, context)
     return 2
@@ -197,7 +198,11 @@ def drop_version(
 def drop_file(
     db: sqlite3.Connection, file: int, limit: int, context: Context, *, is_purged: bool = False
 ) -> tuple[int, bool]:
-    """Drop a file's oldest versions. Returns how many (a predecessor link counts), and whether it is done."""
+    """Delete up to `limit` of a file's oldest versions; return the count, and whether none remain.
+
+    Once none remain, the link to the previous file at the same path is also deleted, and is included in the
+    count.
+    """
     found = db.execute(_VERSIONS, (file, limit + 1)).fetchall()
     for each in found[:limit]:
         drop_version(db, file, each, context, is_purged=is_purged)

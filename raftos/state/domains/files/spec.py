@@ -27,14 +27,16 @@ from raftos.state.limits import check_count, check_number, check_text
 
 CHUNK_BYTES = 4 * 1024 * 1024
 MAX_CHUNKS = 400
-"""The maximum number of chunks in a segment."""
+"""The maximum number of chunks in a segment, the part of a file that one command registers."""
 SEGMENT_BYTES = CHUNK_BYTES * MAX_CHUNKS
 MAX_SEGMENTS = 1_000
-"""The maximum number of segments in a content, which limits it to 1.5 TiB."""
+"""The maximum number of segments (batches of chunks) in a file, which limits it to 1.5 TiB."""
 HASH_BYTES = 32
 
 MAX_PATH_BYTES = 1024
-"""The maximum path length, excluding a top folder that could be a bucket, so that any S3 key fits."""
+"""The maximum length of a path. A first component that could be an S3 bucket name is not counted, so that any
+S3 key fits.
+"""
 MAX_BUCKET_BYTES = 63
 MAX_PART_BYTES = 255
 MAX_DEPTH = 64
@@ -49,7 +51,7 @@ KEEP_MS = 7 * 24 * 3_600_000
 """The default retention of old versions and deleted files, unless a folder sets another."""
 MAX_KEEP_MS = 100 * 365 * 24 * 3_600_000
 UPLOAD_MS = 3_600_000
-"""An uncommitted upload expires this long after its last claim."""
+"""An uncommitted upload expires this long after the client last registered chunks for it."""
 READERS_MS = 3_600_000
 """How long an unreferenced content is retained, so that reads in progress can finish."""
 
@@ -61,7 +63,7 @@ MAX_HEADERS_BYTES = 8 * 1024
 """The maximum total size of one file's header names and values."""
 
 OLD_BYTES = "files.old_bytes"
-"""The tally of bytes in retained old versions and deleted files."""
+"""The name of the counter of bytes in retained old versions and deleted files."""
 
 _SHA256 = re.compile("[0-9a-f]{64}")
 
@@ -90,7 +92,7 @@ Headers = Annotated[
 
 
 def fixed_sizes(size_bytes: int) -> list[int]:
-    """The sizes of a segment's chunks if all but the last are full."""
+    """Return the chunk sizes of `size_bytes` of data, cut into full chunks and a remainder."""
     return [min(CHUNK_BYTES, size_bytes - at) for at in range(0, size_bytes, CHUNK_BYTES)]
 
 
@@ -133,7 +135,7 @@ def check_path(path: str, what: str = "path") -> None:
 
 
 def path_level(*paths: str) -> int:
-    """The feature level that accepts paths of these lengths."""
+    """Return the lowest feature level that accepts paths of these lengths."""
     is_long = any(len(path.encode(errors="replace")) > MAX_PATH_BYTES for path in paths)
     return S3_KEYS_SINCE if is_long else FIRST_LEVEL
 

@@ -23,7 +23,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 ROOT = 0
 ID_BITS = 8
-"""An id is `revision << ID_BITS` plus a counter: a command creates under 256 entries, and contents."""
+"""An id is `revision << ID_BITS` plus a counter, so one command can create up to 255 entries and 255
+contents.
+"""
 
 _ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? AND name = ?"
 _FOLDER = "SELECT id, files, bytes, lasting, copies, keep_ms, quota_bytes FROM file_folders WHERE id = ?"
@@ -98,7 +100,7 @@ def find(db: sqlite3.Connection, path: str, root: int = ROOT) -> Spot:
 
 def find_in(db: sqlite3.Connection, chain: list[Folder], path: str, name: str) -> Spot:
     """Resolve the last component `name` of a path whose ancestor folders `chain` are known."""
-    # One statement looks for both a file and a folder, because every write comes through here.
+    # One statement looks for both a file and a folder, for speed: every write runs this lookup.
     row = db.execute(_EITHER, (chain[-1].number, f"{name}/", name)).fetchone()
     if row is None:
         return Spot(path, chain, [], name)

@@ -122,9 +122,9 @@ class Mkdir(Command, frozen=True, tag="files.mkdir"):
 
 
 class Loosen(Command, frozen=True, tag="files.loosen"):
-    """Delete a folder as soon as it is empty: the reverse of `files.mkdir`.
+    """Make a folder implicit again, so that it is deleted as soon as it is empty.
 
-    A folder with a policy of its own stays. Rejected with `not_found`.
+    This reverses `files.mkdir`. A folder with a policy of its own stays. Rejected with `not_found`.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -340,7 +340,7 @@ class Policy(Query, frozen=True, tag="files.policy"):
 
 
 class Open(Query, frozen=True, tag="files.open"):
-    """A version of a file for reading: its content id, and the sizes of its segments."""
+    """Open a file version for reading: get its content id and the sizes of its segments (chunk batches)."""
 
     point: ClassVar[bool] = True
 
@@ -400,7 +400,7 @@ class Loosened(msgspec.Struct, frozen=True):
 
 
 class Moved(msgspec.Struct, frozen=True):
-    """The new path."""
+    """The new path of a moved file or folder."""
 
     path: str
     kind: Kind
@@ -439,7 +439,10 @@ class Policies(msgspec.Struct, frozen=True):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """A segment of a file, by content id and number. A multipart file has the segments of each part."""
+    """A segment (batch of chunks) of a file, identified by content id and segment number.
+
+    A multipart file consists of the segments of all its parts.
+    """
 
     content: int
     number: int
@@ -464,7 +467,7 @@ class Opened(msgspec.Struct, frozen=True):
 
     @property
     def etag(self) -> str:
-        """The HTTP ETag. It includes the content, because another file at this path may reuse the version."""
+        """The HTTP ETag. It includes the content id, as another file at this path may reuse the version."""
         return f'"{self.version}-{self.sha256[:16] or f"{self.content:x}"}"'
 
 

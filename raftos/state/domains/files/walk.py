@@ -86,7 +86,8 @@ class _Walker:
         more.
         """
         first, slash, rest = after.partition("/")
-        # The entry on the cursor's path was already listed, but its contents may not have been.
+        # `passed` is this folder's entry on the cursor's path. An earlier page listed it, but perhaps not all
+        # of its contents.
         passed = first + slash
         for name, number, lasting, made_ms, *described, headers in self._db.execute(
             _ENTRIES, (folder, max(prefix, passed))

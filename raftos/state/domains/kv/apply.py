@@ -48,8 +48,9 @@ NO_LOCK = "(key < 'lock/' OR key >= 'lock0')"
 """The SQL condition for keys that do not begin with `lock/`; `0` is the character after the slash."""
 
 _METADATA = "SELECT version, revision, length(key) + length(value) FROM kv WHERE key = ?"
-# A put is one statement, although it needs the new version and the old size back: `noted` returns both in one
-# number, with the size in the low 21 bits. RETURNING, or a separate SELECT, would double the cost.
+# A put needs the key's new version and old size back from its one statement. The SQL function `noted` passes
+# both to Python in one number, with the size in the low 21 bits. RETURNING, or a separate SELECT, would
+# double the time.
 _WRITE = """
     INSERT INTO kv VALUES (?1, 1, ?2, ?3, ?4) ON CONFLICT (key) DO UPDATE SET
     version = ifnull(noted(version + 1 << 21 | length(value)), version + 1),
@@ -67,7 +68,10 @@ _DELETE_RANGE = "DELETE FROM kv WHERE key BETWEEN ? AND ? AND {}"
 
 
 def after(prefix: str) -> str | bytes:
-    """Return the exclusive upper bound of the keys with `prefix`; if none, a blob, which sorts after text."""
+    """Return the exclusive upper bound of the keys that start with `prefix`.
+
+    If no string is such a bound, return a blob, which SQLite sorts after all text.
+    """
     stem = prefix.rstrip(_LAST_CHARACTER)
     if not stem:
         return b""
@@ -104,8 +108,9 @@ def _check_expected(
 
 
 def _check_key_quota(db: sqlite3.Connection, context: Context, keys: Sequence[str]) -> Rejected | None:
-    """Return a rejection if these keys would exceed the key quota. For a key under `lock/`, locks count
-    too.
+    """Return a rejection if creating these keys would exceed the key quota.
+
+    If any of them is under `lock/`, held locks also count toward the quota.
     """
     count = context.counts[KEYS]
     if any(key.startswith(LOCKED) for key in keys):
@@ -146,7 +151,7 @@ def _write(context: Context, put: Put | TxnPut) -> int:
 
 
 def _record_deletion(context: Context, key: str, size_bytes: int, *, expired: bool = False) -> None:
-    """Update the tallies and emit the event for a deleted key, which may be a lock."""
+    """Update the usage counters and emit the event for a deleted key, which may be a lock."""
     context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
     if key.startswith(LOCKED):
         context.counts[LOCKS] -= 1
@@ -165,8 +170,10 @@ def apply_put(db: sqlite3.Connection, command: Put, context: Context) -> Result:
 
 
 def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
-    """Fast path for an unconditional put below the quota. A key's first put is written, to get its
-    version.
+    """Apply an unconditional put in the row buffer; return None if it needs the normal path.
+
+    Conditional puts, and puts once the key quota is reached, need the normal path. The first put of each key
+    goes directly to SQLite, to learn the key's version.
     """
     counts = context.counts
     if command.expect_version is not None or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:

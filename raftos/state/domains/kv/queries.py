@@ -28,10 +28,11 @@ from raftos.state.domains.kv.types import (
 )
 
 _EXPIRES = wall_of("expires_ms")
-# Constants only
+# Only constants are interpolated.
 _GET = f"SELECT key, version, revision, value, {_EXPIRES} FROM kv WHERE key = ?"  # noqa: S608
 _VALUE = "SELECT value FROM kv WHERE key = ? AND revision = ?"
-# The first row is the machine's revision; reading it in the same statement keeps it consistent with the keys.
+# The first row is the state machine's revision; reading it in the same statement keeps it consistent with the
+# keys.
 _PAGE = f"""
     SELECT '', 0, revision, NULL, NULL FROM machine UNION ALL SELECT * FROM (
         SELECT key, version, revision, {{}}, {_EXPIRES} FROM kv WHERE key {{}} ? AND key < ? AND {{}}
@@ -65,7 +66,10 @@ def get(db: sqlite3.Connection, query: Get) -> Item:
 
 
 def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ()) -> Page:
-    """Return a page of keys. Sorted, disjoint `prefixes` narrow the query; several need a transaction."""
+    """Return a page of keys, limited to `prefixes` if any are given.
+
+    `prefixes` must be sorted and disjoint. With several, the caller must hold a read transaction.
+    """
     value = "NULL" if query.keys_only else "value"
     last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
     condition = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK

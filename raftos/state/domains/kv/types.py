@@ -41,12 +41,12 @@ MAX_EXPIRING = 250
 """The maximum number of keys in one `kv.expire`, so that its log entry stays small even with long keys."""
 MAX_EXPIRING_AT_ONCE = 10_000
 KEYS = "kv.keys"
-"""The tally and quota of keys."""
+"""The name of the counter of keys, and of its quota."""
 MAX_KEYS = 10_000_000
 LOCKED = "lock/"
 """The prefix of the keys that represent locks."""
 LOCKS = "kv.locks"
-"""The tally and quota of held locks."""
+"""The name of the counter of held locks, and of its quota."""
 MAX_LOCKS = 10_000
 MAX_LOCK_NAME_BYTES = 500
 MAX_HOLDER_BYTES = 1024
@@ -327,7 +327,7 @@ class Unlock(Command, frozen=True, tag="kv.unlock"):
 
 
 class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A key and its observed revision."""
+    """A key, and the revision that it had when the leader found its TTL expired."""
 
     key: Key
     revision: Revision

@@ -53,7 +53,7 @@ CREATE TABLE IF NOT EXISTS members_removed (
 """
 
 
-# Apply
+# Apply functions of the commands
 
 _HAS_NAME = "SELECT id FROM members WHERE name = ?"
 _WAS_REMOVED = "SELECT 1 FROM members_removed WHERE id = ?"
@@ -155,7 +155,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 # Queries
 
 _ALL = (
-    # Constants
+    # Only constants are interpolated, so SQL injection is impossible.
     f"SELECT id, name, endpoint, peer_address, version, state, {wall_of('since_ms')}, level "  # noqa: S608
     "FROM members"
 )

@@ -38,7 +38,7 @@ from raftos.state.limits import check_number
 
 MAX_TEXT_CHARACTERS = 256
 MAX_REMOVED = 1_000
-"""The number of most recently removed members that are retained; consensus retains as many."""
+"""How many of the most recently removed members are retained; the Raft layer retains the same number."""
 MAX_MEMBERS = MAX_ROWS
 """The maximum number of recorded members, including those that were announced but never joined."""
 

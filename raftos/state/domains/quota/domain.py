@@ -14,10 +14,10 @@ from raftos.state.limits import shown
 from raftos.state.tally import CLUSTER_LEVEL, UNLIMITED
 
 SCHEMA = ""
-"""No tables: quotas are the limits in the machine's own `tallies` table."""
+"""No tables: each quota is the limit column of a counter in the state machine's `tallies` table."""
 
 
-# Apply
+# Apply functions of the commands
 
 _ALL = "SELECT name, value, most FROM tallies WHERE most < ? AND since <= ? ORDER BY name LIMIT ?"
 _LEVEL = "SELECT value FROM tallies WHERE name = ?"

@@ -63,7 +63,7 @@ from raftos.state.domains.tasks.types import (
 )
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-# Submitting
+# Submitting tasks
 
 _BY_KEY = "SELECT id, count FROM submissions WHERE key = ?"
 _ENDED = "SELECT open = 0 AND NOT growing AND failed + cancelled = 0 FROM submissions WHERE id = ?"
@@ -211,7 +211,7 @@ def _add_tasks(
     context.counts[STATE_BYTES] += ROW_BYTES * count + sum(map(len, blobs))
 
 
-# Assigning and starting
+# Assigning tasks to nodes and starting them
 
 _ASSIGN = f"""
 UPDATE tasks SET state = ifnull(noted(id), ifnull(noted(attempt + 1), ?1)), attempt = attempt + 1,
@@ -275,7 +275,7 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
     return Ok(Done(started))
 
 
-# Finishing
+# Recording the outcomes of attempts
 
 _SUCCEED = f"""
 UPDATE tasks SET state = ifnull(noted(id), {SUCCEEDED}), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3

@@ -83,7 +83,7 @@ SPREAD = 1_024
 """The number of jitter steps. Jitter adds up to 25 % to a backoff, so that retries are spread out."""
 RELEASED_AT_ONCE = 100
 PARKED_MS = 2**52
-"""The `not_before_ms` of a task that waits for the restart of its group."""
+"""A far-future `not_before_ms`, which keeps a task pending until its whole gang is restarted."""
 
 
 class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -106,7 +106,7 @@ decode_kept = msgspec.msgpack.Decoder(Kept).decode
 
 
 def demand_of(kept: Kept) -> Demand:
-    """Return a submission's scheduling requirements, for the planners."""
+    """Return a submission's scheduling requirements."""
     spec = kept.spec
     return Demand(
         kept.priority,
@@ -154,7 +154,7 @@ def by_submission(tasks: Iterable[int]) -> Iterable[tuple[int, list[int]]]:
 
 
 def range_of(name: str) -> tuple[int, int]:
-    """Return the first and last task id that a name covers: one task of an array, or a whole submission."""
+    """Return the first and last task id of `name`, which is one task (`812.3`) or a submission (`812`)."""
     task = task_of(name)
     return task, task if task & MAX_ARRAY else task | MAX_ARRAY
 
@@ -201,9 +201,9 @@ class Ended:
         self._ended: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
         self._returned: defaultdict[tuple[int, int, Why], list[int]] = defaultdict(list)
         self._ends_groups = ends_groups
-        """Whether a group also fails when one of its tasks could not be started."""
+        """Whether a gang (tasks scheduled together) also fails when one of its tasks could not be started."""
         self._others = 0
-        """The number of tasks that this command has ended because another task of their group failed."""
+        """The number of tasks that this command has cancelled because another task of their gang failed."""
 
     def note(self, task: int, state: int) -> None:
         """Record a task whose row has already been set to the final `state`."""
@@ -245,7 +245,7 @@ class Ended:
         return True
 
     def _restarts_group(self, item: Ending, *, may_retry: bool) -> bool:
-        """Return whether the task's group is restarting, and begin a restart if this failure allows one."""
+        """Return whether the task's gang is restarting, and begin a restart if this failure allows one."""
         if self._context.level < GROUPS_SINCE or (group := self._group(item.task)) is None:
             return False
         if self._db.execute(_RESTARTING, (item.task,)).fetchone():
@@ -256,16 +256,18 @@ class Ended:
         return True
 
     def _group(self, task: int) -> tuple[int, int] | None:
-        """Return the first and last task id of this task's group, or None if it is not in one."""
+        """Return the first and last id of the tasks scheduled together with `task`; None if it runs alone."""
         [blob, _] = self._db.execute(_KEPT, (task >> NUMBER_BITS,)).fetchone()
         together = decode_kept(blob).together or 1
         first = task - rank_of(task, together)
         return None if together == 1 else (first, first + together - 1)
 
     def _end_group(self, task: int, first: int, last: int) -> None:
-        """Cancel the other tasks of a group in which `task` did not succeed."""
+        """Cancel the tasks `first` to `last`, which were gang-scheduled with the unsuccessful `task`."""
         why = f"{name_of(task)}, with which it was placed together, did not succeed"
-        if self._others < MAX_BULK:  # Past the row limit, the other tasks are left to fail by themselves.
+        # Once this command has reached its row limit, the gang's other tasks are not cancelled, but left to
+        # fail on their own.
+        if self._others < MAX_BULK:
             self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 
     def _store_attempt(self, item: Ending, *, lost: bool) -> None:
@@ -353,7 +355,11 @@ def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> R
 def cancel_submission(
     db: sqlite3.Connection, submission: int, open_tasks: int, reason: str, context: Context
 ) -> tuple[int, int, bool]:
-    """Cancel an open submission. Returns the tasks cancelled, those stopping, and whether more follow."""
+    """Cancel an unfinished submission.
+
+    Returns the numbers of tasks that were cancelled and that are being stopped, and whether more may remain
+    for a later command.
+    """
     first = submission << NUMBER_BITS
     db.execute(_ENDING, (CANCELLING, context.time_ms, submission))
     if not open_tasks:
@@ -412,7 +418,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
     return Ok(Done([]))
 
 
-# Retrying
+# Manual retry of failed and cancelled tasks
 
 _RETRYABLE = f"""
 SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks

@@ -69,7 +69,7 @@ MAX_SHOWN_ATTEMPTS = 100
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
 _decode_ports = msgspec.msgpack.Decoder(dict[str, int]).decode
 
-# One task or submission
+# Queries for a single task or submission
 
 _SUBMISSION = f"""
 SELECT count, open, failed, cancelled, growing, waits, key, explained, {wall_of("created_ms")},
@@ -115,7 +115,7 @@ def submission_of(db: sqlite3.Connection, name: str) -> Kept:
 
 
 def submission_of_key(db: sqlite3.Connection, key: str) -> Kept | None:
-    """The submission with this idempotency key; None if the key is free."""
+    """The submission with this idempotency key; None if the key is unused."""
     row = db.execute("SELECT kept FROM submissions WHERE key = ?", (key,)).fetchone()
     return None if row is None else decode_kept(row[0])
 
@@ -232,7 +232,7 @@ _NUMBERS = {name: number for number, name in STATES.items()}
 
 
 def owned_by(principal: int | None) -> str:
-    """An SQL condition for the submissions of a principal, by its number; for all of them if None."""
+    """An SQL condition that selects one principal's submissions, or all submissions if None."""
     return "TRUE" if principal is None else f"principal = {principal:d} AND principal > 0"
 
 
@@ -263,7 +263,7 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
     return Page(items, items[-1].id if len(rows) > query.limit else None)
 
 
-# Commands that are due
+# Maintenance commands that the leader proposes
 
 _TO_SETTLE = """
 SELECT id FROM submissions WHERE ending IN (1, 2) UNION
@@ -305,7 +305,11 @@ def _oldest(db: sqlite3.Connection, until_ms: int, excess: int) -> Iterator[tupl
 
 
 class OpenSubmission(msgspec.Struct, frozen=True, gc=False):
-    """An unfinished submission. It `waits` if it has pending dependencies or is being ended as a whole."""
+    """An unfinished submission, as a new leader loads it.
+
+    `waits` is true if it must not be scheduled: a dependency is unfinished or has failed, or it is being
+    cancelled.
+    """
 
     id: int
     waits: bool
@@ -315,7 +319,11 @@ class OpenSubmission(msgspec.Struct, frozen=True, gc=False):
 
 
 class OpenTask(msgspec.Struct, frozen=True, gc=False):
-    """An unfinished task. `state` is the column's value; a pending task's `node` is its previous one."""
+    """An unfinished task, as a new leader loads it.
+
+    `state` is PENDING, ASSIGNED, RUNNING or STOPPING. For a pending task, `node` is the node it was last
+    assigned to, if any.
+    """
 
     id: int
     state: int
@@ -342,7 +350,7 @@ def open_submissions(db: sqlite3.Connection) -> list[OpenSubmission]:
 
 
 def is_ending(db: sqlite3.Connection, submission: int) -> bool:
-    """Whether a submission was cancelled or lost a dependency, and still has tasks to end."""
+    """Whether a submission was cancelled or a dependency of it failed, and it still has tasks to end."""
     return db.execute(_IS_ENDING, (submission,)).fetchone() is not None
 
 
@@ -351,14 +359,14 @@ def open_tasks(db: sqlite3.Connection) -> list[OpenTask]:
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The first task of a group, once it has started."""
+    """The node and ports of a gang's first task (rank 0), once that task has started."""
 
     node: str
     ports: dict[str, int]
 
 
 class Work(msgspec.Struct, frozen=True):
-    """Everything that a node needs to run an open task."""
+    """Everything that a node needs to run an unfinished task."""
 
     token: int
     spec: Spec

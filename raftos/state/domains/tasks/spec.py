@@ -32,7 +32,7 @@ MAX_TEXT_BYTES = 256
 MAX_ITEM_BYTES = 4 * 1024
 MAX_ITEMS_BYTES = 1024 * 1024
 MAX_NAMES = 64
-"""The maximum number of needs, of labels, and of ports of one task."""
+"""The maximum number of resource requests, of labels, and of ports of one task."""
 MAX_AFTER = 100
 MAX_COUNT = MAX_ROWS
 """The maximum number of tasks in one submit; larger arrays are sent in parts (`more`)."""
@@ -41,7 +41,7 @@ MAX_KEPT = 1_000_000
 MAX_RESULT_BYTES = 64 * 1024
 MAX_REASON_BYTES = 1024
 RESULT_DROPPED = "its result was dropped"
-"""Starts the `reason` of a task that succeeded, but whose result could not be stored."""
+"""The prefix of the `reason` of a task that succeeded, but whose result could not be stored."""
 DEFAULT_OUTPUT_BYTES = 16 << 20
 LARGE_OUTPUT_BYTES = 1 << 30
 MAX_OUTPUT_BYTES = 8 << 30
@@ -56,14 +56,16 @@ CORE = 1_000
 KEEP_MS = 24 * 3_600_000
 """How long a finished submission is retained, and its idempotency key stays in use."""
 KEEP_TASKS = 100_000
-"""Above this many stored tasks, the oldest finished submissions without a key are deleted early."""
+"""Above this many stored tasks, the oldest finished submissions without an idempotency key are deleted
+early.
+"""
 LEAST_MS = 10 * 60_000
-"""The minimum retention of a finished submission, so that clients can fetch its results. It shrinks to a
-tenth once half of `MAX_KEPT` is in use.
+"""The minimum retention of a finished submission, so that clients can fetch its results. The retention
+shrinks to a tenth once the stored tasks reach half of their limit, `MAX_KEPT`.
 """
 
 PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
-"""The values of the column `tasks.state`. A task below `SUCCEEDED` is unfinished."""
+"""The values of the column `tasks.state`. Values below `SUCCEEDED` mean that the task is unfinished."""
 
 NUMBER_BITS = 20
 NUMBER_MASK = (1 << NUMBER_BITS) - 1
@@ -75,7 +77,7 @@ def name_of(task: int) -> str:
     return f"{task >> NUMBER_BITS}.{number}" if number else str(task >> NUMBER_BITS)
 
 
-@lru_cache(100_000)  # Agents name all their tasks in every heartbeat.
+@lru_cache(100_000)  # Cached because agents name all their tasks in every heartbeat.
 def task_of(name: str) -> int:
     """Return the integer id of a task name such as `812.17`. Raises ValueError if it is malformed."""
     submission, dot, number = name.partition(".")
@@ -90,7 +92,7 @@ def task_of(name: str) -> int:
 
 
 def rank_of(task: int, together: int) -> int:
-    """The position of a task in its group, from 0."""
+    """Return a task's position, from 0, in its gang of `together` tasks that are scheduled together."""
     return ((task & NUMBER_MASK) - 1) % together
 
 
@@ -197,14 +199,17 @@ def port_variable(name: str, kind: str = "PORT") -> str:
 
 
 def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
-    """The spec without the hints that `level` does not know. A task may run without them."""
+    """Return the spec without `large_output` if feature level `level` does not support it.
+
+    That option is only a hint, so the task may run without it.
+    """
     if spec.large_output and level < TASK_OUTPUT_SINCE:
         return msgspec.structs.replace(spec, large_output=False)
     return spec
 
 
 def agent_level(spec: Spec) -> int:
-    """The lowest level of an agent that can run this spec."""
+    """Return the lowest feature level that an agent needs to run this spec."""
     return max(TASKS_SINCE, required_level(without_hints(spec)))
 
 

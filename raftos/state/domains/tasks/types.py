@@ -49,7 +49,7 @@ def _check_bulk(command: Recall | Start | Finish | Lose | Explain) -> None:
     check_count("items", len(command.items), 1, MAX_BULK)
 
 
-# Commands of users
+# Commands that users send
 
 
 class Submit(Command, frozen=True, tag="tasks.submit"):
@@ -188,8 +188,8 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
     validate = _check_id
 
 
-# Internal commands. Those of a planner carry the leader's term, and are rejected once a later term is
-# claimed.
+# Internal commands. Scheduling commands carry the proposing leader's term, and are rejected once a later
+# leader has recorded its term.
 
 Term = Annotated[int, described("The term of the leader that proposes the command.", minimum=1)]
 Attempt = tuple[int, int]
@@ -297,7 +297,7 @@ class Finish(Command, frozen=True, tag="tasks.finish", omit_defaults=True):
 
 
 class Lose(Command, frozen=True, tag="tasks.lose"):
-    """Mark attempts as lost after their node was unresponsive for longer than their lease."""
+    """Mark attempts as lost after their node was unresponsive for the full timeout (1.25 times the lease)."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -322,7 +322,7 @@ class Explain(Command, frozen=True, tag="tasks.explain"):
 
 
 class Settle(Command, frozen=True, tag="tasks.settle"):
-    """Continue work that is too large for one command.
+    """Continue a cancellation or dependency update that was too large for one command.
 
     For a cancelled submission, cancel more tasks. For a finished one, release or fail its dependents.
     """
@@ -334,7 +334,10 @@ class Settle(Command, frozen=True, tag="tasks.settle"):
 
 
 class Trim(Command, frozen=True, tag="tasks.trim"):
-    """Delete old finished submissions, in bounded steps. One whose end time has changed is skipped."""
+    """Delete old finished submissions, in bounded steps.
+
+    A submission is skipped if its end time has changed since this command was proposed.
+    """
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -358,7 +361,7 @@ class Submitted(msgspec.Struct, frozen=True):
 
 
 class Cancelled(msgspec.Struct, frozen=True):
-    """The numbers of cancelled and stopping tasks; with `more`, the rest follow automatically."""
+    """The numbers of cancelled and stopping tasks; if `more`, the leader cancels the rest later."""
 
     id: Id
     cancelled: int
@@ -375,7 +378,7 @@ class Retried(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The tasks that an internal command changed; the others had already changed state."""
+    """The tasks that an internal command changed; tasks already in another state were skipped."""
 
     tasks: list[int]
 
@@ -475,8 +478,8 @@ class Page(msgspec.Struct, frozen=True):
     cursor: str | None
 
 
-# Events. Each names many tasks. Its subject is the node for assignments, starts and stops, else the
-# submission.
+# Events. One event can cover many tasks. Watchers filter by an event's first field: the node name for
+# assignments, starts and stops, and the submission id for all other events.
 
 
 class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -502,7 +505,9 @@ class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
     first: int
     count: int
     waits: bool
-    """Whether the submission waits for dependencies; if so, `tasks.released` follows."""
+    """Whether the submission waits for dependencies; if so, a `tasks.released` event follows their
+    success.
+    """
     demand: Demand
 
 
@@ -538,7 +543,7 @@ class TasksStopping(Event, frozen=True, tag="tasks.stopping"):
 class TasksReturned(Event, frozen=True, tag="tasks.returned"):
     """Tasks are pending again: their node was lost, they failed and are retried, or they were unassigned.
 
-    None is placed before `not_before_ms`, in cluster time.
+    The scheduler does not assign them before `not_before_ms`, in cluster time.
     """
 
     id: str
