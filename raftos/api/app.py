@@ -70,7 +70,7 @@ NAMED = {"/metrics": "metrics", "/v1/batch": "batch"}
 themselves.
 """
 IDENTIFY_S = 1.0
-"""Time allowed for resolving a token that this member does not know yet."""
+"""Timeout for catching up with the log when a request has a token that this member does not know yet."""
 
 MEMBERS = b"raftos-members"
 """Request header that asks for all members' endpoints in the response, so that clients track membership."""
@@ -217,7 +217,7 @@ class App:
             self.refusals.note("permission", request.remote, error.message)
         elif isinstance(error, Unauthorized):
             self.refusals.note("credential", request.remote, error.message)
-            # Throttle only requests that guess a credential: a token, a signature or a login password.
+            # Throttle only requests that could be guessing a credential: a token, a signature or a password.
             is_signed = request.headers.get(b"authorization", b"").startswith(b"AWS4-")
             guesses = bool(token_of(request)) or is_signed or request.path in ENTRANCES
             if guesses and (wait_s := self.refusals.wait_s(request.remote)) > 0:
@@ -240,7 +240,8 @@ class App:
             request.who = self._member.credentials.identify(token) or await self._member.identify(
                 token, time.monotonic() + IDENTIFY_S
             )
-            if request.who.role not in {"viewer", "user"}:  # Lower roles are audited without an address.
+            # Audit entries include the client's address, except for viewers and users.
+            if request.who.role not in {"viewer", "user"}:
                 request.who = msgspec.structs.replace(request.who, address=request.remote)
             self._member.rate_limiter.admit(request.who)
             if request.path in NAMED:

@@ -63,4 +63,4 @@ class BootstrapApp:
         raise NotReady(self._reason())
 
     def close(self) -> None:
-        """Do nothing: there are no streams during bootstrap."""
+        """Do nothing: the bootstrap API has no streamed responses to end."""

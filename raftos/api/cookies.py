@@ -36,9 +36,10 @@ class BrowserLogins:
         self._tls = tls
 
     def token_of(self, request: Request) -> str:
-        """Return the request's token, joined with its cookie if it was split; empty if there is none.
+        """Return the request's token, or an empty string if there is none.
 
-        Raises Denied if a split token comes from another site.
+        A browser sends half of its token in a header and half in a cookie; the two are joined here. Raises
+        Denied if such a token comes from another site.
         """
         token = token_of(request)
         if not token.startswith(_HALF_TOKEN_PREFIX):
@@ -48,8 +49,10 @@ class BrowserLogins:
         return keys.whole(token, _cookies(request).get(self._name(request), ""))
 
     def begin(self, request: Request, login: Any, response: LoggedIn) -> tuple[LoggedIn, str]:
-        """Return a login's response and headers; if a cookie was requested, move half of the token into
-        it.
+        """Return a login's response and headers.
+
+        If the client asked for a cookie, split the token: half goes into the cookie, and half stays in the
+        body.
         """
         if not login.cookie:
             return response, ""

@@ -42,7 +42,7 @@ from raftos.state.command import Command
 from raftos.state.domains.table import OFFERED
 
 MAX_HEADS = 4_096
-"""Maximum cached request heads. A head includes Content-Length, so one client needs several entries."""
+"""Maximum cached header blocks. Each includes Content-Length, so one client needs several entries."""
 BATCH_WAIT_S = 0.001
 """How long a batch waits for the next commands of clients that have just received a response."""
 
@@ -52,7 +52,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Known(msgspec.Struct, frozen=True):
-    """The cached result of parsing, routing and authenticating a request head."""
+    """The cached result of parsing, routing and authenticating a request line and its headers."""
 
     route: str
     kind: type[Command]
@@ -69,7 +69,7 @@ class _Call(NamedTuple):
 
 
 class FastPath:
-    """Caches request heads and batches their commands.
+    """Serves commands whose HTTP headers were seen before from a cache, and submits them in batches.
 
     `refusal(error)` renders an error response, and `observe` records a request in the metrics.
     """
@@ -85,7 +85,7 @@ class FastPath:
         self._observe = observe
         self._heads: dict[bytes, Known] = {}
         self.generation = 0
-        """Cache generation: the number of times that the cache was cleared."""
+        """The number of times that the header cache was cleared; used to detect outdated cache entries."""
         self._waiting: defaultdict[tuple[Identity, int], list[_Call]] = defaultdict(list)
         self._serving: set[asyncio.Task[None]] = set()
         self._count = 0
@@ -98,9 +98,10 @@ class FastPath:
         return len(self._heads)
 
     def cache(self, request: Request, changes: int) -> None:
-        """Cache the head of a served request. `changes` is the cache generation before authentication.
+        """Cache the route and identity of a served request, keyed by its raw headers.
 
-        A stale generation is ignored, so that a credential revoked during the request is not cached again.
+        `changes` is the number of cache clears before the request was authenticated. If the cache was cleared
+        since, nothing is stored, so that a credential revoked during the request is not cached again.
         """
         if changes != self.generation or request.who.grants.rate is not None:
             return
@@ -119,16 +120,17 @@ class FastPath:
         )
 
     def clear(self) -> None:
-        """Clear the cache, so that every request head is authenticated again."""
+        """Clear the header cache, so that each client's next request is authenticated again."""
         self._heads.clear()
         self.generation += 1
 
     def take(self, connection: Connection, head: bytes, body: bytes) -> bool:
-        """Queue a command whose head is cached. Return False if the request must take the normal path."""
+        """Queue a command whose headers are cached. Return False if the request must be parsed in full."""
         cached = self._heads.get(head)
         if cached is None or cached.body_bytes != len(body):
             return False
-        if cached.who.address not in {"", connection.remote}:  # The audit log records the client's address.
+        # Audit entries use the cached address, so it must match.
+        if cached.who.address not in {"", connection.remote}:
             return False
         try:
             write = read_write(cached.kind, body)

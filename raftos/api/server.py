@@ -31,7 +31,7 @@ MAX_CONNECTIONS = 10_000
 MAX_CONNECTIONS_PER_ADDRESS = MAX_CONNECTIONS // 4
 """Maximum connections per remote address, except loopback, so that one client cannot lock out the rest."""
 MAX_EXCESS_CONNECTIONS = 100
-"""Connections above an address's limit that get an error response; further ones are dropped."""
+"""Connections beyond the per-address limit that still get an error response; further ones are dropped."""
 MAX_HELD_BYTES = 256 * 1024 * 1024
 """Limit on all buffered request bodies together, since they are read before authentication."""
 
@@ -64,7 +64,10 @@ def listen(address: str) -> socket.socket:
 
 
 class Port:
-    """Listens from the first `open` until `close`, so connections queue between one server and the next."""
+    """Keeps the API port listening from the first `open` until `close`.
+
+    New connections therefore wait in the backlog while the bootstrap server hands over to the main server.
+    """
 
     def __init__(self, address: str) -> None:
         self._address = address
@@ -76,7 +79,7 @@ class Port:
         return self._listener.dup()
 
     def take(self) -> socket.socket:
-        """Like `open`, for the last server: the port closes when the caller closes the socket."""
+        """Hand the listening socket over to the caller; closing it closes the port. Raises StartupError."""
         listener = self.open()
         self.close()
         return listener
@@ -96,7 +99,10 @@ class ConnectionSet(set[Connection]):
         self._per_address: Counter[str] = Counter()
 
     def has_room(self, remote: str) -> bool:
-        """Whether to accept a connection from `remote`, if only to send it an error about its limit."""
+        """Whether to accept a connection from `remote`.
+
+        A few connections beyond the per-address limit are accepted, so that they can be sent an error.
+        """
         excess = self._per_address[remote] - MAX_CONNECTIONS_PER_ADDRESS
         return len(self) < MAX_CONNECTIONS and (
             excess < MAX_EXCESS_CONNECTIONS or is_loopback(f"[{remote}]:1")

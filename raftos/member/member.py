@@ -104,7 +104,7 @@ class Member:
         self.submit, self.submit_own = writes.submit, writes.submit_own
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         self.restore_problem: Callable[[], str | None] = lambda: None
-        """Returns why a restore has not finished yet, or None. `report_store` reports on the chunk store."""
+        """Returns why a restore from backup has not finished yet, or None."""
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus, config.cluster_id)
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
@@ -122,7 +122,7 @@ class Member:
         consensus.on_applied(self._check_access_changes)
         machine.on_replaced(self._check_access_changes)
         self._check_access_changes()
-        self.credentials.on_change(machine.try_save)  # A restart must not bring back a revoked token.
+        self.credentials.on_change(machine.try_save)  # Persist revocations, so they survive a restart.
 
     def _connect_credentials(self) -> None:
         self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
@@ -155,7 +155,7 @@ class Member:
         rejected: dict[int, RaftosError] = {}
         for index, original in enumerate(queries):
             query = original
-            if type(original) is usage.GetUsage:  # The state has no clock, and tasks run between log entries.
+            if type(original) is usage.GetUsage:  # Pass the time, to count tasks that are still running.
                 query = msgspec.structs.replace(original, now_ms=self.consensus.cluster_time_ms())
             try:
                 rule = self.allow(who, tag_of(type(query)), query)
@@ -226,7 +226,7 @@ class Member:
             return (
                 self.read_now(self.secret_cipher.problem) if self.machine.tallies.get(secrets.COUNT) else None
             )
-        except RaftosError:  # An unreadable state has its own alarm.
+        except RaftosError:  # The state is unreadable, which a different alarm reports.
             return None
 
     @property

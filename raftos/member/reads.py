@@ -60,7 +60,7 @@ class StateReads:
             return [error] * len(queries)
 
     async def due(self, now_ms: int) -> list[Command]:
-        """Return the commands that the planners derive from the local state at cluster time `now_ms`."""
+        """Return the background commands, such as expirations, that the local state calls for at `now_ms`."""
         return await self._scan(Reader.due, now_ms)
 
     async def past_events(
@@ -74,8 +74,9 @@ class StateReads:
         return await self._scan(Reader.events, after_revision, most_bytes, wants)
 
     def latest_events(self, after_revision: int, most_bytes: int, wants: Wants | None = None) -> events.Page:
-        """Like `past_events`, but synchronous: reads up to the last applied event unless the page has
-        `more`.
+        """Read stored events after a revision synchronously, on the event loop. Raises NotReady.
+
+        The page ends with the last applied event, unless its `more` flag is set.
         """
         self._trust.require()
         return self._loop_reader.events(after_revision, most_bytes, wants)
@@ -110,7 +111,7 @@ class StateReads:
     async def _scan(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         """Run `read` on the reader thread, which sees only saved entries, or on the loop if saving fails."""
         if self._machine.is_save_failing or self._machine.try_save():
-            await asyncio.sleep(0)  # A caller that reads page after page must not block consensus.
+            await asyncio.sleep(0)  # Yield, so that a paginating caller cannot starve Raft.
             return read(self._loop_reader, *args)
         return await asyncio.get_running_loop().run_in_executor(
             self._thread, read, self._thread_reader, *args

@@ -82,7 +82,7 @@ class WritePath:
         if others:
             rejected |= await self._authorizer.look_up(who, self._secret_lookups(who, others), deadline)
             rejected |= await ownership.refusals(who, others, self._consensus, self._reads.read_now, deadline)
-        if batch.lookups:  # These errors replace those of the ownership check, which name other users.
+        if batch.lookups:  # Denials override ownership errors, which would reveal user names.
             rejected |= await self._authorizer.look_up(who, batch.lookups, deadline)
         if self._disk_guard.is_rejecting and who is not MEMBER:
             rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected
@@ -116,7 +116,7 @@ class WritePath:
                 if rule.lookup:
                     batch.lookups[index] = rule, command
                 if isinstance(command, _PREPARED):
-                    batch.simple.clear()  # The credential may expire during the wait.
+                    batch.simple.clear()  # Drop cached authorizations: they may expire during the await.
                     await self._prepare(command, deadline)
                 batch.admit(index, (request_id, stamped), rule, self._machine.level)
             except RaftosError as error:
@@ -131,7 +131,10 @@ class WritePath:
             raise rejected[0]
 
     async def _prepare(self, command: Command, deadline: float) -> None:
-        """Run the extra steps that a `_PREPARED` command needs before it is proposed. Raises RaftosError."""
+        """Run a command's checks before it is proposed, such as verifying signatures. Raises RaftosError.
+
+        Before an agent is deleted, this revokes its token.
+        """
         if isinstance(command, ledger.PostTransfers):
             await check_signatures(command.transfers)
         elif isinstance(command, ledger.PlaceHold):
@@ -142,9 +145,9 @@ class WritePath:
             ownership.check_id_range(command)
 
     def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
-        """Return an access check for each command whose `spec` names secrets.
+        """Return an access check for each command whose task specification refers to secrets.
 
-        The planners' commands are exempt: their tasks wait for missing secrets instead.
+        Commands that the member issues itself are exempt: their tasks wait for missing secrets instead.
         """
         return {
             index: (self._spec_rule, command)
@@ -158,7 +161,7 @@ class WritePath:
         """Record a finished request in the audit log if it is audited. Access denials are only counted."""
         if who is MEMBER or name not in roles.AUDITED or isinstance(error, Unauthorized | Denied):
             return
-        # The member that relayed the request has already recorded it.
+        # Skip a request forwarded by another member, which has already written its audit entry.
         if getattr(request, "relayed", False) and who.is_holder:
             return
         found = (getattr(request, field, None) for field in _SUBJECTS)

@@ -88,7 +88,10 @@ class S3Keys(msgspec.Struct, frozen=True):
 
 
 class LoggedIn(msgspec.Struct, frozen=True):
-    """A token, shown only once. With `cookie`, a half that is valid only with the cookie."""
+    """A login's token, shown only once.
+
+    If the login asked for a cookie, this is half of the token, and the cookie holds the other half.
+    """
 
     token: str
     name: str

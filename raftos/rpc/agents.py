@@ -53,7 +53,7 @@ from raftos.state.features import since
 MAX_GPUS = 64
 MAX_WAIT_MS = 1_500
 MAX_HELD = 4_096
-"""Maximum attempts that one agent can hold."""
+"""Maximum task attempts (single runs of a task) that can be assigned to one agent at a time."""
 
 
 class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -98,7 +98,7 @@ class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=Tru
 
 
 class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """An attempt that the agent has capacity for, with the numbers of the ports it picked, by name."""
+    """A request to start a task attempt, with the port numbers that the agent picked, by port name."""
 
     task: str
     attempt: int
@@ -200,7 +200,7 @@ class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Errand(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A call to an agent without a listener, delivered in a sync response.
+    """An RPC to an agent that has no listening port, delivered in a heartbeat response.
 
     The agent runs the RPC and sends the result to the calling member (`RETURN`). A call may be delivered more
     than once, but runs once.
@@ -227,7 +227,7 @@ class Returned(msgspec.Struct, frozen=True):
 
 
 class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """The heartbeat response: its lease, new attempts, and those to stop."""
+    """The response to an agent's heartbeat: a lease, and the task attempts to start and to stop."""
 
     lease_ms: Annotated[int, described("Counted from when this sync was sent; 0 if no lease is granted.")] = 0
     refused: Annotated[

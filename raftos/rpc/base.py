@@ -39,9 +39,12 @@ class Identity(msgspec.Struct, frozen=True):
     address: str = ""
     """The caller's address, for the audit log."""
     by_jwt: bool = False
-    """Whether the credential is a JWT. Third parties may have seen it, so it can create nothing lasting."""
+    """Whether the credential is a JWT.
+
+    Third parties may have seen a JWT, so it may not create anything that outlives it, such as a service.
+    """
     principal: str = ""
-    """The principal that the caller acts for: `user:NAME`, `token:ID` or `cluster` (the secret's holder)."""
+    """Whom the caller acts for: `user:NAME`, `token:ID`, or `cluster` if it has the cluster secret."""
     attempt: tuple[int, int] | None = None
     """For a task credential: the id of the task and the fencing token of its attempt."""
     grants: Grants = DEFAULT_GRANTS
@@ -70,7 +73,7 @@ NOBODY = Identity("")
 HOLDER = Identity("admin", "admin", principal=CLUSTER_PRINCIPAL, grants=ADMIN_GRANTS)
 """The identity of a client that holds the cluster secret."""
 MEMBER = Identity("member", "admin", grants=ADMIN_GRANTS)
-"""The identity under which a member acts itself: in planners, and in the internal steps of a request."""
+"""The identity of a member's own commands: background work, and the internal steps of a request."""
 
 
 class Served(NamedTuple):

@@ -15,7 +15,7 @@ from raftos.rpc.base import Verb
 from raftos.state.command import described
 
 CHAT_TOPICS = "chat/"
-"""The prefix of the topics that hold the presence of a room."""
+"""The prefix of the topics that list who is present in a chat room."""
 MAX_TTL_MS = 60_000
 MAX_TEXT_BYTES = 256
 
@@ -25,8 +25,9 @@ Topic = Annotated[str, described("The topic, such as `chat/general`.", minLength
 class Announce(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Publish a beacon with a TTL. Announcing the same name again refreshes it and updates its state.
 
-    To withdraw it, use a TTL of 1 ms. The limits are 1,000 names per topic and 10,000 beacons in total,
-    including those of the last minute.
+    A beacon is a short-lived record, such as a client's presence. To withdraw it, use a TTL of 1 ms. The
+    limits are 1,000 names per topic and 10,000 beacons in total. An expired beacon counts until a minute
+    after its last announcement.
     """
 
     topic: Topic
@@ -38,14 +39,17 @@ class Announce(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Announced(msgspec.Struct, frozen=True):
-    """The published beacon."""
+    """The topic and name under which the beacon (a short-lived presence record) was published."""
 
     topic: str
     name: str
 
 
 class ListTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """List the current beacons of a topic, from all members."""
+    """List the current beacons of a topic, from all members.
+
+    A beacon is a short-lived record, such as a client's presence.
+    """
 
     topic: Topic
 
@@ -65,7 +69,7 @@ class Beacon(msgspec.Struct, frozen=True):
 
 
 class Listed(msgspec.Struct, frozen=True):
-    """The beacons of a topic, sorted by name."""
+    """The beacons (short-lived presence records) of a topic, sorted by name."""
 
     items: list[Beacon]
 

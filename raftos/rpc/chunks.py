@@ -38,7 +38,10 @@ MAX_LOST = 10_000
 """Maximum number of lost file versions that one check lists."""
 RESTORE_HINT = "restore the contents with `raftos backup restore TARGET --contents-only`"
 LOST = "the contents of this file are lost"
-"""Prefix of the error message for lost contents. The code is `unavailable`, which every client handles."""
+"""Prefix of the error message for a file whose contents are lost.
+
+The error has no code of its own; it uses `unavailable`, which every client already handles.
+"""
 
 Group = Annotated[
     int, described("The chunks' placement group, as in `files.claim`.", minimum=0, maximum=GROUPS - 1)
@@ -84,7 +87,7 @@ class ChooseGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Chosen(msgspec.Struct, frozen=True):
-    """A group for `files.claim`, and its replication factor."""
+    """The placement group chosen for an upload, to pass to `files.claim`, and its replication factor."""
 
     group: int
     copies: int
@@ -131,7 +134,10 @@ class CheckFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LostVersion(msgspec.Struct, frozen=True):
-    """A file version with a chunk that no live member has. `file` and `deletion` are for `files.drop`."""
+    """A file version with a chunk that no live member has.
+
+    To delete the version, pass `file` and `deletion` to `files.drop`.
+    """
 
     path: str
     version: int
@@ -195,7 +201,7 @@ class WarmFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Promoted(msgspec.Struct, frozen=True):
-    """The bytes moved, summed over replicas. `next_offset` is null when nothing is left."""
+    """The bytes moved to the hot storage tier, summed over replicas. `next_offset` is null at the end."""
 
     moved_bytes: int
     next_offset: int | None = None
@@ -273,7 +279,7 @@ class Inspect(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Lack(msgspec.Struct, frozen=True):
-    """Chunks of a group that are missing on the member."""
+    """The chunks of one placement group that are missing on the member."""
 
     group: int
     hashes: list[bytes]
@@ -309,10 +315,12 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
 
     capacity_bytes: int = 0
     free_bytes: int = 0
-    """Space still available for chunks, excluding the reserve."""
+    """Disk space still available for chunks, excluding the space that must stay free."""
     used_bytes: int = 0
     revision: int = 0
-    """The newest placement revision that the member has acted on. The fields below reflect that placement."""
+    """The revision of the newest chunk placement that the member has acted on, and that this report
+    reflects.
+    """
     lacking: dict[int, int] = {}
     """The number of missing chunks in each placement group assigned to the member."""
     lacking_ms: int = 0
@@ -323,4 +331,4 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """The number of damaged chunks on the member that are not repaired yet."""
     tiers: Tiers | None = None
     rejected: list[int] = []
-    """Placement groups in which a full replica has just rejected an upload made through this member."""
+    """Placement groups in which a replica that is out of space just rejected an upload from this member."""

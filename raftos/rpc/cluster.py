@@ -71,7 +71,7 @@ class LoadForecast(msgspec.Struct, frozen=True):
 
 
 class Tiers(msgspec.Struct, frozen=True):
-    """The stored bytes of a member with a cold tier. `problem` is empty while chunks can move."""
+    """A member's stored bytes in the hot and cold tiers. `problem` says why chunks cannot change tiers."""
 
     hot_bytes: int
     cold_bytes: int

@@ -11,7 +11,7 @@ from raftos.state.command import described
 
 STEP_MS = 2_000
 MAX_ROWS = 450
-"""Rows of history that a member retains: 15 minutes' worth."""
+"""Load samples that a member retains per node: 15 minutes' worth."""
 MAX_SAMPLES = 15_000
 """Maximum samples in one response, summed over all nodes."""
 

@@ -19,7 +19,7 @@ from raftos.state.command import described
 MAX_WAIT_MS = 1_000
 PAGE_BYTES = 1024 * 1024
 PATIENCE_S = 3.0
-"""Client timeout for these RPCs. The receiving member may first wait for an unresponsive node."""
+"""Client timeout for log, exec and process RPCs, which a member may forward to an unresponsive node."""
 
 Machine = Annotated[str, described("The name of the node.", minLength=1)]
 After = Annotated[int, described("The position after which to read: `next` of the previous page.", minimum=0)]

@@ -116,7 +116,7 @@ LASTING = {
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
 }  # fmt: skip
-"""Requests that reject JWTs: their effect outlasts the JWT, which third parties may have seen."""
+"""Requests that a JWT cannot authorize: their effect outlasts the JWT, which third parties may have seen."""
 
 SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender", "chat.mark": "reader"}
 """Command -> the field that is overwritten with the caller's name if its role is `user`."""

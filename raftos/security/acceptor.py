@@ -82,7 +82,7 @@ class Acceptor:
         self._waiting = _TaskQueue(MAX_WAITING)
         self._handshakes = _TaskQueue(MAX_HANDSHAKES)
         self._plain_tasks: set[asyncio.Task[None]] = set()
-        """Setup tasks of plain connections. They are never cancelled: uvloop would skip `connection_lost`."""
+        """Tasks that set up non-TLS connections. Never cancel them: uvloop would skip `connection_lost`."""
         self._accepting: asyncio.Task[None]
 
     def start(self) -> None:
@@ -109,7 +109,7 @@ class Acceptor:
             except OSError as error:
                 if error.errno in _RESOURCE_ERRORS:
                     await asyncio.sleep(PAUSE_S)
-                continue  # Other errors mean that the client has already disconnected.
+                continue  # Any other accept error means that the client has already disconnected.
             if not self._has_room(remote_host(remote)):
                 sock.close()
                 self._on_rejected(remote_host(remote), "there are too many connections")
@@ -194,7 +194,10 @@ async def _peek_first_byte(sock: socket.socket) -> bytes:
 
 
 async def _send_and_drain(sock: socket.socket, response: bytes) -> None:
-    """Send `response`, and read until the client closes: unread input would cause a reset that loses it."""
+    """Send `response`, and read until the client closes.
+
+    Closing with unread input would reset the connection, and the client could lose the response.
+    """
     loop = asyncio.get_running_loop()
     await loop.sock_sendall(sock, response)
     sock.shutdown(socket.SHUT_WR)

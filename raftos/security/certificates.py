@@ -117,13 +117,19 @@ class Authority:
 
 
 class WorkloadAuthority(Authority):
-    """The root for services. It is separate, because any certificate of the cluster CA passes as a member."""
+    """The root CA for the certificates of user services.
+
+    It is separate from the cluster's CA, because any certificate signed by that CA authenticates a member.
+    """
 
     def __init__(self, secret: bytes) -> None:
         super().__init__(derive(secret, "raftos workloads", 32))
 
     def issue(self, public_key_pem: str, uri: str, host: str | None, now: datetime) -> str:
-        """Issue a client certificate; with `host`, also for servers. Raises ValueError for a bad key."""
+        """Issue a service's client certificate, which is also a server certificate for `host` if given.
+
+        Raises ValueError for an invalid key.
+        """
         try:
             key = load_pem_public_key(public_key_pem.encode())
         except UnsupportedAlgorithm:

@@ -29,13 +29,16 @@ import msgspec
 ADMINISTRATOR = "admin"
 """The id of the administrator's credential, which is derived from the cluster secret."""
 INVITATION = "join"
-"""Id prefix of invitations, which are derived from the cluster secret. Random ids are shorter."""
+"""Id prefix of join invitations, which are derived from the cluster secret.
+
+Random token ids are shorter than invitation ids, so the two cannot be confused.
+"""
 TASK = "run"
 """Id prefix of task credentials; the task id follows in 13 characters."""
 PLAIN = "plain"
-"""The pin of a cluster without TLS, which has no CA."""
+"""Replaces the CA fingerprint in the credentials of a cluster without TLS."""
 PAGE = "page"
-"""Replaces the pin in the dashboard's half of a split credential."""
+"""Replaces the CA fingerprint in the part of a browser's token that is kept outside the cookie."""
 SECRET_BYTES = 20
 _ID_BYTES = 5
 _ID_CHARACTERS = 8
@@ -50,7 +53,7 @@ _CODE = re.compile("(.{1,16})-([a-z2-7]{26})-([a-z2-7]{32})")
 
 
 class Credential(msgspec.Struct, frozen=True):
-    """A parsed credential: the pin of the cluster's CA, the token's id, and its secret."""
+    """A parsed credential: the fingerprint (pin) of the cluster's CA, the token's id, and its secret."""
 
     pin: str
     id: str
@@ -93,7 +96,7 @@ def invited_until_s(credential: Credential, secret: bytes) -> int | None:
 
 
 def task_credential(secret: bytes, pin: str, task: int, fencing_token: int, principal: str) -> Credential:
-    """The credential of one attempt of a task. It is stored nowhere."""
+    """Derive the credential for one run of a task from the cluster secret; it is not stored."""
     key = derive(secret, f"raftos task {task} {fencing_token} {principal}", SECRET_BYTES)
     return Credential(pin, TASK + base32(task.to_bytes(8, "big")), base32(key))
 
@@ -118,7 +121,7 @@ def mint(pin: str) -> Credential:
 
 
 def halves(text: str) -> tuple[str, str]:
-    """Split a credential into the dashboard's half and the cookie's half."""
+    """Split a credential into two XOR shares for a browser: (bearer token, cookie value)."""
     whole = read(text)
     assert whole is not None
     mask = base32(os.urandom(SECRET_BYTES))
@@ -126,7 +129,10 @@ def halves(text: str) -> tuple[str, str]:
 
 
 def whole(half: str, cookie: str) -> str:
-    """Join two halves into a credential, without verifying it. Return "" if either is malformed."""
+    """Rebuild a browser's credential from its two XOR shares: the bearer token `half` and the `cookie`.
+
+    The credential is not verified. Return "" if either share is malformed.
+    """
     found = read(half.replace(f"_{PAGE}_", f"_{PLAIN}_", 1))
     if found is None or not _HALF.fullmatch(cookie):
         return ""
@@ -138,7 +144,10 @@ def _xor(one: str, other: str) -> str:
 
 
 def code(secret: bytes, login: str, request_id: bytes) -> str:
-    """Derive a login code for the token id `login`. Deduplication of `request_id` makes it single-use."""
+    """Derive a code that a browser exchanges for a login as the owner of the token with the id `login`.
+
+    The exchange is a command with this `request_id`, so request deduplication makes the code single-use.
+    """
     name = f"{login}-{base32(request_id)}"
     return f"{name}-{base32(derive(secret, f'raftos code {name}', SECRET_BYTES))}"
 
@@ -178,7 +187,7 @@ def hashed(credential: Credential) -> str:
 
 
 def pin_of(authority_pem: str) -> str:
-    """Return the pin of the first CA certificate in the PEM text, or `plain` if there is none."""
+    """Return the truncated fingerprint of the first CA certificate in the PEM text, or `plain` if none."""
     found = CERTIFICATE.search(authority_pem)
     if found is None:
         return PLAIN
@@ -193,7 +202,10 @@ def overlap(one_pem: str, other_pem: str) -> bool:
 
 
 def pinned(text: str, authority_pem: str) -> str:
-    """Return the credential with this CA's pin. Return `text` unchanged if it is none or there is no CA."""
+    """Return the credential `text` with this CA's fingerprint embedded in it.
+
+    Return `text` unchanged if it is not a credential, or if there is no CA.
+    """
     found = read(text)
     return str(msgspec.structs.replace(found, pin=pin_of(authority_pem))) if found and authority_pem else text
 

@@ -26,7 +26,7 @@ REPEAT_S = 60.0
 ALLOWED = 10
 """The burst of invalid credentials allowed per address; the allowance refills at one per second."""
 MAX_REMEMBERED = 10_000
-"""Maximum tracked addresses, and logged reasons. Unauthenticated clients control both."""
+"""Maximum client addresses and rejection reasons tracked, so that clients cannot exhaust memory."""
 
 _log = structlog.get_logger(__name__)
 

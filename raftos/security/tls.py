@@ -61,7 +61,7 @@ def accepting(authority_pem: str) -> ssl.SSLContext:
 
 
 def serving() -> ssl.SSLContext:
-    """Return the server context for the API, where clients authenticate with credentials instead."""
+    """Return the API's server context. It requests no client certificate, since clients send tokens."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.num_tickets = 0

@@ -103,7 +103,7 @@ def _error_message(error: msgspec.ValidationError) -> str:
     return text[0].lower() + text[1:]
 
 
-# Decoding: text to bytes.
+# Decoding requests: convert JSON text and base64 fields to bytes.
 
 
 @cache
@@ -205,7 +205,7 @@ def _from_base64(encoded: Any, name: str) -> bytes:
         raise InvalidInput(f"`{name}` is not base64") from None
 
 
-# Encoding: bytes to text.
+# Encoding responses: convert bytes fields to JSON text or base64.
 
 
 _CONTAINERS = frozenset({dict, list, tuple})
@@ -216,7 +216,7 @@ def readable(value: Any) -> Any:
     """Make nested dictionaries and lists JSON-safe by converting bytes fields to text or base64."""
     kind = type(value)
     if kind is dict:
-        # Most responses are flat and contain no bytes, so they need no copy.
+        # Skip the copy if no value is bytes or a container, as in most responses.
         if _NEEDS_CONVERSION.isdisjoint(map(type, value.values())):
             return value
         return dict([_readable_field(name, item) for name, item in value.items()])

@@ -98,9 +98,9 @@ class Connection(asyncio.Protocol):
         self._connections = connections
         self._shortcut = shortcut
         self._on_fast_path = False
-        """Whether a request is in flight on the fast path."""
+        """Whether a request with cached headers (`fast_path.py`) is waiting for its response."""
         self._deferred_input = b""
-        """Bytes received while a request was in flight on the fast path."""
+        """Input whose parsing is deferred until the request on the fast path has its response."""
         self._parsing = False
         """Whether the parser is in the middle of a request."""
         self._head = b""
@@ -113,7 +113,7 @@ class Connection(asyncio.Protocol):
         self._header_bytes = 0
         self._queue: deque[Request] = deque()
         self._current: Request | None = None
-        """The request being served, or else the previous one with its body released."""
+        """The request being served; while idle, the previous request without its body."""
         self._waiter: asyncio.Future[None] | None = None
         self._paused = False
         self._ending = False
@@ -123,19 +123,20 @@ class Connection(asyncio.Protocol):
         self._intake: BodyStream | None = None
         """The request body being parsed, if its handler streams it."""
         self._steps = 0
-        """Counts starts and ends of headers and bodies. A client that trickles bytes does not advance it."""
+        """Progress counter for timeouts: advances when headers or a body start or end, not with each byte."""
         self._last_progress = _Progress(-1, 0.0)
         """The progress counter at the last timeout check, and when it changed; -1 before the first check."""
         self._unsent: _Progress | None = None
-        """Size of buffered responses and when it last changed. None if nothing is buffered or when
-        streaming.
+        """The size of the unsent response data, and when that size last changed.
+
+        None if nothing is buffered, or while a response is streamed.
         """
         self._writable = asyncio.Event()
         self._writable.set()
         self._transport: asyncio.Transport
         self._task: asyncio.Task[None]
 
-    # Transport callbacks.
+    # asyncio transport callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -147,7 +148,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.discard(self)
         self._task.cancel()
-        # Break the reference cycles: TLS buffers and bodies would stay until the next full collection.
+        # Break reference cycles, or TLS buffers and bodies stay in memory until a full garbage collection.
         self._ending, self._current, self._intake = True, None, None
         self._queue.clear()
         self._parser = httptools.HttpRequestParser(None)
@@ -167,7 +168,7 @@ class Connection(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
-            self._ending = True  # Upgrades are not supported; the request itself was delivered.
+            self._ending = True  # Protocol upgrades are unsupported: respond, then close.
         except httptools.HttpParserError:
             self._reject(InvalidInput("this is not an HTTP/1.1 request"))
         if self._intake is not None and self._intake.size_bytes is not None and not self._ending:
@@ -180,7 +181,7 @@ class Connection(asyncio.Protocol):
         self._head = b""
         if self._parsing or not data.startswith(b"POST "):
             return False
-        # The parser accepts only CRLF line endings, so it agrees that the headers end here.
+        # Find the end of the headers. The HTTP parser accepts only CRLF, so it would find the same end.
         end = data.find(b"\r\n\r\n") + 4
         self._head, self._rest_bytes = data[:end], len(data) - end
         if self._waiter is not None and self._writable.is_set():
@@ -226,7 +227,7 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writable.set()
 
-    # Parser callbacks.
+    # httptools parser callbacks.
 
     def on_message_begin(self) -> None:
         self._parsing = True
@@ -262,7 +263,7 @@ class Connection(asyncio.Protocol):
         """Set up streaming of the request body to its handler."""
         if b"transfer-encoding" not in self._headers:
             self._intake = BodyStream(int(self._headers.get(b"content-length", 0)), proceed)
-            return  # The request is delivered later, with the part of the body that arrived with the headers.
+            return  # `data_received` queues the request once the current input is parsed.
         self._intake = BodyStream(None, proceed)
         self._intake.resume = self._transport.resume_reading
         if not self._ending:
@@ -321,7 +322,7 @@ class Connection(asyncio.Protocol):
     def check_timeouts(self, now_s: float) -> None:
         """Close the connection if it has exceeded a timeout. Call this about once a second."""
         if self._has_write_timed_out(now_s):
-            self._transport.abort()  # `close` would wait for the client to read the buffered data.
+            self._transport.abort()  # Unlike `close`, this does not wait for the client to read.
             return
         if (
             self._waiter is None
@@ -347,7 +348,7 @@ class Connection(asyncio.Protocol):
         self._unsent = _Progress(size_bytes, since_s) if size_bytes else None
         return size_bytes > 0 and now_s - since_s > IDLE_S
 
-    # Serving.
+    # Queueing requests and sending their responses.
 
     def _reject(self, error: RaftosError) -> None:
         """Queue an error response behind the earlier requests, and ignore all further input."""
@@ -401,7 +402,7 @@ class Connection(asyncio.Protocol):
                 self._ending |= unread  # Discard the rest of an unread body.
                 self._transport.set_protocol(self)
                 self._transport.resume_reading()
-            # Release the bodies, so that an idle connection holds no memory.
+            # Release the request and response bodies, so that an idle connection does not retain them.
             request.body = b""
             del response
         if request.refused or unread:
@@ -412,12 +413,13 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     def _on_serve_done(self, task: asyncio.Task[None]) -> None:
-        """Abort the connection if its task failed, so that the client neither hangs nor accepts a
-        fragment.
+        """Abort the connection if the task that serves it failed or was cancelled.
+
+        Otherwise the client would hang, or take a partial response for a complete one.
         """
         if task.cancelled():
             with suppress(asyncio.CancelledError):
-                task.result()  # Makes the task drop the traceback, which refers to this connection.
+                task.result()  # Clears the task's traceback, which keeps this connection in memory.
             self._transport.abort()
         elif error := task.exception():
             _log.error("internal error while serving a connection", exc_info=error)
@@ -451,7 +453,7 @@ class Connection(asyncio.Protocol):
         if chunked:
             transport.write(b"0\r\n\r\n")
         transport.close()
-        # `close` still flushes buffered data; abort if the client never reads it.
+        # `close` waits to flush buffered data; abort the connection if the client never reads that data.
         asyncio.get_running_loop().call_later(STALLED_S, transport.abort)
 
     async def finish(self) -> None:

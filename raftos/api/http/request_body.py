@@ -24,7 +24,10 @@ class BodyStream:
         """The Content-Length, or None for a chunked body."""
         self._proceed = proceed
         self.inflow: Inflow | None = None
-        """Reads the rest of a body of known length. None if the whole body arrived with the headers."""
+        """Reads the remaining bytes of a fixed-length body from the socket.
+
+        None if the whole body arrived with the headers.
+        """
         self._held: list[memoryview] = []
         self._held_bytes = 0
         self._complete = False
@@ -70,7 +73,7 @@ class BodyStream:
         """Whether the whole body has been received."""
         return self.inflow.left_bytes == 0 if self.inflow is not None else self._complete
 
-    # Called by the connection.
+    # Methods that `Connection` calls to feed in the request body.
 
     def hold(self, piece: bytes) -> bool:
         """Buffer a piece of the body from the parser. Return True if reading should pause."""
@@ -84,7 +87,7 @@ class BodyStream:
         self._change.set()
 
     def take_over(self, transport: asyncio.Transport, owner: asyncio.Protocol) -> None:
-        """Read the rest of a body of known length without the parser."""
+        """Read the rest of a fixed-length body directly from the transport, bypassing the HTTP parser."""
         assert self.size_bytes is not None
         self.inflow = Inflow(transport, owner, b"".join(self._held), self.size_bytes)
         self._held = []

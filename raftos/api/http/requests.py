@@ -10,7 +10,10 @@ from raftos.errors import InvalidInput
 
 MAX_TIMEOUT_MS = 60_000
 _MAX_DIGITS = 10
-"""Digits of a timeout that are parsed. This many exceed the limit anyway, and `int` raises on thousands."""
+"""Maximum digits parsed from the timeout header.
+
+A number this long already exceeds the timeout limit, and `int` raises on thousands of digits.
+"""
 
 
 def content_type(request: Request, *allowed: str) -> str:

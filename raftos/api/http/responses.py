@@ -40,7 +40,7 @@ class Response(msgspec.Struct):
     content_type: str = JSON
     headers: str = ""
     no_store: bool = True
-    """Add `Cache-Control: no-store`, unless `headers` has that header."""
+    """Whether to add `Cache-Control: no-store`; ignored if `headers` already sets Cache-Control."""
 
 
 Block = bytes | bytearray | memoryview
@@ -96,7 +96,7 @@ def retry_header(error: RaftosError) -> str:
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:
-    """Return headers with the cluster time and, if nonzero, how far wall clocks are ahead of it."""
+    """Return headers with the cluster's replicated clock and, if nonzero, the wall clocks' lead over it."""
     ahead = f"Raftos-Ahead-Ms: {ahead_ms}\r\n" if ahead_ms else ""
     return f"Raftos-Time: {time_ms}\r\n{ahead}"
 

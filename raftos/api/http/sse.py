@@ -42,15 +42,15 @@ GZIP_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _DOMAINS = frozenset(tag.partition(".")[0] for tag in EVENTS)
 _WITH_VALUE = CONTENTS - {TAKEN}
-"""The holder of a lock is sent only as the value of its key."""
+"""Event types that can include a value. A lock's owner is sent only in the event for the lock's key."""
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
 class Filter(msgspec.Struct, frozen=True):
     """Selects the events that a watcher receives.
 
-    `topics` holds event types. None matches all types, and an empty `prefix` matches all subjects. With
-    `values`, events include the written value.
+    `topics` holds event types; None matches all. `prefix` and `subject` match the key, path or name that an
+    event is about; an empty `prefix` matches all. With `values`, events include the written value.
     """
 
     topics: frozenset[str] | None = None
@@ -58,7 +58,7 @@ class Filter(msgspec.Struct, frozen=True):
     subject: str | None = None
     values: bool = False
     audience: Callable[[dict[str, Any]], dict[str, Any] | None] | None = None
-    """Returns the part of an event that the watcher's grants allow. It must be hashable."""
+    """A hashable function that returns the part of an event that the watcher may read, or None."""
 
     @property
     def names_lock_keys(self) -> bool:
@@ -68,7 +68,10 @@ class Filter(msgspec.Struct, frozen=True):
         return self.select(event) is not None
 
     def select(self, event: dict[str, Any]) -> dict[str, Any] | None:
-        """The event as this watcher receives it, or None. As in listings, shorter prefixes omit locks."""
+        """Return the event as this filter's watcher receives it, or None if it is filtered out.
+
+        As in key listings, a watch on a prefix shorter than the reserved lock prefix omits the keys of locks.
+        """
         if self.audience is not None:
             if (visible := self.audience(event)) is None:
                 return None
@@ -108,14 +111,14 @@ def topics_of(text: str) -> frozenset[str]:
 
 
 def subjects_of(batches: Sequence[EventBatch]) -> frozenset[str]:
-    """Return the subjects of all these events, so that watchers of other subjects can be skipped."""
+    """Return the keys, paths and names that these events are about, to skip unaffected watchers."""
     subjects = set()
     for entry in batches:
         for _, event in _decode(entry.body):
             subjects.add(str(event[EVENTS[event["type"]]]))
             if event["type"] in LOCK_EVENTS:
                 subjects.add(LOCKED + event["name"])
-            elif event["type"] == "files.moved":  # A restricted watcher may see only the new path.
+            elif event["type"] == "files.moved":  # A watcher's permissions may cover only the new path.
                 subjects.add(event["to"])
     return frozenset(subjects)
 
@@ -126,7 +129,7 @@ def render(batches: Sequence[EventBatch], event_filter: Filter) -> bytes:
 
 
 def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:
-    # Iterate backwards, because the last accepted event of a revision carries its id.
+    # Iterate backwards, because only the last matching event of each revision gets an SSE `id:` line.
     parts: list[bytes] = []
     marked = None
     stamped = _decode(entry.body)
@@ -147,7 +150,10 @@ def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:
 
 
 def bookmark(revision: int, member: str, age_ms: int) -> bytes:
-    """Render a bookmark: all events up to `revision` were sent, and the member was current `age_ms` ago."""
+    """Render a progress event: all events up to `revision` were sent.
+
+    `age_ms` is the time since the member was last known to be up to date.
+    """
     data = encode_json({"revision": revision, "member": member, "age_ms": age_ms})
     return b"event: bookmark\nid: %d\ndata: %b\n\n" % (revision, data)
 

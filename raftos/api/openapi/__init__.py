@@ -147,13 +147,13 @@ def _components(catalogue: Catalogue) -> Schema:
 
 
 def _tags() -> list[Schema]:
-    """Return the OpenAPI tags, domains first, each described by the summary of its module's docstring."""
+    """Return the OpenAPI tags, state machine domains first, each described by its module's docstring."""
     domains = [
         {"name": domain.name, "description": _module_summary(f"raftos.state.domains.{domain.name}.types")}
         for domain in DOMAINS
     ]
     services = {name: _module_summary(f"raftos.rpc.{name}") for name in SERVICES}
-    # If a domain and an RPC namespace share a tag, use the namespace's description, which is broader.
+    # If a state machine domain and an RPC namespace share a tag, use the namespace's broader text.
     by_name = {tag["name"]: tag for tag in domains} | {
         name: {"name": name, "description": description}
         for name, description in {**services, **fixed.TAGS}.items()

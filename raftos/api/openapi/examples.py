@@ -70,7 +70,7 @@ def example(schema: Schema, schemas: dict[str, Schema], name: str = "", *, whole
 
 def _object(schema: Schema, schemas: dict[str, Schema], *, whole: bool) -> dict[str, Any]:
     required = set(schema.get("required", ()))
-    # A required bytes field has two alternative names; use the first, which is the text form.
+    # A required bytes field `f` is sent as either `f` or `f_base64`; examples use `f`.
     required.update(either["oneOf"][0]["required"][0] for either in schema.get("allOf", ()))
     left_out = {name for name in schema["properties"] if name.endswith("_base64")}
     return {

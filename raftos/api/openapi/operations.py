@@ -42,7 +42,7 @@ OPEN_ERRORS = (403, 500)
 READ_ERRORS = (400, 401, 403, 404, 409, 413, 429, 500, 503)
 WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 429, 500, 503, 504)
 GROWING_ERRORS = (507,)
-"""Additional error statuses of commands that grow the state."""
+"""Additional error statuses of commands that add data, and can therefore exceed the storage quota."""
 
 RPC_ERRORS = {"GET": (400, 401, 403, 429, 500), "POST": (400, 401, 403, 413, 415, 429, 500)}
 """Error statuses that any RPC can return, by HTTP method."""

@@ -34,7 +34,8 @@ class Catalogue:
         """Add the schemas of these types and their nested types, with `prefix` before each name."""
         unique = list(dict.fromkeys(kinds))
         references, schemas = msgspec.json.schema_components(unique, ref_template=f"{FOLDER}{prefix}{{name}}")
-        # Classes that share a name are qualified by module. That name is public, so keep its released form.
+        # msgspec qualifies same-named classes with their module path. Schema names are public, so replace
+        # `raftos.rpc` with the released path, `raftos.services`.
         pinned = re.sub(
             rb"raftos\.rpc(?=\.\w+\.[A-Z])", b"raftos.services", msgspec.json.encode((references, schemas))
         )

@@ -1,7 +1,7 @@
 """Routes that publish the cluster's public keys; neither needs a credential.
 
-`/authority.pem` returns the CA certificate, for clients that have only its pin. `/.well-known/jwks.json`
-returns the keys that verify the cluster's JWTs.
+`/authority.pem` returns the CA certificate, for clients that have only its fingerprint.
+`/.well-known/jwks.json` returns the keys that verify the cluster's JWTs.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ _decode_plain = msgspec.msgpack.Decoder().decode
 Outcome = bytes | RaftosError | Any
 """The result of a batch item: a command's encoded `Ok`, an error, or a query's typed value."""
 Leader = Callable[[], str | None]
-"""Returns the leader's name, which is included in retryable errors."""
+"""Returns the leader's name, which retryable errors include as a hint."""
 
 
 class BatchRoute:
@@ -123,7 +123,7 @@ def _read(body: bytes, kind: str) -> tuple[Sequence[Item | RaftosError], int | N
         try:
             batch = _decode_batch(body)
         except msgspec.ValidationError:
-            # Perhaps only some items are invalid: decode them one by one, so that the others are served.
+            # The batch failed to decode as a whole: decode each item, so that the valid ones are served.
             return _read_one_by_one(_decode_plain(body))
     except UNDECODABLE as error:
         raise InvalidInput(f"the body is not msgpack: {error}") from None

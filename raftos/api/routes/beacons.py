@@ -1,4 +1,4 @@
-"""`/v1/beacons`: short-lived data announced by clients. It is not in the log, so it needs no leader."""
+"""`/v1/beacons`: short-lived client data, such as presence. It is not in the log, so needs no leader."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from raftos.rpc.base import Identity
 from raftos.rpc.beacons import ANNOUNCE, CHAT_TOPICS, LIST, Announce, Announced, Beacon, Listed, ListTopic
 
 RESERVED_PREFIX = "raftos/"
-"""Topic prefix reserved for members' addresses. Clients of the etcd API send their tokens to those."""
+"""Prefix of the topics in which members publish their addresses.
+
+Clients may not publish there, because etcd clients send their tokens to the published addresses.
+"""
 
 
 class BeaconService:

@@ -79,7 +79,8 @@ class ChunkRoutes:
         """Send a chunk from this member's disk or, with `?group=`, from any member that has it."""
         store, name = self._files.store, name_in(request)
         relay = typed(parameters(request.query), Target, from_text=True) if request.query else None
-        # A relay waits for other members, so it must not hold a buffer that they may be waiting for.
+        # A read that is relayed to other members uses a separate buffer pool. Otherwise members could
+        # deadlock, each holding the buffers that the other's request needs.
         loan = Loan(store.to_members if relay is None else store.to_readers)
         try:
             read = store.read if relay is None else partial(self._files.downloads.read, relay.group)

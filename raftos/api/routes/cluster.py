@@ -45,7 +45,8 @@ class ClusterService:
 
     async def _seed(self, _: ShowSeed, _who: Identity, _deadline: float) -> Seed:
         config = self._member.config
-        # Omit removed initial members: one that was removed before it first ran must join as a new member.
+        # Leave removed members out of the initial member list, so that a host that was removed before its
+        # first start joins as a new member.
         removed = self._member.consensus.status().removed
         founders = () if config.joined else config.voters
         return Seed(

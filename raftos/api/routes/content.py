@@ -136,7 +136,7 @@ class ContentRoutes:
         except Conflict as error:
             raise PreconditionFailed(error.message) if expected is not None else error from None
         if request.who.grants.restricted:
-            sent_bytes = written.size_bytes  # A lower number would reveal that another user has this data.
+            sent_bytes = written.size_bytes  # Hide deduplication, which reveals other users' data.
         response = json_response(Sent(path, written.version, written.size_bytes, written.sha256, sent_bytes))
         response.headers = f'ETag: "{written.version}-{written.sha256[:16]}"\r\n'
         return response

@@ -86,7 +86,11 @@ def command_response(outcome: Outcome) -> Response:
 
 
 def _discovery_defaults(member: Member, fields: dict[str, Any]) -> dict[str, Any]:
-    """Discovery needs no quorum, and measures distance from this member unless the caller says otherwise."""
+    """Return the defaults of a service discovery query.
+
+    It is a stale read, which needs no quorum. Distance is measured from this member unless the caller gives a
+    location.
+    """
     labels = member.config.labels
     here = {"near": member.config.name, "zone": labels.get("zone", ""), "region": labels.get("region", "")}
     return {"consistency": "stale", **({} if here.keys() & fields.keys() else here)}

@@ -52,18 +52,18 @@ MAX_BACKLOG_BYTES = 1024 * 1024
 """A live watcher with more unread data than this is disconnected."""
 PAGE_BYTES = 256 * 1024
 VALUES_BYTES = 16 * 1024
-"""Size limit of a page whose values are read on the event loop: a few hundred events at most."""
+"""Size limit of a page of events whose values are read on the event loop: a few hundred events at most."""
 IDLE_S = 2.0
-"""A watcher that has received nothing for this long is sent a bookmark."""
+"""A watcher that has received nothing for this long is sent a progress event with the current revision."""
 LOST_S = 2.0
 """After this long without a leader, a member ends its watches so that clients move to another member."""
 TICK_S = 0.25
 SLICE_S = 0.002
 SLICE_WATCHERS = 16
 PAUSE_FACTOR = 3
-"""The pause after a round of deliveries, as a multiple of the round's duration."""
+"""The pause after sending events to all watchers, as a multiple of the time that the sending took."""
 PAUSE_THRESHOLD_S = 0.001
-"""Delivery rounds shorter than this are not followed by a pause, so a few watchers see no added delay."""
+"""If sending events to all watchers takes less than this, no pause follows, to keep latency low."""
 
 
 class WatchOptions(msgspec.Struct, frozen=True):
@@ -95,7 +95,7 @@ class Watcher(msgspec.Struct, eq=False):
 
 
 class Group:
-    """Live watchers with the same filter and encoding, which share rendered blocks."""
+    """Up-to-date watchers with the same filter and encoding; events are rendered once for all of them."""
 
     def __init__(self) -> None:
         self.watchers: set[Watcher] = set()
@@ -163,7 +163,7 @@ class Streams:
         for watcher in self._watchers:
             watcher.end(NotReady("this member is stopping; resume on another one"))
 
-    # Admission.
+    # Limits on new watchers.
 
     def _admit(self, identity: Identity) -> None:
         if len(self._watchers) >= MAX_WATCHERS:
@@ -209,7 +209,8 @@ class Streams:
             if watcher.ended.done():
                 return
             if not more or watcher.position == member.machine.revision:
-                # There must be no await between here and `_go_live`, or events could be missed.
+                # Do not await between this read and `_go_live`, or the watcher could miss events applied
+                # meanwhile.
                 more = self._send_page(
                     watcher, member.reads.latest_events(watcher.position, latest_bytes, accepts)
                 )
@@ -227,7 +228,8 @@ class Streams:
         return page.more
 
     def _go_live(self, watcher: Watcher) -> None:
-        # Flush pending events to the existing watchers first: this one has already read them from storage.
+        # Send pending events to the existing watchers before adding the new watcher, which has already read
+        # those events from storage.
         self._render()
         self._schedule()
         group = self._groups.setdefault((watcher.wish.wanted, watcher.wish.gzip), Group())
@@ -248,7 +250,7 @@ class Streams:
             self._member.consensus.watching(False)
 
     def _remove_from_group(self, watcher: Watcher) -> None:
-        """Remove a watcher from its group, so that it receives no more events."""
+        """Unsubscribe a watcher from new events."""
         key = (watcher.wish.wanted, watcher.wish.gzip)
         group = self._groups.get(key)
         if group is not None:
@@ -271,7 +273,7 @@ class Streams:
             self._round = asyncio.get_running_loop().call_at(self._paused_until, self._deliver_slice)
 
     def _render(self) -> None:
-        """Render the pending events into blocks, and queue them for their watchers."""
+        """Serialize the pending events once per filter, and queue the output for that filter's watchers."""
         if self._credentials_changed:
             self._check_access()
         batches, self._pending = self._pending, []
@@ -279,7 +281,7 @@ class Streams:
             event_filter.values and event_filter.names_lock_keys for event_filter, _ in self._groups
         ):
             batches = self._with_holders(batches)
-        # Skip groups whose subject has no events, so that many single-subject watchers stay cheap.
+        # Watchers of one exact key or name are skipped, without rendering, if no event concerns it.
         is_exact = any(event_filter.subject is not None for event_filter, _ in self._groups)
         subjects = sse.subjects_of(batches) if batches and is_exact else frozenset()
         for (event_filter, gzip), group in self._groups.items() if batches else ():
@@ -308,7 +310,10 @@ class Streams:
         self._deliveries += [(watcher, block) for watcher in group.watchers]
 
     def _deliver_slice(self) -> None:
-        """Deliver queued blocks for one time slice. New blocks are rendered only once the queue is empty."""
+        """Send queued event data to watchers for one time slice.
+
+        New events are rendered only once the queue is empty.
+        """
         loop = asyncio.get_running_loop()
         self._round = None
         began = loop.time() if self._deliveries else self._begin_round()
@@ -330,7 +335,7 @@ class Streams:
     def _deliver(self, watcher: Watcher, block: bytes) -> None:
         if watcher.ended.done():
             return
-        # Check only the backlog of earlier blocks: a large value can make this one exceed the limit alone.
+        # Check the backlog before adding the new block, because one large value alone can exceed the limit.
         if watcher.outlet.backlog_bytes <= MAX_BACKLOG_BYTES:
             watcher.outlet.write(block)
         else:
@@ -349,7 +354,7 @@ class Streams:
             now = time.monotonic()
             self._check_leader(now)
             self._check_access()
-            self._render()  # Bookmarks must follow all pending events.
+            self._render()  # Send pending events before any progress event that covers them.
             for (_, gzip), group in self._groups.items():
                 if group.last_sent_at <= now - IDLE_S:
                     self._enqueue(group, self._bookmark(), gzip=gzip)
@@ -389,7 +394,11 @@ class Streams:
                 watcher.end(rejected[watcher.identity])
 
     def _reauthorize(self, identity: Identity) -> None:
-        """Raises Denied if the identity lost a grant, and NotReady if it gained one: clients then resume."""
+        """Check that a watcher's permissions are unchanged.
+
+        Raises Denied if it lost a permission, and NotReady if it gained one, so that the client resumes the
+        watch with its new permissions.
+        """
         grants = self._member.still_allow(identity, "events").grants
         if not grants.reads_all_of(identity.grants):
             raise Denied("a grant of this login was removed; watch again to use the remaining grants")
@@ -420,7 +429,7 @@ def parse_watch_options(request: Request) -> WatchOptions:
         sse.Filter(None if topics is None else sse.topics_of(topics), prefix, subject, values == "true"),
         None if since is None else _revision(since),
         stale,
-        # A large value would take too long to compress on the event loop.
+        # Do not gzip streams with values: compressing a large value would block the event loop.
         values == "false" and "gzip" in (request.header(b"accept-encoding") or ""),
     )
 

@@ -22,7 +22,10 @@ from raftos.rpc.agents import Errand, Return, Returned
 from raftos.rpc.base import Identity
 
 CALL_PREFIX = b"errand"
-"""Prefix of the peer message that forwards a call to the leader; a space and (agent id, call) follow."""
+"""Prefix of the peer message that forwards an agent RPC to the leader.
+
+A space and the encoded (agent id, call) follow.
+"""
 RESEND_INTERVAL_S = 0.3
 
 ForwardCall = Callable[[str, Errand], Awaitable[None]]

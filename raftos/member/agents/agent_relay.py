@@ -35,7 +35,10 @@ UPDATES_PREFIX = b"news"
 """Prefix of the peer message in which the leader sends updates for long-polling agents."""
 BATCH_DELAY_S = 0.05
 BUSY_BATCH_DELAY_S = 0.005
-"""Batching delay for agents with tasks. It is shorter because updates cannot reach them meanwhile."""
+"""How long the heartbeat of an agent with tasks may wait to be batched.
+
+It is shorter than for idle agents, because the agent receives no updates during the wait.
+"""
 RETRY_S = 0.05
 LEADER_TIMEOUT_S = 2.0
 MAX_IN_FLIGHT = 2
@@ -43,11 +46,11 @@ MAX_BATCH_HEARTBEATS = 500
 """Maximum heartbeats in one message to the leader."""
 MAX_ID_BYTES = 256
 CALL_EXPIRY_S = 0.5
-"""A queued call expires after this long; a caller that still needs it will have resent it."""
+"""An RPC queued for an agent expires after this long; a caller that is still waiting has resent it."""
 MAX_QUEUED_CALLS = 256
 MAX_QUEUED_BYTES = 8 << 20
 INTERACTIVE_S = 5.0
-"""After a call, an agent's heartbeats skip batching for this long: more calls are likely."""
+"""After an RPC to an agent, its heartbeats skip batching for this long, because more RPCs are likely."""
 
 Answer = Callable[[Sequence[Sync], str], Awaitable[list[Told]]]
 """The leader's heartbeat handler: (heartbeats, relaying member's id) -> one response each.
@@ -62,7 +65,7 @@ _decode_updates = msgspec.msgpack.Decoder(list[tuple[str, Told]]).decode
 
 
 class CallQueue:
-    """The calls for one agent that wait for its next heartbeat. Callers resend those that are dropped."""
+    """The RPCs to deliver in an agent's next heartbeat response. Callers resend any that are dropped."""
 
     def __init__(self) -> None:
         self.calls: dict[str, tuple[float, Errand]] = {}
@@ -132,7 +135,7 @@ class AgentRelay:
             )
         check_sync(sync)
         loop = asyncio.get_running_loop()
-        answer_at = loop.time() + sync.wait_ms / 1000  # Time spent waiting for a leader counts.
+        answer_at = loop.time() + sync.wait_ms / 1000  # The long poll includes time without a leader.
         pending = PendingHeartbeat(
             sync, loop.create_future(), loop.create_future(), sync.agent in self._queues
         )
@@ -164,11 +167,11 @@ class AgentRelay:
         if pending is not None and not pending.news.done():
             pending.news.set_result(update)
 
-    # Sending to the leader
+    # Sending heartbeats to the leader
 
     def _flush_within(self, delay_s: float) -> None:
         if len(self._in_flight) >= MAX_IN_FLIGHT:
-            return  # The next batch is sent when one of those in flight completes.
+            return  # The next batch of heartbeats is sent when a batch in flight completes.
         loop = asyncio.get_running_loop()
         due_s = loop.time() + delay_s
         if self._flush_timer is not None:
@@ -215,7 +218,8 @@ class AgentRelay:
             self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), LEADER_TIMEOUT_S)
         )
         try:
-            # A frozen leader keeps its connections open, so the request would only end with its timeout.
+            # Watch for a leader change: a hung leader keeps its connections open, so the request to it would
+            # otherwise end only at its timeout.
             while self._consensus.status().leader_id in {leader_id, None}:
                 await asyncio.wait([request], timeout=RETRY_S)
                 if request.done():

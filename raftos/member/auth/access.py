@@ -160,7 +160,7 @@ class AccessService:
         return S3Keys(access_key, secret_key, self._member.endpoint)
 
     async def enroll(self, request: Enroll, who: Identity, deadline: float) -> Enrolled:
-        """Issue a credential for one agent. This consumes one use of a limited join token.
+        """Issue a credential for one agent. This consumes one use of a join token that has a use limit.
 
         The new credential is bound to this agent and cannot enroll another. Raises Denied, and Conflict if
         the agent would take over the id, and thus the tasks, of a live node.
@@ -200,7 +200,7 @@ class AccessService:
 
 
 def _require_login(who: Identity) -> None:
-    """Raises Denied for a JWT or a task credential."""
+    """Raise Denied if the caller uses a JWT or a task credential instead of a login's own token."""
     if who.is_delegated:
         kind = "JWT" if who.by_jwt else "task credential"
         raise Denied(f"a {kind} cannot be used for this request; use the login's own token")

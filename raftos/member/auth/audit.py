@@ -63,7 +63,7 @@ class Audit:
             if not isinstance(outcome, Unavailable):
                 break
             await asyncio.sleep(RETRY_S)
-        if isinstance(outcome, RaftosError):  # Retrying would not help.
+        if isinstance(outcome, RaftosError):  # A permanent error; transient ones were retried.
             _log.warning(
                 "audit entries were rejected and are lost", count=len(note.entries), reason=outcome.message
             )

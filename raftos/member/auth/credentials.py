@@ -47,12 +47,12 @@ class Credentials:
         self.find_task: Callable[[int], TaskCredential | None] = lambda _task: None
         self.pin = keys.PLAIN
         self.grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS
-        """Compiles the current grants of a principal."""
+        """Returns the permissions that access policies currently grant to a user or token."""
         self._grants: dict[str, Grants] = {}
         self.cluster = ""
         """The cluster's name, which is the audience of its JWTs."""
         self.ahead_ms: Callable[[], int] = lambda: 0
-        """How far wall clocks are ahead of cluster time."""
+        """Returns how far wall clocks are ahead of the cluster's replicated clock."""
         self._administrators = [keys.administrator(secret).secret for secret in secrets]
         self._identities: dict[str, Identity] = {}
         self._signers: dict[str, tuple[Identity, tuple[str, ...]]] = {}
@@ -64,7 +64,10 @@ class Credentials:
         self._listeners.append(listener)
 
     def note(self, changes: int) -> None:
-        """Clear the caches and notify the listeners if `changes`, the count of access changes, has moved."""
+        """Clear the identity caches and notify the listeners if users or tokens changed since the last call.
+
+        `changes` is the state's running count of access changes.
+        """
         if changes != self._changes:
             self._changes = changes
             self._identities.clear()
@@ -83,7 +86,7 @@ class Credentials:
         return cached
 
     def refresh(self, who: Identity) -> Identity | None:
-        """Return an earlier identity with its current role and grants, or None if its login has ended."""
+        """Return `who` with its current role and permissions, or None if its token expired or was revoked."""
         if who.attempt is not None:
             current = self._task_identity(who.attempt[0])
             return current if current is not None and current.attempt == who.attempt else None
@@ -93,17 +96,17 @@ class Credentials:
         return None if found is None else self.with_grants(msgspec.structs.replace(who, role=found.role))
 
     def with_grants(self, who: Identity) -> Identity:
-        """The identity with the current grants of its principal. Raises NotReady."""
+        """Return `who` with the permissions that access policies currently grant it. Raises NotReady."""
         grants = self._grants.get(who.principal)
         if grants is None:
             grants = self._grants[who.principal] = self.grants_of(who.principal)
         if grants is ADMIN_GRANTS and who.role != "admin":
-            # An admin's credential with a lower role must not get access to every secret.
+            # An admin's token that is limited to a lower role must not inherit access to every secret.
             grants = DEFAULT_GRANTS
         return msgspec.structs.replace(who, grants=grants)
 
     def task_token(self, task: int, fencing_token: int, principal: str) -> str:
-        """The token of one attempt of a task."""
+        """Return the API token for one run of a task, identified by its fencing token."""
         return str(keys.task_credential(self.secrets[0], self.pin, task, fencing_token, principal))
 
     def _task_identity(self, task: int) -> Identity | None:
@@ -148,9 +151,7 @@ class Credentials:
         return Signer(self.secrets)
 
     def may_be_new(self, token: str) -> bool:
-        """Whether a token is well-formed, so that it may exist in entries that this member has not
-        applied.
-        """
+        """Whether an unknown token is well-formed, and so may be in log entries not yet applied here."""
         return keys.read(token) is not None or ("." in token and self.signer.read(token) is not None)
 
     def code(self, login: str, request_id: bytes) -> str:
@@ -171,7 +172,8 @@ class Credentials:
             return HOLDER if matches else None
         for secret in self.secrets:
             if (until_s := keys.invited_until_s(credential, secret)) is not None:
-                if self.find(credential.id) is not None:  # A stored record marks the invitation as revoked.
+                # Invitation tokens are stored only when they are revoked.
+                if self.find(credential.id) is not None:
                     return None
                 return Identity("invitation", "member", expires_ms=until_s * 1000 - self.ahead_ms())
         found = self.find(credential.id)

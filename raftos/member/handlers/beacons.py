@@ -42,19 +42,22 @@ from raftos.state.limits import check_name, check_number, check_text
 
 MAX_BEACONS = 10_000
 MAX_NAMES = 1_000
-"""Maximum beacons per topic, so that a listing fits in one response."""
+"""Maximum beacons (short-lived presence records) per topic, so that a listing fits in one response."""
 MAX_PER_MESSAGE = 200
-"""Maximum beacons per peer message, so that it does not delay consensus traffic on the same link."""
+"""Maximum presence records per peer message, so that it does not delay Raft traffic on the connection."""
 BATCH_DELAY_S = 0.05
 BEAT_S = 2.0
 SEND_TIMEOUT_S = 1.0
 
 ASK = b"beacons"
-"""Prefix of the peer message that carries beacons; a space and the body follow."""
+"""Prefix of the peer message that carries beacons (presence records); a space and the body follow."""
 
 
 class Beacon(msgspec.Struct, frozen=True, kw_only=True):
-    """A stored beacon. `origin` is the announcing member; `announced_s` is on the local monotonic clock."""
+    """A short-lived record, such as a client's presence.
+
+    `origin` is the member at which it was announced; `announced_s` is on the local monotonic clock.
+    """
 
     topic: str
     name: str
@@ -72,7 +75,7 @@ class Beacon(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _WireBeacon(msgspec.Struct, frozen=True, array_like=True):
-    """A beacon as sent to a peer."""
+    """A beacon (short-lived presence record) as sent to a peer."""
 
     topic: str
     name: str
@@ -83,14 +86,14 @@ class _WireBeacon(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Ack(msgspec.Struct, frozen=True, array_like=True):
-    """A peer's acknowledgement: a random id of its current process, and the highest counter it has seen."""
+    """A peer's acknowledgement: a random id of its process, and the highest Lamport counter it has seen."""
 
     life: bytes
     counter: int
 
 
 class _Peer(msgspec.Struct):
-    """A peer's replication progress: its process id, and the last counter that it acknowledged."""
+    """A peer's replication progress: its process id, and the last Lamport counter that it acknowledged."""
 
     life: bytes = b""
     counter: int = 0
@@ -102,7 +105,10 @@ _decode_ack = msgspec.msgpack.Decoder(_Ack).decode
 
 
 class Beacons:
-    """Stores and replicates a member's beacons, on the event loop. `now` returns monotonic seconds."""
+    """Stores beacons (short-lived presence records) and sends them to peers, outside the Raft log.
+
+    Use it only on the event loop. `now` returns monotonic seconds.
+    """
 
     def __init__(
         self, member_id: str, consensus: Consensus, *, now: Callable[[], float] = time.monotonic
@@ -115,7 +121,7 @@ class Beacons:
         self._topics: dict[str, dict[str, Beacon]] = {}
         self._count = 0
         self._own: dict[tuple[str, str], Beacon] = {}
-        """Beacons announced by this member's clients, oldest first."""
+        """The presence records announced by this member's own clients, by (topic, name), oldest first."""
         self._peers: dict[str, _Peer] = {}
         self._in_flight: dict[str, asyncio.Task[None]] = {}
         self._send_timer: asyncio.TimerHandle | None = None
@@ -152,7 +158,7 @@ class Beacons:
         self._schedule_send()
 
     def listed(self, topic: str) -> list[Shown]:
-        """Return a topic's unexpired beacons, sorted by name; their `member` field is an id.
+        """Return a topic's unexpired presence records, sorted by name; their `member` field is a member id.
 
         Raises InvalidInput, TooLarge.
         """
@@ -165,7 +171,7 @@ class Beacons:
         ]
         return sorted(found, key=lambda beacon: beacon.name)
 
-    # Storage.
+    # Storing beacons (presence records) in memory.
 
     def _has_room(self, topic: str, name: str) -> bool:
         names = self._topics.get(topic, {})
@@ -201,7 +207,7 @@ class Beacons:
     # Receiving from peers.
 
     async def receive(self, peer_id: str, body: bytes) -> bytes:
-        """Store the beacons that a peer sent, and return an acknowledgement. Raises InvalidInput."""
+        """Store the presence records that a peer sent, and return an acknowledgement. Raises InvalidInput."""
         try:
             received = _decode_beacons(body)
         except UNDECODABLE as error:
@@ -221,7 +227,7 @@ class Beacons:
     # Sending to peers.
 
     async def beat(self) -> None:
-        """Delete old beacons, and bring every peer up to date. Call this every `BEAT_S` seconds.
+        """Delete old presence records, and bring every peer up to date. Call this every `BEAT_S` seconds.
 
         A peer that has acknowledged everything still gets an empty message, to detect whether it has
         restarted.
@@ -259,7 +265,7 @@ class Beacons:
             response = await self._consensus.ask(peer_id, b"%b %b" % (ASK, body), SEND_TIMEOUT_S)
             ack = _decode_ack(response)
         except (RaftosError, TimeoutError, *UNDECODABLE):
-            return  # The peer is offline or incompatible; a later beat retries.
+            return  # The peer is offline or incompatible; the periodic `beat()` retries.
         peer = self._peers.setdefault(peer_id, _Peer(ack.life))
         if peer.life != ack.life:
             self._peers[peer_id] = _Peer(ack.life)
@@ -270,13 +276,13 @@ class Beacons:
             self._schedule_send()
 
     def _unacked(self, peer_id: str) -> list[Beacon]:
-        """Return the beacons that the peer has not acknowledged, oldest first, up to one message's worth."""
+        """Return the presence records that the peer has not acknowledged, oldest first, up to one message."""
         acked_counter = self._peers.get(peer_id, _Peer()).counter
         unacked = list(takewhile(lambda beacon: beacon.counter > acked_counter, reversed(self._own.values())))
         return unacked[-MAX_PER_MESSAGE:][::-1]
 
     def close(self) -> None:
-        """Stop sending beacons to peers."""
+        """Stop sending presence records to peers."""
         if self._send_timer is not None:
             self._send_timer.cancel()
         for task in self._in_flight.values():

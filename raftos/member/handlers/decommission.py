@@ -30,7 +30,8 @@ def removal_blocker(
     held = sum(member_id in group.holders for group in groups)
     if held:
         return f"{held} of its placement groups have no other replica yet"
-    # A member busy with copying may not report in time, and its silence does not mean it has every chunk.
+    # Count the placement groups in which no majority of replicas has reported: a member that is busy copying
+    # may report late, and may still be missing chunks.
     unsure = sum(2 * len(stores.keys() & group.holders) <= len(group.holders) for group in groups)
     if unsure:
         return f"too few replicas of {unsure} placement groups have reported their missing chunks"
@@ -43,7 +44,7 @@ def removal_blocker(
 
 
 async def drain_store(member: Member, member_id: str, name: str, deadline: float) -> None:
-    """Mark a member's store as leaving, and wait until its chunks are replicated elsewhere.
+    """Exclude a member from chunk placement, and wait until its chunks are replicated on other members.
 
     Raises Moving at the deadline, or Unavailable.
     """

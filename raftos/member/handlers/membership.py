@@ -66,7 +66,7 @@ RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
 
 TRANSFER_PAUSE_S = 0.5
-"""Pause between attempts to transfer leadership, which lets writes proceed: each attempt blocks them."""
+"""Pause between attempts to transfer leadership. Each attempt blocks writes; the pause lets them run."""
 
 
 class MembershipService:
@@ -139,7 +139,7 @@ class MembershipService:
     # Steps of a membership change.
 
     async def _require_capacity(self, newcomer_id: str, deadline: float) -> None:
-        """Raise LimitReached if the cluster is full, before the newcomer's name is reserved in vain."""
+        """Raise LimitReached if the cluster has its maximum of members, before the new name is reserved."""
         await self._member.consensus.read_barrier(deadline)
         status = self._member.consensus.status()
         member_ids = (*status.voters, *status.learners)
@@ -194,14 +194,15 @@ class MembershipService:
                 if deadline - time.monotonic() < rest_s:
                     raise
                 await asyncio.sleep(rest_s)
-            # The transfer may have succeeded before this member learns of the new leader.
+            # After a successful transfer, this member may not know the new leader yet; wait before
+            # rechecking.
             await asyncio.sleep(RETRY_S)
 
     async def _delete_record(self, member_id: str, deadline: float) -> None:
         try:
             await self._member.submit_own(members.Forget(member_id), deadline)
         except Unavailable:
-            # The removal, perhaps of this very member, has succeeded; the leader will delete the record.
+            # The member is already out of the Raft configuration; the leader will delete its record later.
             return
 
     async def _check_fault_tolerance(self, found: Known) -> None:

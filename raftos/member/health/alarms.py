@@ -62,7 +62,10 @@ NAMES = (
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
-"""How long chunks must be missing to raise FEW_COPIES. A late replica normally catches up sooner."""
+"""How long a member must be missing chunks before the under-replication alarm is raised.
+
+A slow replica normally catches up sooner.
+"""
 
 LEADERLESS = Alarm(
     NO_QUORUM, "this member cannot reach a leader: writes are unavailable; start the other members"
@@ -287,7 +290,10 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
 
 
 class LagTracker:
-    """The leader's latest reports, and how long each member has lagged. `now_s` must be monotonic."""
+    """Tracks on the leader the members' latest health reports, and how long each member has lagged.
+
+    `now_s` must be monotonic.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config

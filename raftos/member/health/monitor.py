@@ -55,8 +55,8 @@ def wall_ms() -> int:
 class ClusterMonitor:
     """Polls the members, and builds the cluster status and alarms.
 
-    `report` returns this member's report, `records` returns the member records, and `heed` handles a verdict
-    that this member's state has diverged.
+    `report` returns this member's health report, and `records` returns the member records. `heed` is called
+    when the leader reports that this member's state hash differs from the majority's.
     """
 
     def __init__(
@@ -127,7 +127,7 @@ class ClusterMonitor:
         loads = leader.machines.loads if leader else {}
         forecasts = leader.machines.forecasts if leader else {}
         known = {node.id for node in nodes}
-        # An agent that has an endpoint but is not a member belongs to a removed member; omit it.
+        # Omit the agents of removed members, recognized by having an API endpoint without being a member.
         others = [
             _agent_view(agent, loads.get(agent.id))
             for agent in agents()
@@ -233,7 +233,7 @@ class ClusterMonitor:
             tiers=report.store.tiers if report.store else None,
         )
 
-    # The leader's periodic check.
+    # The leader's periodic health check of all members.
 
     async def receive(self) -> dict[str, Report]:
         """Run the leader's poll: collect reports, track lag, and notify members whose state has diverged."""

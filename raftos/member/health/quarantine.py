@@ -1,12 +1,12 @@
 """Records durably that this member's state is corrupt and must not be served.
 
 A state that differs from the majority's, or is damaged on disk, cannot recover: the member stops serving
-until it is replaced. The verdict is stored in the data directory so that it survives a restart:
+until it is replaced. The reason is stored in the data directory so that it survives a restart:
 
     corrupt.json    {"reason"}
 
 The file is synced before it is renamed into place. Its existence is enough at the next start, even if it is
-unreadable. If it cannot be written, the verdict holds in memory and `persist` retries.
+unreadable. If it cannot be written, the reason is kept in memory and `persist` retries.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class Quarantine:
-    """Marks a member's state as corrupt. The mark is stored in `directory`, or only in memory without one."""
+    """Records that a member's state is corrupt: in a file in `directory`, or only in memory without one."""
 
     def __init__(self, directory: Path | None = None) -> None:
         self._file = None if directory is None else directory / FILE_NAME
@@ -52,7 +52,7 @@ class Quarantine:
         self.persist()
 
     def persist(self) -> None:
-        """Write the verdict to disk, unless it is already written."""
+        """If the state is corrupt, write the reason to `corrupt.json`, unless that is already done."""
         if (
             self._file is not None
             and self._unwritten is not None
@@ -64,7 +64,7 @@ class Quarantine:
         if self._file is None or not self._file.exists():
             return None
         reason = "an earlier run found it damaged"
-        with suppress(OSError, msgspec.MsgspecError):  # The file's existence is enough.
+        with suppress(OSError, msgspec.MsgspecError):  # Even an unreadable file means a corrupt state.
             reason = msgspec.json.decode(self._file.read_bytes(), type=Record).reason
         return _message(reason)
 

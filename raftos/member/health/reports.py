@@ -54,7 +54,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     trouble: str | None
     state_hash: StateHash
     level: int
-    """The highest feature level that the member's version supports."""
+    """The highest feature level (cluster protocol version) that the member's software supports."""
     lost: str | None
     """Why the member's state is considered corrupt, or None."""
     wall_ms: int
@@ -67,9 +67,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     machines: Machines = Machines()
     """Information about the nodes that run tasks; empty except on the leader."""
     secret_key: str | None = None
-    """What is wrong with the store key of the secrets, if anything."""
+    """What is wrong with the key that encrypts the stored secrets, if anything."""
     digests: list[tuple[int, bytes]] = []
-    """Log indexes, each with the digest of the rows there (`content_check.py`)."""
+    """(log index, digest of the database contents at that index) pairs; see `content_check.py`."""
     scan_problem: str | None = None
     """Why the last integrity scan of the state could not be completed."""
     disk: DiskSpace | None = None
@@ -97,7 +97,7 @@ class Verdict(msgspec.Struct, frozen=True):
     index: int
     right: bytes
     is_digest: bool = False
-    """Whether `right` is a digest of the rows instead of the rolling hash."""
+    """Whether the hash is a digest of the database contents instead of the rolling state hash."""
 
 
 encode_verdict = msgspec.msgpack.Encoder().encode
@@ -109,7 +109,7 @@ class Judgement(msgspec.Struct, frozen=True):
 
     wrong: dict[str, Verdict]
     suspects: dict[str, int]
-    """Members that disagree without a majority: id -> the first index at which they differ."""
+    """Members whose state hashes differ with no majority: id -> the first log index at which they differ."""
 
 
 def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:

@@ -1,6 +1,6 @@
 """Batches the calls made in one iteration of the event loop.
 
-Sixty-four clients with one write each then cost one proposal, and sixty-four readers one read barrier. Calls
+Sixty-four clients with one write each then share one proposal, and sixty-four readers one read barrier. Calls
 with distant deadlines go in separate batches, so that a short deadline does not cut the others short. Each
 caller gets its own results, or its own exception.
 """

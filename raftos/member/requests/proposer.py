@@ -43,7 +43,10 @@ Write = tuple[bytes | None, Command]
 Outcome = bytes | RaftosError
 """The result of a command: its encoded `Ok`, or an error."""
 Settle = Callable[[Command, Sequence[Write], float], Awaitable[None]]
-"""Waits until a file commit's chunks are stored, given its batch and a deadline. Raises RaftosError."""
+"""Waits until an uploaded file's chunks are stored: (commit command, its batch, deadline).
+
+Raises RaftosError.
+"""
 
 
 class Proposer:
@@ -102,17 +105,21 @@ class Proposer:
         asked_at: float,
         deadline: float,
     ) -> list[int]:
-        """Return the indexes in `made` whose generated ids expired because the local clock was stale."""
+        """Return the indexes of the requests rejected as expired only because this member's clock was stale.
+
+        Request ids contain a timestamp. `made` lists the requests whose ids this member generated.
+        """
         ids = [request_id for request_id, _ in requests]
         expired = [index for index in made if isinstance(outcomes[index], Expired)]
         if not all(self._was_too_old(ids[index], asked_at) for index in expired):
             with suppress(Unavailable):
-                # The response can arrive before the entry that updates the clock is applied here.
+                # Wait until the log entry that advances the cluster clock is applied on this member; the
+                # rejection can arrive first.
                 await self._consensus.read_barrier(deadline)
         return [index for index in expired if self._was_too_old(ids[index], asked_at)]
 
     def _was_too_old(self, request_id: bytes, asked_at: float) -> bool:
-        """Whether the id had already expired at `asked_at`, judging by the current cluster time."""
+        """Whether the request id's timestamp was already too old when the request was sent, at `asked_at`."""
         then_ms = self._consensus.cluster_time_ms() - int((time.monotonic() - asked_at) * 1000)
         return created_ms(request_id) < then_ms - REJECT_AFTER_MS
 
