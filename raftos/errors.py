@@ -61,7 +61,7 @@ class RaftosError(Exception):
 
     def __init__(self, message: str, *, leader: str | None = None) -> None:
         super().__init__(message)
-        self.message = str(message)  # `args[0]` may be a subclass that cannot be encoded.
+        self.message = str(message)  # Convert to a plain `str`: msgspec cannot encode a `str` subclass.
         self.leader = leader
 
     def body(self) -> ErrorBody:
@@ -172,7 +172,10 @@ class Unreachable(Unavailable):
 
 
 class NodeDown(Unavailable):
-    """No other member can help. Sent as `unavailable`, which older clients know, with `retryable` false."""
+    """The only node that has the requested data is down, so a retry on another member cannot help.
+
+    Sent as `unavailable`, which older clients know, with `retryable` false.
+    """
 
     retryable = False
 

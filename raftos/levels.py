@@ -23,100 +23,116 @@ released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
 LEVEL = 5
-"""The level of this version."""
+"""The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1
 
 FORMAT = 13
-"""The format of a state in which this version's level is enabled."""
+"""The schema version of the state database once this release's feature level is enabled."""
 
 BASE_FORMAT = 10
-"""The format of a new state, and of the data directory's layout."""
+"""The schema version of a newly created state database, and the version of the data directory's layout."""
 
 OLDEST_FORMAT = 3
-"""The format of the first release. Those between it and BASE_FORMAT were never released."""
+"""The state schema version of the first release. The versions between it and BASE_FORMAT were never
+released.
+"""
 
 
 TASKS_SINCE = 2
-"""From this level on the cluster runs tasks."""
+"""The feature level that introduced tasks."""
 
 ACCESS_SINCE = 2
-"""From this level on there are users, tokens and roles."""
+"""The feature level that introduced users, tokens and roles."""
 
 FILES_SINCE = 2
-"""From this level on the cluster keeps files."""
+"""The feature level that introduced file storage."""
 
 ETCD_SINCE = 2
-"""From this level on there is a key space for software that speaks etcd's protocol."""
+"""The feature level that introduced the key space of the etcd-compatible API."""
 
 LOCK_KEYS_SINCE = 3
-"""From this level on the ordinary kv commands may write under `lock/`."""
+"""The feature level from which ordinary kv commands may write under `lock/`."""
 
 AGENT_LEVELS_SINCE = 3
-"""From this level on agents report their level. An agent that reports none has TASKS_SINCE."""
+"""The feature level from which agents report their own level; one that reports none is at TASKS_SINCE."""
 
 TASK_OUTPUT_SINCE = 3
-"""From this level on a task can raise its output limit, and records its output size and a dropped result."""
+"""The feature level from which a task can raise its output limit, and records its output size and why its
+result was dropped.
+"""
 
 GPU_LOAD_SINCE = 3
-"""From this level on heartbeats may carry the load of GPUs."""
+"""The feature level from which heartbeats may carry GPU load."""
 
 ERROR_CODES_SINCE = 3
-"""From this level on the state hash covers the code of an error, not its text."""
+"""The feature level from which the state hash covers an error's code instead of its text."""
 
 FILE_HISTORY_SINCE = 3
-"""From this level on file versions continue after a folder is deleted, and one version can be dropped."""
+"""The feature level from which a file's version numbers continue after its folder is deleted, and a single
+version can be dropped.
+"""
 
 FILE_REPLICATION_SINCE = 3
-"""From this level on a moved, copied or restored file gets the copies that its new folder asks for."""
+"""The feature level from which a moved, copied or restored file gets its new folder's replication factor."""
 
 PRINCIPALS_SINCE = 4
-"""From this level on a task belongs to a principal, and can have a credential."""
+"""The feature level from which a task belongs to a principal, and can have a credential."""
 
 GROUPS_SINCE = 4
-"""From this level on nodes have an address, and a failed group of tasks is retried."""
+"""The feature level from which nodes have an address, and tasks that run together are retried together."""
 
 POLICIES_SINCE = 4
-"""From this level on there are access policies, and chat records the verified login."""
+"""The feature level from which access policies exist, and chat records the sender's verified login."""
 
 SECRETS_SINCE = 4
-"""From this level on the cluster stores secrets."""
+"""The feature level that introduced stored secrets."""
 
 TRIGGERS_SINCE = 4
-"""From this level on there are triggers."""
+"""The feature level that introduced triggers, which start tasks on a schedule, an event or an alarm."""
 
 CONTAINERS_SINCE = 4
-"""From this level on a task can run in a container."""
+"""The feature level from which a task can run in a container."""
 
 SESSIONS_SINCE = 4
-"""From this level on there are interactive sessions."""
+"""The feature level that introduced interactive sessions."""
 
 SERVICES_SINCE = 4
-"""From this level on there are services."""
+"""The feature level that introduced services: programs that the cluster keeps running."""
 
 S3_KEYS_SINCE = 4
-"""From this level on the path limit excludes the top folder, and `files.mkdir` has `keep_parents`."""
+"""The feature level that allows longer S3 keys: the path length limit excludes the top folder (the bucket),
+and `files.mkdir` has `keep_parents`.
+"""
 
 LEDGER_SINCE = 4
-"""From this level on there is a ledger."""
+"""The feature level that introduced the ledger of accounts and transfers."""
 
 USAGE_SINCE = 4
-"""From this level on the reservations of tasks are metered, and can be charged to budgets."""
+"""The feature level from which the resources that tasks reserve are metered, and can be charged to
+budgets.
+"""
 
 VARIABLE_CHUNKS_SINCE = 4
-"""From this level on any chunk of a file may be shorter than the maximum."""
+"""The feature level from which any chunk of a file may be shorter than the maximum."""
 
 FILE_ATTRIBUTES_SINCE = 4
-"""From this level on folders have a mode and a modification time, and a file's can change in place."""
+"""The feature level from which folders have a mode and a modification time, and a file's mode and time can
+change without a new version.
+"""
 
 PURGE_SINCE = 5
-"""From this level on deleted files and old versions can be erased before their retention ends."""
+"""The feature level from which deleted files and old versions can be erased before their retention ends."""
 
 RECOVERY_SINCE = 5
-"""From this level on a recovery raises revisions and ids, and a restore can pause triggers and services."""
+"""The feature level from which disaster recovery advances the revision and id counters, and a restore can
+pause triggers and services.
+"""
 
 TOKEN_NAMES_SINCE = 5
-"""From this level on a token may share a user's name, and queued tasks outlive their token's expiry."""
+"""The feature level from which a token may share a user's name, and queued tasks outlive their token's
+expiry.
+"""
 
 
 def unknown(level: int) -> str:
@@ -130,7 +146,10 @@ def unknown(level: int) -> str:
 
 
 def unreadable(found: int) -> str:
-    """Return why this version cannot read format `found`, to follow a file's name; empty if it can."""
+    """Return why this version cannot read state format `found`; empty if it can.
+
+    The text is a phrase to put after the file's name in an error message.
+    """
     if found > FORMAT:
         return f"has format {found}, and this version of raftos supports {FORMAT}; run the newer one"
     if found < BASE_FORMAT and found != OLDEST_FORMAT:

@@ -115,7 +115,8 @@ class AsyncAccess:
 
         With `policies`, it has only their grants. Raises Conflict, Denied, LimitReached, NotFound.
         """
-        await self.whoami()  # Connect first: the new token embeds the pin of the cluster's CA.
+        # Connect first: the new token embeds the fingerprint of the cluster's CA certificate.
+        await self.whoami()
         minted = keys.mint(keys.pin_of(self._core.trust.authority))
         ttl_ms = None if ttl_s is None else max(1, int(ttl_s * 1000))
         attached = msgspec.UNSET if policies is None else _as_tuple(policies)
@@ -125,7 +126,7 @@ class AsyncAccess:
         stored = await self._core.command(command, _decode_token)
         return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
 
-    async def revoke_token(self, id: str) -> Token:  # noqa: A002 - the API's name for it
+    async def revoke_token(self, id: str) -> Token:  # noqa: A002 - matches the API's field name
         """Revoke a token. Raises NotFound, Denied."""
         return await self._core.command(RevokeToken(id), _decode_token)
 
@@ -137,7 +138,8 @@ class AsyncAccess:
         """Create a user, or change a user's role or password. Raises Denied, LimitReached."""
         if password is not None and not password:
             raise InvalidInput("the password must not be empty")
-        from raftos.security import passwords  # Imported lazily: nothing else needs its hashing library.
+        # Imported lazily, because only this method needs the password-hashing library.
+        from raftos.security import passwords
 
         hashed = None if password is None else passwords.hashed(password)
         return await self._core.command(PutUser(name, role, hashed), _decode_user)

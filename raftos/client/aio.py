@@ -101,7 +101,8 @@ class AsyncClient(AsyncNouns):
 
         Held locks are no longer renewed, and expire.
         """
-        if "lock" in vars(self):  # Do not load the lazy namespace just to close it.
+        # Importing `client.lock` is deferred until its first use; do not load it just to close it.
+        if "lock" in vars(self):
             await self.lock.aclose()
         await self._core.close()
 

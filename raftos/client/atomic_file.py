@@ -57,9 +57,10 @@ def begun(target: Path) -> Iterator[BinaryIO]:
     with io.BufferedWriter(_Part(part, "wb", opener=lambda *_: _create_locked(part, target))) as opened:
         try:
             yield opened
-        finally:  # Also on cancellation, so that no partial file remains.
+        finally:  # Clean up on cancellation too, so that no partial file remains.
             if sys.platform == "win32":
-                with suppress(OSError):  # `put_in_place` renamed it, or another writer has it open.
+                # The delete fails if the part file was already renamed, or another writer has it open.
+                with suppress(OSError):
                     opened.raw.close()
                     part.unlink()
             elif _is_same_file(part, opened.fileno()):
@@ -78,7 +79,7 @@ def put_in_place(opened: BinaryIO, target: Path) -> None:
     part = part_of(target)
     if not _is_same_file(part, opened.fileno()):
         raise Conflict(f"{part} was removed or replaced meanwhile; {target} is unchanged, try again")
-    if sys.platform == "win32":  # An open file cannot be renamed.
+    if sys.platform == "win32":  # Windows cannot rename an open file.
         opened.close()
     part.replace(target)
 
@@ -121,12 +122,14 @@ def _create_locked(part: Path, target: Path) -> int:
             descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             if _lock(descriptor) and _is_same_file(part, descriptor):
                 return descriptor
-            os.close(descriptor)  # Before we locked it, another process took it for a stale part file.
+            # Another process treated the new part file as stale before this process could lock it.
+            os.close(descriptor)
 
 
 def _remove_stale(part: Path, target: Path) -> None:
     _require_regular(part, follow=False)
-    if sys.platform == "win32":  # An open file cannot be deleted, which serves as the lock.
+    # Windows cannot delete an open file, so keeping the part file open serves as the lock.
+    if sys.platform == "win32":
         try:
             part.unlink(missing_ok=True)
         except PermissionError:
@@ -157,7 +160,8 @@ def _lock(descriptor: int) -> bool:
             lock_file(descriptor)
     except BlockingIOError:
         return False
-    except OSError:  # No lock support here; the inode check before the rename still detects a race.
+    # The filesystem does not support locks; the inode check before the rename still detects a race.
+    except OSError:
         return True
     return True
 

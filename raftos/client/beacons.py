@@ -20,14 +20,17 @@ class AsyncBeacons:
         self._core = core
 
     async def announce(self, topic: str, name: str, state: str = "", *, ttl_s: float = 10.0) -> None:
-        """Set the state of a named beacon for `ttl_s` seconds (0.001 to 60).
+        """Publish short-lived state, such as presence, under a topic for `ttl_s` seconds (0.001 to 60).
 
         Raises InvalidInput, TooLarge (a text is longer than 256 bytes), LimitReached.
         """
         await self._core.ask(ANNOUNCE, Announce(topic, name, state, round(ttl_s * 1000)))
 
     async def list(self, topic: str) -> Sequence[Beacon]:
-        """List a topic's beacons by name, from one member's local view. Raises InvalidInput."""
+        """List a topic's beacons (short-lived states) by name, as one member sees them.
+
+        Raises InvalidInput.
+        """
         return (await self._core.ask(LIST, ListTopic(topic))).items
 
 

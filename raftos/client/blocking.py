@@ -73,7 +73,8 @@ class Background:
             return result_of(future)
         finally:
             unlock(future)
-            future.cancel()  # Matters only if the wait was interrupted, as by Ctrl-C.
+            # Cancel the coroutine if the wait was interrupted, as by Ctrl-C; otherwise it is already done.
+            future.cancel()
 
     def start(self, work: Work[Value]) -> Future[Value]:
         """Schedule the coroutine. Raises InvalidInput if the loop is stopped or this is the loop's thread."""
@@ -97,9 +98,10 @@ class _Worker:
 
     def _forked(self) -> None:
         loop, self._loop, self._thread = self._loop, None, None
-        self._lock = threading.Lock()  # Another thread of the parent may have held it.
+        # Replace the lock: another thread of the parent may have held it at the time of the fork.
+        self._lock = threading.Lock()
         if loop is not None:
-            # Without /proc the inherited descriptors stay open, which is harmless here.
+            # Without /proc, the descriptors inherited from the parent cannot be closed, which is harmless.
             with suppress(OSError):
                 # uvloop has no public accessor for its epoll descriptor.
                 at_fork.let_go(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
@@ -167,7 +169,7 @@ def blocking(
 def blocking_handle(
     verb: Callable[Concatenate[Any, Params], Work[Value]], wrap: Callable[[Background, Value], Handle]
 ) -> Callable[Concatenate[Blocking, Params], Handle]:
-    """Like `blocking`, for a result that has asynchronous methods itself."""
+    """Wrap an async method as a blocking one, and give its result a blocking interface with `wrap`."""
 
     @functools.wraps(verb)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Handle:

@@ -73,7 +73,7 @@ Heard: TypeAlias = News[Message]
 
 
 class _RoomBookmark(Bookmark, frozen=True):
-    """A bookmark whose `position` is a message's sequence number, not a revision."""
+    """A progress marker in a room's stream; `position` is a message's sequence number, not a revision."""
 
     cluster_revision: int
 
@@ -279,7 +279,7 @@ class RoomSource:
         self._changed: set[int] = set()
         """Sequences of messages that were edited or redacted and must be read again."""
         self._markers: list[Bookmark | Interruption] = []
-        """Bookmarks and interruptions, held back until all earlier messages are delivered."""
+        """Progress bookmarks and disconnect notices, held back until all earlier messages are delivered."""
         self._failing_since_s: float | None = None
         self._events = self._follow()
 
@@ -324,9 +324,10 @@ class RoomSource:
         return EventSource(self._core, subscription, lambda event: event)
 
     def _on_event(self, item: Event | Bookmark | Interruption) -> None:
-        """Record the read that an event calls for, or queue a bookmark or interruption."""
+        """Note which messages an event requires reading, or queue a bookmark or disconnect notice."""
         if not self._began and not isinstance(item, Interruption):
-            # Every later post produces an event, so one read now covers all earlier posts.
+            # The event stream is now connected and reports every later post, so one history read covers all
+            # earlier posts.
             self._began = self._behind = True
         if isinstance(item, Bookmark | Interruption):
             self._markers.append(item)
@@ -378,7 +379,7 @@ class RoomSource:
         return [message for page in pages for message in page.items]
 
     def _on_read_error(self, error: RaftosError) -> list[Heard]:
-        """Raise a read error if it is final; otherwise return an interruption, and the next step retries."""
+        """Raise a non-retryable read error; otherwise return an `Interruption`, and retry later."""
         now_s = time.monotonic()
         self._failing_since_s = self._failing_since_s or now_s
         if (

@@ -61,7 +61,7 @@ class Context(msgspec.Struct, frozen=True):
     members: tuple[str, ...] = ()
 
     def following(self, answering: str, members: Sequence[str]) -> Context:
-        """Return a copy with the endpoints of the current `members`, with `answering` first."""
+        """Return a copy of this context with the endpoints of `members`, the `answering` one first."""
         kept = (each for each in self.endpoints if each in members or each not in self.members)
         endpoints = dict.fromkeys((answering, *kept, *members))
         return msgspec.structs.replace(self, endpoints=tuple(endpoints), members=tuple(members))

@@ -33,7 +33,9 @@ Value = TypeVar("Value")
 
 
 _inherited: list[object] = []
-"""In a forked child, keeps the parent's connections referenced: closing them would disturb its loop."""
+"""The parent's connections, kept referenced in a forked child: closing them would disturb the parent's event
+loop.
+"""
 
 
 class Closable(Protocol):
@@ -101,7 +103,10 @@ class Core:
         return _decode_response(response.body, decode, attempts)
 
     async def new_request_id(self) -> bytes:
-        """A request id from cluster time, for a write that is not a command. Raises RaftosError."""
+        """Return a request id for a write that is sent outside the command batcher.
+
+        The id is stamped with freshly read cluster time. Raises RaftosError.
+        """
         self._enter()
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=False)
         await self._with_failover(self._pool.synchronize, attempts)

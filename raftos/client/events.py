@@ -193,7 +193,8 @@ class EventSource(Generic[Value]):
             self._disconnect()
 
     def __del__(self) -> None:
-        # The stream was abandoned, as by a `break`. This may run on a thread other than the loop's.
+        # The caller stopped iterating without closing the stream, as with `break`. This may run on a thread
+        # other than the event loop's.
         if self._stream is not None:
             self._stream.abort_threadsafe()
 
@@ -231,7 +232,7 @@ class EventSource(Generic[Value]):
         updates: list[News[Value]] = []
         for item in items:
             if isinstance(item, Bookmark):
-                # With `stale`, this member may lag behind the previous one.
+                # Never move the position back: with `stale`, the new member may lag behind the previous one.
                 position = max(position, item.position)
                 self._bookmark = item
                 updates.append(msgspec.structs.replace(item, position=position))

@@ -42,15 +42,18 @@ class _AcceptsRevision(msgspec.StructMeta):
 
 
 class Bookmark(msgspec.Struct, frozen=True, metaclass=_AcceptsRevision):
-    """All items up to `position` were delivered. `member` was last known to be current `age_ms` earlier."""
+    """A progress marker in a stream: all items up to `position` were delivered.
 
-    position: int = msgspec.field(name="revision")  # The field's name in the event stream.
+    `member`, which serves the stream, was last known to be up to date `age_ms` earlier.
+    """
+
+    position: int = msgspec.field(name="revision")  # The event stream calls this field `revision`.
     member: str
     age_ms: int
 
     @property
     def revision(self) -> int:
-        """The cluster's revision. It equals `position`, except when following a room."""
+        """The cluster's revision. It equals `position`, except when following a chat room."""
         return self.position
 
 
@@ -65,7 +68,7 @@ News: TypeAlias = Value | Bookmark | Interruption
 
 
 class Source(Protocol[Value]):
-    """A producer of updates for a follower. Cancelling a step loses nothing."""
+    """A producer of a stream's updates, read with `step`. Cancelling a step loses no update."""
 
     @property
     def connected(self) -> bool:
@@ -81,12 +84,12 @@ class Source(Protocol[Value]):
         """Set a deadline for connecting: `step` raises if that takes more than `limit_s` seconds."""
 
     async def step(self) -> Sequence[News[Value]]:
-        """Connect or read once, and return the resulting items, often none. Raises only final errors."""
+        """Connect or read once; return the resulting items, often none. Raises only non-retryable errors."""
 
     async def aclose(self) -> None: ...
 
     def place(self, value: Value) -> int:
-        """Return the position after this item. Items of one group, such as a revision, share it."""
+        """Return the stream position after `value`. Events of the same revision share a position."""
 
 
 class Arrivals(Generic[Value]):
@@ -99,7 +102,7 @@ class Arrivals(Generic[Value]):
 
     @property
     def position(self) -> int | None:
-        """The position delivered so far, including any bookmarks at the head of the buffer."""
+        """The stream position up to which items were delivered, advanced by any bookmarks next in line."""
         position = self._position
         for item in self._waiting:
             if not isinstance(item, Bookmark):
@@ -155,7 +158,7 @@ class Followed(Generic[Value]):
         self._inherited = False
 
     def _begin(self) -> None:
-        """Bind the follower to this process on first use. Raises InvalidInput in a child forked later."""
+        """Bind the stream to this process on first use. Raises InvalidInput in a child forked later."""
         if self._inherited:
             raise InvalidInput("this follower belongs to the parent process; open one after the fork")
         if not self._has_begun:
@@ -245,7 +248,7 @@ class AsyncFollowing(Followed[Value]):
         await self.aclose()
 
     async def _next(self) -> Sequence[News[Value]]:
-        """Wait for at least one item; return none only when closed. Raises final errors."""
+        """Wait for at least one item; return none only when closed. Raises non-retryable errors."""
         self._begin()
         if self._wait is not None:
             raise InvalidInput("another task is reading this follower; open a follower for each task")
@@ -256,7 +259,7 @@ class AsyncFollowing(Followed[Value]):
                     if news := await self.source.step():
                         return news
         except TimeoutError:
-            pass  # Only `aclose` sets this timeout.
+            pass  # The wait has no deadline, so a timeout means that `aclose` interrupted it.
         finally:
             self._wait = None
         return []
@@ -316,7 +319,7 @@ class Following(Followed[Value]):
         pending = self._pending_read
         try:
             with suppress(CancelledError):
-                pending.exception()  # Waits until it is done.
+                pending.exception()  # Block until the read is done, without raising its error.
             self._pending_read = None
             news = result_of(pending)
         finally:

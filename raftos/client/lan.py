@@ -55,7 +55,10 @@ async def announced(member_id: str, endpoint: str, pin: str) -> AsyncIterator[No
 
 
 async def find(pin: str, within_s: float = LOOK_S) -> str:
-    """Return the first endpoint that is announced with the cluster's `pin`. Raises InvalidInput, NotFound."""
+    """Return the first endpoint announced on the LAN for the CA fingerprint `pin`.
+
+    Raises InvalidInput, NotFound.
+    """
     if not is_installed():
         raise InvalidInput(
             'specify a member, as in `raftos join HOST --token T`; discovery needs `pip install "zeroconf<1"`'

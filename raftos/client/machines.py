@@ -77,7 +77,7 @@ class AsyncMachines:
         *,
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
-        input: AsyncIterable[bytes] | None = None,  # noqa: A002 - as `subprocess` calls it
+        input: AsyncIterable[bytes] | None = None,  # noqa: A002 - named as in `subprocess.run`
     ) -> AsyncGenerator[Execution, None]:
         """Run a command on one node and yield its output in pages; the last has `exit_code`.
 
@@ -102,7 +102,8 @@ class AsyncMachines:
                 after, ended = page.next, page.ended
                 yield page
                 if not ended and writing.done():
-                    writing.result()  # Raise if the input failed, instead of treating that as end of file.
+                    # Re-raise an error from sending stdin, instead of treating it as end of input.
+                    writing.result()
         finally:
             writing.cancel()
             await asyncio.wait([writing])
@@ -128,7 +129,7 @@ class AsyncMachines:
         *,
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
-        input: bytes = b"",  # noqa: A002 - as `subprocess` calls it
+        input: bytes = b"",  # noqa: A002 - named as in `subprocess.run`
     ) -> Ran:
         """Run a command on one node and return its output and exit code."""
 
@@ -147,7 +148,7 @@ class AsyncMachines:
 
 
 class Ran(msgspec.Struct, frozen=True):
-    """A finished command. `exit_code` is 128 + N after signal N, and None if it was lost."""
+    """A finished command. `exit_code` is 128 + N after signal N, and None if the command was lost."""
 
     exit_code: int | None
     stdout: bytes
@@ -156,7 +157,7 @@ class Ran(msgspec.Struct, frozen=True):
 
 
 def absolute_cwd(cwd: str | None) -> str | None:
-    """Resolve a working directory here; a node would resolve it against its own state directory."""
+    """Make `cwd` absolute on the client; a node would resolve it against its own state directory."""
     if cwd and IS_WINDOWS:
         if not cwd.startswith("/"):
             raise InvalidInput(f"the working directory {cwd!r} must be an absolute path on the Linux node")

@@ -55,7 +55,7 @@ class AsyncMembers:
 
     async def add(
         self,
-        id: str,  # noqa: A002 - the API's name for it
+        id: str,  # noqa: A002 - matches the API's field name
         name: str,
         *,
         peer_address: str,

@@ -20,7 +20,7 @@ def endpoints() -> list[str]:
     """Return the endpoints of the local member and of `RAFTOS_SEEDS`, in that order. Raises StartupError."""
     if not (listed := os.environ.get("RAFTOS_SEEDS")):
         return []
-    listen = with_port(os.environ.get("RAFTOS_LISTEN") or "0.0.0.0", API_PORT)  # noqa: S104 - compared below
+    listen = with_port(os.environ.get("RAFTOS_LISTEN") or "0.0.0.0", API_PORT)  # noqa: S104 - nothing is bound
     host, port = split_address(listen)
     own = [f"127.0.0.1:{port}" if host in EVERYWHERE else listen] if os.environ.get(SECRET_FILE) else []
     seeds = [with_port(each.strip(), port) for each in listed.split(",") if each.strip()]
@@ -36,7 +36,8 @@ def credential(*, tls: bool) -> tuple[str, str]:
         raise InvalidInput(f"cannot read the cluster's secret in {file} ({SECRET_FILE}): {error}") from error
     if not tls:
         return str(administrator(secret, PLAIN)), ""
-    from raftos.security.certificates import Authority  # Slow to import.
+    # Imported lazily, because the certificate library is slow to load.
+    from raftos.security.certificates import Authority
 
     authority = Authority(secret).pem
     return str(administrator(secret, pin_of(authority))), authority

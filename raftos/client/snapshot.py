@@ -80,7 +80,9 @@ class AsyncSnapshot:
                     source.reject(error)
             if check is not None:
                 await asyncio.to_thread(check, part_of(target))
-            put_in_place(opened, target)  # Not on a thread, which could rename the file after cancellation.
+            # Rename on the event loop: a worker thread could still rename the file after the save was
+            # cancelled.
+            put_in_place(opened, target)
         await asyncio.to_thread(sync_folder, target)
         return saved
 
@@ -101,7 +103,8 @@ class SnapshotSource:
         last: RaftosError | None = None
         failed: set[str] = set()
         for _ in range(len(pool) + 1):
-            # Makes a responsive member the preferred one, so that no download waits for a hung member.
+            # Probe first, so that the pool prefers a responsive member and the download does not wait for a
+            # hung one.
             await self._core.request(Request("GET", "/livez" if self._stale else "/readyz"), bytes)
             known = [pool.pick(), *(pool.rotate() for _ in range(len(pool)))]
             if not (usable := [each for each in known if each.address.url not in self._damaged]):
@@ -124,7 +127,8 @@ class SnapshotSource:
 
 
 def _verify(file: Path) -> None:
-    from raftos.backup.state_copy import verify_snapshot  # Slow to import.
+    # Imported lazily, because the verification code is slow to load.
+    from raftos.backup.state_copy import verify_snapshot
 
     with file.open("rb") as snapshot:
         verify_snapshot(snapshot)

@@ -52,7 +52,9 @@ class Inflow(asyncio.BufferedProtocol):
             async with asyncio.timeout(limit_s):
                 return await self.fill(buffer)
         except TimeoutError:
-            self._target = self._target[: self._at]  # The caller may pass the buffer on.
+            # Stop writing into the unfilled part of the buffer, because the caller may hand the buffer to
+            # other code.
+            self._target = self._target[: self._at]
             self.left_bytes -= self._at
             return self._at
 
@@ -85,12 +87,15 @@ class Inflow(asyncio.BufferedProtocol):
             self._full.result()
         finally:
             if self._full.done():
-                self._full.exception()  # Mark it as retrieved, in case the reader was cancelled.
+                # Mark the exception as retrieved, so that asyncio logs no warning if the reader was
+                # cancelled.
+                self._full.exception()
             self._full = None
-            if not transport.is_closing():  # Also if the reader was cancelled.
+            # Pause reading even after a cancellation, because there is no longer a buffer to receive into.
+            if not transport.is_closing():
                 transport.pause_reading()
 
-    # asyncio callbacks
+    # Callbacks of `asyncio.BufferedProtocol`, which the event loop calls
 
     def get_buffer(self, _sizehint: int) -> memoryview:
         if self._at < len(self._target):

@@ -26,7 +26,7 @@ def write_file(file: Path, content: bytes) -> None:
             opened.flush()
             os.fsync(opened.fileno())
         draft.replace(file)
-    except BaseException:  # Ctrl-C as well.
+    except BaseException:  # Remove the temporary file on any error, including Ctrl-C.
         draft.unlink(missing_ok=True)
         raise
     sync_folder(file.parent)
@@ -50,7 +50,7 @@ def make_folder(folder: Path) -> None:
 
 def sync_folder(folder: Path) -> None:
     """Fsync a directory, to make its created, renamed and removed entries durable. Raises OSError."""
-    if sys.platform == "win32":  # A directory cannot be opened there.
+    if sys.platform == "win32":  # Windows cannot open a directory to sync it.
         return
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

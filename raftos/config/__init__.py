@@ -103,11 +103,15 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     task_user: str | None = None
     """The system user that tasks run as: by default the daemon's user, or `nobody` if that is root."""
     task_uid_base: int = 0
-    """Each principal's tasks run with a uid of their own, from this one up; 0: all run as `task_user`."""
+    """The first uid of the range from which each principal gets its own uid for tasks; 0 runs all tasks as
+    `task_user`.
+    """
     task_home_dir: str | None = None
-    """The directory for the homes of those uids; by default one in `task_dir`."""
+    """The parent of the home directories of the per-principal task uids; by default a directory in
+    `task_dir`.
+    """
     task_accounts: dict[str, str] = {}
-    """Existing system accounts for the tasks of these raftos users."""
+    """Maps a raftos user to the existing system account that runs that user's tasks."""
     task_env: dict[str, str] = {}
     """Default environment variables of tasks, such as a proxy or a package index."""
     task_memory_bytes: int = 0
@@ -171,7 +175,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Restore(msgspec.Struct, frozen=True, kw_only=True):
-    """The backup that empty seeds bootstrap their cluster from."""
+    """The backup from which seed members without data bootstrap their cluster."""
 
     target: str
     backup_id: str | None = None
@@ -253,7 +257,7 @@ class TaskDirectories(NamedTuple):
 
 def task_directories(config: Config | AgentConfig) -> TaskDirectories:
     """The directories for tasks that run as other users, who cannot enter the data directory."""
-    shared = Path(config.task_dir or "/var/tmp").absolute()  # noqa: S108 - their owner is checked before use
+    shared = Path(config.task_dir or "/var/tmp").absolute()  # noqa: S108 - ownership is checked before use
     work = shared / f"raftos-{config.member_id}"
     return TaskDirectories(work, Path(config.task_home_dir or f"{work}-home"))
 

@@ -20,9 +20,10 @@ _SET = "REPLACE INTO tallies VALUES (?, ?, ?, ?)"
 def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
     """Assign the state in a closed file to a new cluster, atomically and durably. Raises StartupError.
 
-    The result depends on neither place nor time, so members that each do this alone hold equal states. The
-    new cluster's first entry does the rest (`recovery.py`); the level keeps out versions that would skip it.
-    With `paused`, no task, trigger or service starts.
+    The result is deterministic, so members that each do this independently hold equal states. The new
+    cluster's first log entry completes the recovery (`recovery.py`); the feature level is raised so that
+    older versions, which would skip that step, cannot open the state. With `paused`, no task, trigger or
+    service starts.
     """
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", uri=True)) as db:

@@ -103,7 +103,10 @@ class CommandTable:
 
 
 class ApplyBatch:
-    """The entries of one call of `Machine.apply`. A guarded batch takes no `rows`."""
+    """Applies the log entries of one call of `Machine.apply`.
+
+    With `guarded`, each command runs in a savepoint, and `rows`, the buffer of deferred writes, must be None.
+    """
 
     def __init__(
         self,
@@ -122,7 +125,9 @@ class ApplyBatch:
         self._commands = commands
         self._apply = commands.apply
         self._precheck: Callable[[Command, int], Rejected | None] | None = None
-        """The additional rejections of the release that wrote the current entry."""
+        """Extra validation for an entry of an older release, so that replay rejects the same commands as that
+        release did.
+        """
         self._grows = commands.grows
         self._decode = commands.decode
         self._dedup = memory
@@ -148,7 +153,7 @@ class ApplyBatch:
         )
 
     def entry(self, index: int, payload: bytes) -> list[bytes]:
-        """Apply the entry at `index`, the next one; returns one encoded result for each request."""
+        """Apply the next log entry, at `index`; return one encoded result for each request."""
         self._index = index
         encoded_results: list[bytes] = []
         if payload:
@@ -263,7 +268,10 @@ class ApplyBatch:
         return self._reject(result)
 
     def _reject(self, rejected: Rejected) -> bytes:
-        """Encode a rejection, in its released wording while the state hash covers the text."""
+        """Encode a rejection.
+
+        Below ERROR_CODES_SINCE the state hash covers the message, so the wording of older releases is used.
+        """
         if self._context.counts[CLUSTER_LEVEL] < ERROR_CODES_SINCE:
             rejected = Rejected(rejected.code, released_text(rejected.message))
         return encode_result(rejected)
@@ -308,7 +316,10 @@ class ApplyBatch:
         )
 
     def _update_hash(self, ids: bytes, encoded_results: list[bytes], body: bytes) -> None:
-        """Update the state hash. It covers ids and checksums; hashing whole commands costs 6 % more."""
+        """Add an entry to the state hash.
+
+        Request ids and checksums stand in for the commands, because hashing those whole is 6 % slower.
+        """
         context = self._context
         if context.counts[CLUSTER_LEVEL] >= ERROR_CODES_SINCE:
             encoded_results = [

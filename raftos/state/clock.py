@@ -60,7 +60,7 @@ def note(db: sqlite3.Connection, counts: MutableMapping[str, int], time_ms: int,
 def wall_of(time_ms: str) -> str:
     """Return SQL that converts the SQL expression `time_ms` from cluster time to wall-clock time."""
     return (
-        # Contains no user input
+        # The interpolated SQL contains no user input.
         f"{time_ms} + (SELECT ahead_ms FROM clock WHERE from_ms <= {time_ms} "  # noqa: S608
         "ORDER BY from_ms DESC LIMIT 1)"
     )

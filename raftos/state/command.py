@@ -26,7 +26,7 @@ from raftos.levels import FIRST_LEVEL
 ENTRY_VERSION = 1
 REQUEST_ID_BYTES = 16
 MAX_ROWS = 1_000
-"""The most rows one command touches, and the most items one query returns."""
+"""The maximum number of rows that one command touches, and of items that one query returns."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _OK_PREFIX = b"\x81\xa2ok"
@@ -54,7 +54,10 @@ class Command(msgspec.Struct, frozen=True, gc=False, tag_field="type", forbid_un
         """Check the fields against their limits. Raises InvalidInput, TooLarge."""
 
     def value_level(self) -> int:
-        """Return the feature level that the field values require. Override it if a level adds values."""
+        """Return the feature level that this command's field values require.
+
+        Override it if a later level allows new values.
+        """
         return FIRST_LEVEL
 
 
@@ -64,7 +67,7 @@ class Query(msgspec.Struct, frozen=True, tag_field="type", forbid_unknown_fields
     point: ClassVar[bool] = False
     """Whether the query reads one row by key; it then runs on the event loop instead of a thread."""
     min_level: ClassVar[int] = FIRST_LEVEL
-    """The feature level whose tables it reads; rejected as `not_enabled` below it."""
+    """The feature level that created the query's tables; below it the query is rejected as `not_enabled`."""
 
     def validate(self) -> None:
         """Check the fields against their limits. Raises InvalidInput, TooLarge."""

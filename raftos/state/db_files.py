@@ -34,7 +34,7 @@ _SIDECAR_SUFFIXES = ("-wal", "-shm", "-journal")
 
 
 class Place:
-    """The path of the current database. The machine updates it, and readers on any thread follow it."""
+    """The path of the current database. The state machine updates it; readers on any thread follow it."""
 
     def __init__(self, folder: Path, path: Path) -> None:
         self.folder = folder
@@ -43,7 +43,10 @@ class Place:
         """The first corruption that any connection has found in the current file."""
 
     def note_damage(self, path: Path | None, reason: object) -> None:
-        """Record corruption in `path`, unless that file has been replaced and so has lost its WAL."""
+        """Record corruption found in `path`, if it is still the current database.
+
+        A replaced database has lost its WAL, so it can look corrupt to a reader that still has it open.
+        """
         if path == self.path and self.damage is None:
             self.damage = f"{self.path.name} is damaged ({reason})"
 

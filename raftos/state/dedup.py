@@ -85,14 +85,16 @@ def join_results(results: Sequence[bytes]) -> bytes:
 
 
 class DedupTable:
-    """The recent request ids of one machine. Not thread-safe; belongs to the writer."""
+    """The state machine's recent request ids and results. Not thread-safe: use on the apply thread."""
 
     def __init__(self, db: sqlite3.Connection, horizon_ms: int, max_requests: int = MAX_REQUESTS) -> None:
         self._db = db
         self._max_requests = max_requests
         self.horizon_ms = horizon_ms
         self.known: dict[bytes, int] = {}
-        """Maps a request id to the anchor of its row. Evicted ids stay until the transaction commits."""
+        """Maps a request id to the range of 16 log indexes that contains its row. Evicted ids stay until the
+        transaction commits.
+        """
         self._added: list[dict[bytes, int]] = []
         self._evicted: list[bytes] = []
         for index, ids in db.execute("SELECT log_index, ids FROM requests ORDER BY log_index"):
@@ -104,7 +106,10 @@ class DedupTable:
         return self._count
 
     def window(self, time_ms: int) -> tuple[bytes, bytes]:
-        """Advance the horizon; return the lowest and highest acceptable request id, compared as bytes."""
+        """Advance the expiry cutoff for request ids; return the lowest and highest acceptable id.
+
+        Ids start with their creation time, so they are compared as bytes.
+        """
         self.horizon_ms = max(self.horizon_ms, time_ms - REJECT_AFTER_MS)
         lowest = self.horizon_ms.to_bytes(6, "big")
         highest = (time_ms + AHEAD_MS).to_bytes(6, "big") + b"\xff" * (REQUEST_ID_BYTES - 6)
@@ -166,7 +171,7 @@ class DedupTable:
             self._evict(time_ms)
 
     def _evict(self, time_ms: int) -> None:
-        # Evict to slightly below the limit, so that the next entries need no sweep.
+        # Evict to slightly below the limit, so that the next log entries need not evict again.
         over_limit = self._count > self._max_requests
         target_count = self._max_requests - self._max_requests // 256 if over_limit else self._count
         last = None

@@ -38,7 +38,7 @@ from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies
 
 
 class Context:
-    """The environment of an apply function: cluster time, revision, tallies and emitted events."""
+    """What a command's apply function can use: cluster time, revision, counters and emitted events."""
 
     __slots__ = ("_db", "contents", "counts", "events", "most", "noted", "revision", "run", "time_ms")
 
@@ -63,9 +63,11 @@ class Context:
         a statement to Python. The apply function that uses it must remove the values from this list.
         """
         self.counts = tallies.values
-        """The machine's tallies, which apply functions read and update: `context.counts["kv.keys"] += 1`."""
+        """The replicated counters, which apply functions read and update: `context.counts["kv.keys"] +=
+        1`.
+        """
         self.most = tallies.most
-        """The limit of each tally; only the quota domain changes it."""
+        """The limit (quota) of each replicated counter; only the quota commands change it."""
         self.events: list[tuple[int, Event]] = []
         self.contents = contents
         """The content of each event, such as the new value, if a watcher wants contents. Never stored."""
@@ -78,7 +80,9 @@ class Context:
     def enable(self, level: int) -> None:
         """Raise the feature level and run its migrations. Raises CannotApply for an unknown level."""
         if why := levels.unknown(level):
-            raise CannotApply(why)  # Not a rejection: the other members enable the level at this index.
+            # Stop applying instead of rejecting the command: newer members enable the level at this log
+            # index, so a rejection would make this member's state diverge.
+            raise CannotApply(why)
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
 
@@ -94,7 +98,7 @@ class Context:
 
 
 def deposed(term: int, context: Context) -> Rejected | None:
-    """Return a rejection if a leader of a later term than `term` has claimed planning; else None."""
+    """Reject a scheduling command from `term` if a leader of a later term has taken over; else None."""
     latest = context.counts[LEADING_TERM]
     if term >= latest:
         return None
@@ -130,45 +134,57 @@ def rejecting(apply: Apply) -> Apply:
 
 @dataclass(frozen=True, kw_only=True)
 class Domain:
-    """The declaration of a domain: its tables, commands, queries, events and checks."""
+    """A domain, one feature of the state machine: its tables, commands, queries, events and checks."""
 
     name: str
     """The prefix of the domain's tags, and the name of its package."""
     schema: str
     """SQL statements that create what is missing (`IF NOT EXISTS`). Frozen: changes are migrations."""
     since: int = levels.FIRST_LEVEL
-    """The level whose migration creates its tables; below it `due`, `check` and `kept_bytes` are skipped."""
+    """The feature level that creates the domain's tables; below it `due`, `check` and `kept_bytes` are
+    skipped.
+    """
     commands: Mapping[type[Command], Apply]
     queries: Mapping[type[Query], Ask]
     """The function for each query: one SELECT, so it sees one state. Raises NotFound or InvalidInput."""
     answers: Answers
     """The response type of each command (its `Ok.value`) and of each query."""
     buffered: Mapping[Apply, BufferedApply] = field(default_factory=dict)
-    """Fast paths for apply functions. Each has exactly the same effect, or does nothing and returns None."""
+    """Maps an apply function to a faster variant that buffers its writes. The variant has exactly the same
+    effect, or does nothing and returns None.
+    """
     events: Sequence[type[Event]] = ()
     contents: Mapping[type[Event], ContentOf] = field(default_factory=dict)
     """For each event type with content, a function that reads the content later, given the event's fields and
     revision. The function returns None if the content has been replaced since.
     """
     tallies: Mapping[str, Tally] = field(default_factory=dict)
-    """The tallies that the domain maintains in `context.counts`, by name."""
+    """The replicated counters that the domain maintains in `context.counts`, by name."""
     kept_bytes: Callable[[sqlite3.Connection], int] | None = None
-    """Recomputes the domain's share of the tally `state.bytes` from its tables; for checks only."""
+    """Recomputes the domain's share of the counter `state.bytes` from its tables; for consistency checks
+    only.
+    """
     grows: Mapping[type[Command], Callable[[Any], bool]] = field(default_factory=dict)
-    """For each command type that may store data, whether a given command does; a full state rejects it."""
+    """For each command type that may store data, a test of whether a given command does. Such commands are
+    rejected once the state has reached its size quota.
+    """
     due: Due | None = None
-    """`due(db, now_ms)` returns the commands to propose as time passes, such as expiries. It only reads, and
-    each command names the version that it saw.
+    """`due(db, now_ms)` returns the commands to propose as time passes, such as expiries. It only reads; each
+    command carries the version of the row that it was computed from, so that a stale one can be detected.
     """
     upgrades: Mapping[int, str] = field(default_factory=dict)
-    """For domains defined outside raftos: by format below 10, the SQL that leads to the next one."""
+    """For third-party domains: maps each state format below 10 to the SQL that upgrades it to the next
+    format.
+    """
     check: Callable[[sqlite3.Connection], Iterable[str]]
     """Checks the domain's tables, and yields a message for each violated invariant."""
     validate: Mapping[type[Command | Query], Callable[[Any], None]] = field(default_factory=dict)
-    """Validators as the first release declared them; each becomes the `validate` method of its class."""
+    """Validators by command or query type, kept for compatibility with the first release; each becomes the
+    `validate` method of its class.
+    """
 
     def __post_init__(self) -> None:
-        """Accept the first release's forms: separate validators, and a plain limit for each tally."""
+        """Convert first-release declarations: separate validators, and counters given as a plain limit."""
         for kind, validator in self.validate.items():
             kind.validate = lambda request, run=validator: run(request)  # type: ignore[method-assign]
         declared: Mapping[str, Tally | int] = self.tallies

@@ -45,7 +45,7 @@ _OLD = """
 """
 _DELETE = "DELETE FROM events WHERE last_revision <= ?"
 _AFTER = (
-    # Contains no user input
+    # The interpolated SQL contains no user input.
     f"SELECT last_revision, time_ms, body, {wall_of('time_ms')} FROM events "  # noqa: S608
     "WHERE last_revision > ? ORDER BY last_revision"
 )
@@ -66,7 +66,7 @@ class EventBatch(NamedTuple):
 
     last_revision: int
     time_ms: int
-    """Cluster time."""
+    """The cluster time of the log entry, in milliseconds."""
     body: bytes
     """A msgpack array of `[revision, event]`."""
     wall_ms: int

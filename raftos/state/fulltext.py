@@ -33,11 +33,12 @@ NEWEST_TEXTS = 2_000
 """The number of newest texts that a prefix search scans before it uses the index."""
 MAX_TAIL = 10_000
 MAX_TAIL_CHARACTERS = 4 * 1024 * 1024
-"""The maximum amount of unindexed text that a search scans. Only a flood of writes exceeds it."""
+"""The maximum amount of unindexed text that a search scans. Only a burst of writes exceeds it."""
 BATCH_TEXTS = 100
 
 _TOKENS = "columnsize = 0, tokenize = 'unicode61 remove_diacritics 2'"
-# FTS5's default merge settings cost 20 % more work per text, to speed up searches that are already fast.
+# Override FTS5's default merge settings, which take 20 % more work per text to speed up searches that are
+# already fast.
 _SCHEMA = """
 CREATE VIEW IF NOT EXISTS {name}_texts AS SELECT id, part, text FROM ({texts})
     WHERE id <= (SELECT value FROM tallies WHERE name = '{tally}');
@@ -54,9 +55,9 @@ _TALLY = "SELECT value FROM tallies WHERE name = ?"
 class FullText:
     """The FTS5 index `name` over `texts`, a SELECT of the columns `id`, `part`, `place` and `text`.
 
-    Within a part, `place` grows with `id`, and SQLite must have an index on `(part, place)`. The tally named
-    `tally` holds the id up to which all texts are indexed. The SQL is built from names that the domain chose,
-    never from user input.
+    `part` is a partition, such as a chat room, and `place` is the text's position in it, which grows with
+    `id`. SQLite must have an index on `(part, place)`. The replicated counter named `tally` holds the id up
+    to which all texts are indexed. The SQL is built from names that the domain chose, never from user input.
     """
 
     def __init__(self, name: str, texts: str, tally: str) -> None:
@@ -96,7 +97,7 @@ class FullText:
             _flush(context)
 
     def advance(self, db: sqlite3.Connection, context: Context, through: int) -> bool:
-        """Index the next step of texts, up to the id `through`. Returns False if there are none."""
+        """Index the next batch of texts, up to the id `through`. Returns False if there are none."""
         after = context.counts[self.tally]
         last = self._step(db, after, through)
         if last is None:
@@ -107,7 +108,7 @@ class FullText:
         return True
 
     def steps(self, db: sqlite3.Connection) -> Iterator[tuple[int, int]]:
-        """Yield the next indexing steps, each as the id range `(after, through)`."""
+        """Yield the next batches of texts to index, each as the id range `(after, through)`."""
         (after,) = db.execute(_TALLY, (self.tally,)).fetchone()
         for _ in range(MAX_STEPS):
             through = self._step(db, after, 2**62)
@@ -121,14 +122,15 @@ class FullText:
         query = parse_search(text, part)
         found = self._scan_newest(db, query, part if isinstance(part, int) else None, limit)
         if len(found) < limit:
-            # A text that was indexed after the tail was scanned is found twice; the set removes duplicates.
+            # A text that was indexed after the scan of unindexed texts is found twice; the set removes
+            # duplicates.
             found.update(at for (at,) in db.execute(self._find, (query.expression, limit)))
         return sorted(found, reverse=True)[:limit]
 
     def _scan_newest(
         self, db: sqlite3.Connection, query: SearchQuery, part: int | None, limit: int
     ) -> set[int]:
-        """Return the ids that match in the unindexed tail and, for a prefix, in the newest texts."""
+        """Scan the unindexed texts and, for a prefix search, the newest ones; return the matching ids."""
         rows = db.execute(self._newest) if part is None else db.execute(self._newest_of_part, (part,))
         (indexed,) = db.execute(_TALLY, (self.tally,)).fetchone()
         found: set[int] = set()

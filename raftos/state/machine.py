@@ -51,7 +51,7 @@ Seen = TypeVar("Seen")
 
 
 class _ViewRequest(NamedTuple):
-    """A pending request for a view of the state at a log index."""
+    """A pending request for a read-only view of the state as of a given log index."""
 
     at_index: int
     receive: Callable[[Viewed], None]
@@ -91,14 +91,18 @@ class Machine:
         self._long_reads = LongReads()
         self._view_request: _ViewRequest | None = None
         self._held_results: list[list[bytes]] = []
-        """Results of the entries before a requested view, held until the rest of the call can be applied."""
+        """Results of the entries that `apply` ran before it paused to open a requested read view; retained so
+        that a retry of the call does not apply them twice.
+        """
         self.pause_reason: str | None = None
         """If set, `apply` raises CannotApply with this message."""
         self._lock_wanted = threading.Event()
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
         self._disk_lock = threading.Lock()
-        """Serializes syncs: one that overlaps a failing sync could report success although data was lost."""
+        """Serializes fsyncs: one that overlaps a failing fsync could report success although data was
+        lost.
+        """
         self._listeners: list[Callable[[Sequence[EventBatch]], None]] = []
         self._replaced_listeners: list[Callable[[], None]] = []
         self.tells_contents = False
@@ -106,7 +110,9 @@ class Machine:
         self.write_behind = False
         """Whether `apply` leaves the commit to `save`, which the owner then calls regularly."""
         self.faults = 0
-        """Commands that ended `Failed` since this process opened the state; above 0 health is red."""
+        """The number of commands that hit a bug (`Failed`) since this process opened the state; any makes the
+        health status red.
+        """
         self._db = storage.open_state(path, cluster_id, self._schema, self._upgrades)
         self._place = Place(path, current_file(path))
         self.space = SpaceMeter(self._place)
@@ -172,12 +178,12 @@ class Machine:
 
     @property
     def tallies(self) -> Mapping[str, int]:
-        """The value of each tally (`state/tally.py`), as of the last applied entry."""
+        """The value of each replicated counter (`state/tally.py`), as of the last applied entry."""
         return self._writer.tallies.values
 
     @property
     def limits(self) -> Mapping[str, int]:
-        """The limit of each tally."""
+        """The limit (quota) of each replicated counter."""
         return self._writer.tallies.most
 
     @property
@@ -187,7 +193,10 @@ class Machine:
 
     @property
     def stamps(self) -> Sequence[Stamp]:
-        """Recent `(index, state_hash)` pairs: one from startup, then those that every member records."""
+        """Recent `(index, state_hash)` pairs, for comparing members' states.
+
+        One is recorded at startup, the others at fixed log indexes that are the same on every member.
+        """
         return tuple(self._stamps)
 
     @property
@@ -320,8 +329,8 @@ class Machine:
         """Move the write-ahead log into the database file; call it on a thread. Raises CannotApply."""
         with self._disk_lock:
             path = self._place.path
-            # After a failed sync the WAL may be incomplete on disk; a power cut would then tear the
-            # checkpoint.
+            # After a failed fsync the WAL may be incomplete on disk, so a power failure during a checkpoint
+            # could corrupt the database.
             self._raise_if_sync_failed()
             try:
                 storage.checkpoint(
@@ -421,7 +430,10 @@ class Machine:
             listener()
 
     def replace_by_copy(self, copy: Path) -> None:
-        """Switch to a synced copy of the applied state. Fails as `replace` does; see `sync_trouble`."""
+        """Switch to `copy`, a synced copy of this member's applied state.
+
+        Errors are those of `replace`; see also `sync_trouble`.
+        """
         stamps, found = self._stamps, snapshot.require_usable(copy, self._cluster_id, self.applied_index - 1)
         try:
             self._switch_to(copy, found)
@@ -437,7 +449,9 @@ class Machine:
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
             self._load(path)
-        except BaseException:  # Either file may now be current, so the machine must not be used again.
+        # After a failed switch either the old or the new database may be current, so this object must not be
+        # used again.
+        except BaseException:
             old.close()
             self._db.close()
             raise
@@ -447,7 +461,7 @@ class Machine:
             remove(old_path)
 
     def tables(self) -> list[str]:
-        """Return the table names that `damage` accepts. Call both on a thread."""
+        """Return the names of the tables that `damage` can check. Call both methods on a worker thread."""
         return self._inspect_file(storage.tables)
 
     def damage(self, table: str, *others: str) -> str | None:

@@ -29,7 +29,9 @@ Seen = TypeVar("Seen")
 
 STEPS_PER_TICK = 10_000
 MAX_TICKS = 1_000
-"""The budget of one query, in ticks: ten million SQLite steps, or about one second."""
+"""The work limit of one query, in calls of SQLite's progress handler: ten million steps, or about one
+second.
+"""
 
 
 class Reader:
@@ -72,9 +74,10 @@ class Reader:
 
     @contextmanager
     def together(self) -> Iterator[None]:
-        """Run the enclosed queries in one read transaction, which halves the cost of each."""
+        """Run the enclosed queries in one read transaction, which halves the time that each takes."""
         begun = None
-        with suppress(sqlite3.Error, NotReady):  # If this fails, each query reports its own error.
+        # If the shared transaction cannot begin, each query reports its own error.
+        with suppress(sqlite3.Error, NotReady):
             self._reopen_if_replaced()
             if not self._db.in_transaction:
                 begun = self._db.execute("BEGIN").connection
@@ -121,7 +124,7 @@ class Reader:
     def at_once(self, read: Callable[[sqlite3.Connection], Seen]) -> tuple[int, Seen]:
         """Call `read` in one read transaction; return the state's revision and the result. Raises NotReady.
 
-        For internal use only, because no step budget applies.
+        For internal use only, because the work of `read` is not limited as that of a query is.
         """
         self._ticks = -sys.maxsize
         try:
@@ -179,7 +182,7 @@ class Reader:
 
 
 class LocalReader(Reader):
-    """Reads on the writer's connection, between apply batches. Only scanning queries have a step budget."""
+    """Reads on the writer's connection, between apply batches. Lookups by key have no work limit."""
 
     def __init__(
         self, place: Place, domains: Sequence[Domain], connection: Callable[[], sqlite3.Connection]
@@ -190,8 +193,11 @@ class LocalReader(Reader):
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
         if query.point:
             return super().query(query, guard)
-        db = self._connect()  # This may write, and the budget must never interrupt a write.
-        with suppress(sqlite3.Error):  # On a closed connection, the query reports the error.
+        # Get the connection before the work limit is installed: getting it may write, and a write must never
+        # be interrupted.
+        db = self._connect()
+        # If the connection is closed, ignore the error here; the query itself reports it.
+        with suppress(sqlite3.Error):
             db.set_progress_handler(self._tick, STEPS_PER_TICK)
         try:
             return super().query(query, guard)
@@ -209,4 +215,4 @@ class LocalReader(Reader):
         self._db, self._path = self._connect(), self._place.path
 
     def close(self) -> None:
-        """Do nothing: the machine owns the connection."""
+        """Do nothing: the state machine owns the connection."""

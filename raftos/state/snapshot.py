@@ -82,7 +82,8 @@ def copy_state(source: Path, target: Path) -> Copied:
             size_bytes, unused_bytes = page_usage(state)
             require_room(target.parent, size_bytes - unused_bytes)
             _require_intact(state)
-            state.execute("PRAGMA query_only = OFF")  # The source stays read-only.
+            # Allow `VACUUM INTO` to write the copy; the source database is still opened read-only.
+            state.execute("PRAGMA query_only = OFF")
             state.execute("PRAGMA synchronous = OFF")
             state.execute("VACUUM INTO ?", (str(target.resolve()),))
         return copied(target)
@@ -105,7 +106,8 @@ def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_has
         sync_folder(folder)
         sync_folder(folder.parent)
         with closing(_connect_closed(path)) as db:
-            _require_intact(db)  # Versions before 0.4.0 wrote snapshots of damaged states.
+            # Check integrity, because versions before 0.4.0 could take a snapshot of a corrupt database.
+            _require_intact(db)
         _require_position(copied(path), index, state_hash)
     except (sqlite3.Error, OSError) as error:
         db_files.remove(path)
@@ -147,8 +149,10 @@ def _write(path: Path, pieces: Iterable[bytes]) -> None:
 
 
 def require_usable(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
-    """Return the position of a state file that a member is about to use. Raises StartupError if it is
-    unfit.
+    """Return the log position of a state file before a member uses it.
+
+    Raises StartupError if the file belongs to another cluster, is unreadable or unsupported, or is not newer than
+    `newer_than`.
     """
     try:
         found = copied(path)

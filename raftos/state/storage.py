@@ -96,7 +96,8 @@ def is_local_error(error: BaseException) -> bool:
 def is_lost_sync(error: BaseException) -> bool:
     """Whether an error is a failed fsync, after which unwritten pages may look clean."""
     if isinstance(error, OSError):
-        return error.errno not in {errno.EMFILE, errno.ENFILE, errno.ENOMEM}  # these errors come from `open`
+        # These errnos come from `open`, so no fsync was attempted.
+        return error.errno not in {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
     code = getattr(error, "sqlite_errorcode", 0)
     return code in {sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC}
 
@@ -143,7 +144,8 @@ def connect_reader(path: Path) -> sqlite3.Connection:
     try:
         db.execute("PRAGMA query_only = ON")
         db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-    except BaseException:  # The first statement reads the header, which may be damaged.
+    # The first statement reads the database header and fails if it is damaged; close the connection.
+    except BaseException:
         db.close()
         raise
     return db
@@ -162,7 +164,8 @@ def as_startup_errors(path: Path) -> Iterator[None]:
         raise StartupError(
             f"cannot open the state in {path}: {error}; check the disk and its permissions"
         ) from error
-    except (ValueError, TypeError, LookupError) as error:  # A row or schema that no version writes.
+    # These errors mean that the file has a row or schema that no raftos version writes.
+    except (ValueError, TypeError, LookupError) as error:
         raise _damaged(path, error) from error
 
 
@@ -212,7 +215,7 @@ def open_file(
                 "INSERT OR IGNORE INTO machine VALUES (1, ?, ?, 0, 0, 0, 0, zeroblob(16))",
                 (levels.BASE_FORMAT, cluster_id),
             )
-        except BaseException:  # The caller gets no connection to close.
+        except BaseException:  # Close the connection on any error, because the caller never receives it.
             db.close()
             raise
         return db
@@ -260,7 +263,7 @@ def tables(path: Path) -> list[str]:
             rows = db.execute(
                 "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name"
             )
-            # Checking `sqlite_schema` covers the free list
+            # Include `sqlite_schema`, because its integrity check also covers SQLite's list of free pages.
             return [LIST_OF_TABLES, *(name for (name,) in rows)]
     except sqlite3.DatabaseError as error:
         if not is_damage(error):

@@ -61,7 +61,7 @@ class Tally(NamedTuple):
     most: int = UNLIMITED
     """The default limit, which an operator can change."""
     since: int = FIRST_LEVEL
-    """The feature level that introduced the tally."""
+    """The feature level that introduced the counter."""
 
 
 DEFAULTS: Mapping[str, Tally] = {
@@ -84,7 +84,7 @@ def enabled_level(db: sqlite3.Connection) -> int:
 
 
 class Tallies:
-    """The values and limits of a machine's tallies, with their committed state for rollback."""
+    """The values and limits of the replicated counters, with their committed state for rollback."""
 
     def __init__(self, db: sqlite3.Connection, declared: Mapping[str, Tally]) -> None:
         db.executemany(_ADD, sorted((name, *tally) for name, tally in {**DEFAULTS, **declared}.items()))
@@ -95,12 +95,12 @@ class Tallies:
             self.values[name] = value
             self.most[name] = most
         self._saved = self.written = self.copy()
-        """Copies of the tallies as committed (`_saved`) and as written in the open transaction
+        """Copies of the counters as committed (`_saved`) and as written in the open transaction
         (`written`).
         """
 
     def save(self) -> None:
-        """Write the tallies that changed to the open transaction."""
+        """Write the counters that changed to the open transaction."""
         values, most = self.written
         if self.values != values or self.most != most:
             changed = [

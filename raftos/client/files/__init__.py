@@ -144,7 +144,7 @@ class AsyncFiles:
         self._core = core
         self._sender = Sender(core)
 
-    # Contents
+    # Uploading and downloading file contents
 
     async def put(
         self,
@@ -282,7 +282,7 @@ class AsyncFiles:
             return AsyncReading(self._core, path)
         return AsyncWriting(self._core, self._sender, path, expect_version)
 
-    # Folders and paths
+    # Listing, creating, moving and deleting files and folders
 
     async def ls(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Entry]:
         """List a folder's entries by name. Raises NotFound, Conflict (a file)."""
@@ -311,7 +311,8 @@ class AsyncFiles:
                 inner = f"{path.rstrip('/')}/{entry.name}"
                 yield [Found(inner, entry)]
                 if entry.kind == "folder":
-                    with suppress(NotFound, Conflict):  # The folder was deleted or replaced by a file.
+                    # Skip a folder that was deleted or replaced by a file during the listing.
+                    with suppress(NotFound, Conflict):
                         async for deeper in self.tree_pages(inner, stale=stale):
                             yield deeper
 
@@ -419,7 +420,8 @@ class AsyncFiles:
                     moved_bytes += await self._warm_file(found.path)
                     count += 1
                 except NotFound:
-                    if await self.version(found.path):  # Not deleted: the member is too old for this request.
+                    # The file still exists, so NotFound means that the member is too old to support warming.
+                    if await self.version(found.path):
                         raise
         return Warmed(path, count, moved_bytes)
 

@@ -1,8 +1,8 @@
-"""Batches concurrent uploads of small files into bundles, each with one claim and one commit.
+"""Batches concurrent uploads of small files into bundles, which are written together.
 
-A file is sent immediately if no bundle from its queue is in flight. Each bundle costs two log entries, so
-later files wait until their queue holds as many files as are in flight, or ENOUGH. Each file gets its own
-result or error.
+Each bundle needs two log entries: a claim, which registers its chunks, and a commit. A file is sent
+immediately if no bundle from its queue is in flight. To save log entries, later files wait until their queue
+holds as many files as are in flight, or ENOUGH. Each file gets its own result or error.
 
 Clients and members both use this class; their `BundleTransport` commits the commands and stores the chunks.
 """
@@ -34,7 +34,7 @@ from raftos.state.domains.files import (
 FLIGHTS = 4
 ENOUGH = 32
 BUNDLE_BYTES = 3 * 1024 * 1024
-"""The maximum bytes of file content in one bundle, which is sent as one request."""
+"""The maximum bytes of content in one bundle: a batch of small files that is sent as one request."""
 
 Value = TypeVar("Value")
 
@@ -57,7 +57,10 @@ class Short(NamedTuple):
 
 
 class BundleTransport(Protocol):
-    """The cluster operations that a bundler needs. `who` is the principal, if files have different ones."""
+    """The cluster operations needed to upload small files in batches.
+
+    `who` is the principal that writes the files, if the bundler serves several principals.
+    """
 
     async def submit(self, who: Any, command: Command, answer: type[Value]) -> Value:
         """Apply a command exactly once and return its result. Raises RaftosError."""
@@ -77,7 +80,9 @@ class Bundler:
         self._queues: dict[tuple[int, Any], deque[_Waiting]] = {}
         """Waiting files by placement group and principal, in arrival order."""
         self._flights: dict[asyncio.Task[None], Counter[tuple[int, Any]]] = {}
-        """The bundles in flight, each with the number of files that it took from its queue."""
+        """The tasks that are uploading a batch of files, each with the number of files taken from its
+        queue.
+        """
         self._dispatch_scheduled = False
 
     async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
@@ -86,13 +91,13 @@ class Bundler:
         waiting = _Waiting(short, loop.create_future())
         self._queues.setdefault((group, who), deque()).append(waiting)
         if not self._dispatch_scheduled:
-            # Defer, so that files written in the same loop iteration share a bundle.
+            # Defer sending, so that files written in the same event loop iteration share one batch.
             self._dispatch_scheduled = True
             loop.call_soon(self._dispatch)
         return await waiting.done
 
     async def close(self) -> None:
-        """Drop the queued files and cancel the bundles in flight. Call it only when no caller is waiting."""
+        """Drop the queued files and cancel the uploads in flight. Call it only when no caller is waiting."""
         self._queues.clear()
         for flight in self._flights:
             flight.cancel()
@@ -108,7 +113,8 @@ class Bundler:
             queue = self._queues.pop(key)
             taken = _take_bundle(queue)
             if queue:
-                self._queues[key] = queue  # Requeue the remainder last, for fairness.
+                # Move the queue's remaining files to the back, so that the other queues are served first.
+                self._queues[key] = queue
             if taken:
                 flight = asyncio.create_task(self._send_bundle(*key, taken))
                 self._flights[flight] = Counter({key: len(taken)})
@@ -144,7 +150,10 @@ class Bundler:
     async def _write(
         self, upload: bytes, group: int, who: Any, files: Sequence[Short]
     ) -> list[tuple[int, int] | RaftosError]:
-        """Write one bundle; return each file's (version, bytes sent) or error. Raises if all fail."""
+        """Write a batch of small files; return each file's (version, bytes sent) or error.
+
+        Raises if the whole batch fails.
+        """
         chunks = [each.chunk for each in files]
         names, sizes = tuple(each.name for each in chunks), tuple(len(each.data) for each in chunks)
         claimed = await self._transport.submit(who, ClaimMany(upload, group, names, sizes), ClaimedMany)
@@ -161,7 +170,7 @@ class Bundler:
 
 
 def _take_bundle(queue: deque[_Waiting]) -> list[_Waiting]:
-    """Remove and return the files at the head of the queue that fit in one bundle."""
+    """Remove and return the files at the head of the queue that fit in one upload request."""
     taken: list[_Waiting] = []
     paths: set[str] = set()
     folders: dict[str, int] = {}
@@ -175,7 +184,7 @@ def _take_bundle(queue: deque[_Waiting]) -> list[_Waiting]:
             break
         folders[folder] = depth
         paths.add(short.path)
-        if queue[0].done.done():  # The caller has cancelled.
+        if queue[0].done.done():  # Skip a file whose caller has cancelled the write.
             queue.popleft()
         else:
             taken.append(queue.popleft())

@@ -23,7 +23,9 @@ from raftos.rpc.chunks import LOST
 from raftos.state.domains.files import CHUNK_BYTES, Opened, check_path
 
 LOST_RETRIES = 2
-"""A chunk that moves between members during a search can look lost once."""
+"""How often to retry a download that reports a lost chunk. A chunk that moves between members while it is
+being looked up can falsely appear lost.
+"""
 
 Write = Callable[[memoryview], object]
 """A callback that writes the next downloaded bytes; it runs on a thread."""
@@ -31,7 +33,7 @@ Progress = Callable[[int, int], None]
 
 
 class Downloaded(msgspec.Struct, frozen=True):
-    """The version that was read."""
+    """The result of a download: the path, version, size and SHA-256 of the file that was read."""
 
     path: str
     version: int
@@ -101,7 +103,7 @@ class Download:
         return self._whole
 
     async def _receive(self, whole: Downloaded, reply: Reply) -> None:
-        """Write one buffer while the next is filled."""
+        """Receive the response body with double buffering: write one buffer while the next is filled."""
         writing: asyncio.Task[None] | None = None
         buffer_bytes = min(CHUNK_BYTES, whole.size_bytes)
         buffers = [
@@ -125,7 +127,7 @@ class Download:
                 await writing
 
     async def _hash_and_write(self, data: memoryview) -> None:
-        """Hash and write `data`, in parallel if it is large: each is at least as slow as receiving it."""
+        """Hash and write `data`, in parallel if it is large, because either step can limit throughput."""
         if len(data) <= INLINE_BYTES:
             self._sha256.update(data)
             await asyncio.to_thread(self._write, data)

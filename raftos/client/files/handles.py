@@ -92,7 +92,7 @@ class AsyncWriting:
         self._buffer = bytearray()
         self._has_gap = False
         self.uploaded: Uploaded | None = None
-        """The new version, once the block has ended."""
+        """The file version that was committed; None until the `async with` block has exited."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -113,7 +113,8 @@ class AsyncWriting:
     async def _add_chunk(self) -> None:
         if self._has_gap:
             raise Conflict("part of this file could not be written; restart the upload")
-        self._has_gap = True  # Stays set if adding this chunk fails or is cancelled.
+        # Stays set if adding this chunk fails or is cancelled, so that an incomplete file is never committed.
+        self._has_gap = True
         content = memoryview(self._buffer[:CHUNK_BYTES])
         if len(content) == CHUNK_BYTES:
             self._chunker = self._chunker or Chunker(await self._prepare())
@@ -185,7 +186,8 @@ class Writing(io.RawIOBase):
         return super().__enter__()
 
     def close(self) -> None:
-        # Inside a block, leave the commit to `__exit__`: a wrapper closes this file even after an error.
+        # Inside a `with` block, leave the commit to `__exit__`: a wrapper such as `TextIOWrapper` closes this
+        # file even after an error.
         if not self._is_finished and not self._in_block:
             self._is_finished = True
             self._background.run(self._writing.commit())
@@ -219,7 +221,7 @@ def placed(target: Path, attributes: Attributes | None = None) -> Iterator[Binar
     # share a directory.
     part = target.with_name(f".raftos-{os.urandom(8).hex()}.part")
     try:
-        # A file with a stored mode stays private until it has that mode.
+        # If a mode is to be restored, only the owner can read the temporary file until that mode is set.
         is_private = attributes is not None and attributes.mode is not None
         with open(part, "xb", opener=partial(os.open, mode=0o600 if is_private else 0o666)) as file:
             if sys.platform != "win32":
@@ -227,7 +229,8 @@ def placed(target: Path, attributes: Attributes | None = None) -> Iterator[Binar
                     former = target.stat()
                     if not is_private:
                         os.fchmod(file.fileno(), former.st_mode & 0o777)
-                    os.fchown(file.fileno(), former.st_uid, former.st_gid)  # Keep it readable for its owner.
+                    # Keep the replaced file's owner and group, so that they can still read the new file.
+                    os.fchown(file.fileno(), former.st_uid, former.st_gid)
             yield file
         if attributes is not None:
             restore(part, attributes)

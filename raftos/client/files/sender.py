@@ -74,7 +74,9 @@ class Sender:
         self.bundler = Bundler(self)
         """Batches the uploads of small files."""
         self.is_restricted = False
-        """Whether a policy has denied access to chunks, so that files are sent whole."""
+        """Whether an access policy denies this client chunk uploads, so that files are sent in one
+        request.
+        """
         core.closes(self)
 
     async def aclose(self) -> None:
@@ -91,10 +93,14 @@ class Sender:
         return await self._cached(("group", str(copies)), lambda: self._choose(path))
 
     async def prepare(self, path: str, size_bytes: int | None = None) -> int:
-        """Check that a file fits, and return the cluster's feature level. Raises Conflict, LimitReached."""
+        """Check that a file fits its folder's quota, and return the cluster's feature level.
+
+        Raises Conflict, LimitReached.
+        """
         try:
             policy = await self._core.query(Policy(path), _decode_policies)
-        except Denied:  # The upload itself names the missing write grant.
+        # Ignore the denial here: the upload then fails with an error that names the missing write grant.
+        except Denied:
             return 0
         check_room(policy, size_bytes or 0)
         return policy.level
@@ -106,7 +112,7 @@ class Sender:
     async def put_whole(
         self, path: str, content: Block, sha256: str, expect_version: int | None, attributes: Attributes
     ) -> Written:
-        """Write a file without claiming its chunks. Raises RaftosError."""
+        """Upload a file in one request, instead of chunk by chunk. Raises RaftosError."""
         async with self._puts:
             written = await put_whole(self._core, path, content, sha256, expect_version)
         self.is_restricted = True
@@ -158,13 +164,16 @@ class Sender:
         self._dispatch()
         return sum(await asyncio.gather(*futures))
 
-    # `BundleTransport` (`files/bundler.py`)
+    # Methods that implement the `BundleTransport` protocol (`files/bundler.py`)
 
     async def submit(self, _who: None, command: Command, answer: type[Value]) -> Value:
         return await self._core.command(command, lambda raw: msgspec.msgpack.decode(raw, type=answer))
 
     async def spread(self, chunks: Sequence[Chunk], claimed: ClaimedMany) -> list[int]:
-        """Store a bundle's chunks; return the bytes sent for each. New chunks skip the replica lookup."""
+        """Store the chunks of a batch of small files; return the bytes sent for each.
+
+        Chunks that are new to the cluster are sent without asking which replicas already have them.
+        """
         new: defaultdict[int, dict[bytes, memoryview]] = defaultdict(dict)
         sent: dict[bytes, int] = {}
 

@@ -1,7 +1,7 @@
-"""Uploads a file: split it into chunks, claim them, send the missing ones, commit.
+"""Uploads a file: split it into chunks, claim (register) them, send the missing ones, commit.
 
-Chunks are processed in small windows. One window is read and hashed on a thread while earlier ones are in
-flight, so memory use does not depend on the file's size. The commit makes the file visible atomically.
+Chunks are processed in windows of a few chunks. One window is read and hashed on a thread while earlier ones
+are in flight, so memory use does not depend on the file's size. The commit makes the file visible atomically.
 
 If a policy denies access to chunks, they are collected in a temporary file and sent in one request.
 """
@@ -52,7 +52,7 @@ from raftos.state.domains.files import (
 WINDOW = 4
 """The number of chunks that are read together; it must divide MAX_CHUNKS."""
 AHEAD = 2
-"""The maximum number of windows in flight while the next one is read."""
+"""The maximum number of windows (batches of WINDOW chunks) being sent while the next one is read."""
 INLINE_BYTES = 64 * 1024
 """Data up to this size is hashed on the event loop, which is faster than handing it to a thread."""
 LOOK_MS = 200
@@ -96,9 +96,10 @@ class Upload:
         self.sent_bytes = 0
 
     async def add(self, chunks: Sequence[Chunk]) -> None:
-        """Claim chunks and start sending them. Pass one chunk per call, or WINDOW in all but the last call.
+        """Register chunks with the cluster and start sending them.
 
-        Raises RaftosError, possibly for chunks of an earlier call.
+        Pass one chunk per call, or WINDOW in all but the last call. Raises RaftosError, possibly for chunks
+        of an earlier call.
         """
         if self._spool is None:
             try:
@@ -114,7 +115,8 @@ class Upload:
 
     async def _claim_and_send(self, chunks: Sequence[Chunk]) -> None:
         if len(self._hashes) == MAX_CHUNKS:
-            # Claiming the next segment asserts that this one is fully stored, so wait for that.
+            # A file is registered in segments of MAX_CHUNKS chunks. Registering the next segment tells the
+            # cluster that the previous one is fully stored, so wait until all its chunks are sent.
             await self._wait_for_flights(0)
             self._number, self._hashes, self._sizes, self._group = self._number + 1, [], [], -1
         if self._group < 0:
@@ -139,7 +141,7 @@ class Upload:
             del self._flights[0]
 
     async def commit(self, digest: str, expect_version: int | None) -> Uploaded:
-        """Commit the upload as a new file version. Raises Conflict, LimitReached, and the usual errors."""
+        """Commit the upload as a new file version. Raises Conflict, LimitReached or another RaftosError."""
         if not self._claimed:
             await self.add([])
         if self._spool is not None:
@@ -196,8 +198,8 @@ async def upload(
         await _send_windows(running, source, window, progress)
         return await running.commit(source.digest(), expect_version)
     except BaseException as error:
-        # Release the claim even when cancelled. Any error but a conflict may mean that the cached placement
-        # group is unusable.
+        # Abandon the upload even when cancelled, so that the cluster releases its chunks. Any error but a
+        # conflict may mean that the cached placement group is unusable.
         await asyncio.shield(running.abandon())
         if isinstance(error, RaftosError) and not isinstance(error, Conflict):
             sender.forget_groups()
@@ -209,7 +211,7 @@ async def upload(
 async def _upload_bundled(
     sender: Sender, path: str, chunk: Chunk, sha256: str, expect_version: int | None, attributes: Attributes
 ) -> Uploaded:
-    """Upload a small file in a bundle with other concurrent uploads."""
+    """Upload a small file in one batch with other concurrent uploads."""
     check_file(path)
     check_expected(expect_version)
     if not sender.is_restricted:
@@ -225,7 +227,7 @@ async def _upload_bundled(
 async def _send_windows(
     running: Upload, source: Source, window: Sequence[Chunk], progress: Progress | None
 ) -> None:
-    """Send this window and all later ones, reading each next window while the current one is sent."""
+    """Send the chunks in `window` and then the rest of `source`, reading ahead while sending."""
     while window:
         reading = asyncio.create_task(asyncio.to_thread(source.window))
         try:
@@ -294,11 +296,13 @@ def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> So
 
 
 _BUFFERS = WINDOW * (AHEAD + 2)
-"""Enough chunk buffers for the window being read and AHEAD + 1 in flight, so none is overwritten early."""
+"""The number of reusable chunk buffers: one batch of WINDOW chunks being read plus AHEAD + 1 being sent, so
+that no buffer is overwritten before it is sent.
+"""
 
 
 def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: Cut) -> Iterator[memoryview]:
-    """Read one chunk into each buffer. The bytes after its end move to the next buffer."""
+    """Yield the file's chunks from reused buffers; bytes read past a chunk's end start the next buffer."""
     buffers: list[bytearray] = []
     carry = memoryview(b"")
     if size_bytes and size_bytes < CHUNK_BYTES:

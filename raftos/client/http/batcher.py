@@ -30,8 +30,10 @@ from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
 FLIGHTS = 2
 SPLIT_ITEMS = 192
-"""The callers of a lone batch this large are resumed in two loop iterations. Their next calls then form two
-batches, so the client and the members work at the same time. Calls made together still leave together."""
+"""If the only batch in flight has this many calls, its callers are resumed over two event loop iterations.
+Their next calls then form two batches, so the client and the members work in parallel. Calls that are made
+together are still sent together.
+"""
 BATCH_ITEMS = 512
 BATCH_BYTES = 1024 * 1024
 CALL_BYTES = 4 * 1024 * 1024 - 1024
@@ -70,7 +72,9 @@ class Call(Attempts, eq=False, kw_only=True):
     item: bytes
     answer: asyncio.Future[msgspec.Raw]
     needs_id: bool = False
-    """Whether the request id must be replaced: it may be far from cluster time, and was never applied."""
+    """Whether the command needs a new request id, because the timestamp in its id may be far from cluster
+    time. Set only if the command was never applied.
+    """
     has_expired: bool = False
 
     def fail(self, error: RaftosError) -> None:
@@ -123,7 +127,7 @@ class Batcher:
         return self._send(item, may_write=False)
 
     async def close(self) -> None:
-        """Cancel all flights, and fail the pending calls as if their deadline had passed."""
+        """Cancel all batches in flight, and fail the pending calls as if their deadline had passed."""
         self._closed = True
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
@@ -201,7 +205,7 @@ class Batcher:
         return flight.in_flight
 
     async def _run_flight(self, flight: _Flight, failures: int = 0) -> None:
-        """Retry the flight's calls until each one has a result or has failed."""
+        """Retry a batch's calls until each one has a result or has failed."""
         try:
             while True:
                 if failures:
@@ -227,7 +231,7 @@ class Batcher:
             self._end(flight)
 
     def _fail(self, flight: _Flight, error: Exception) -> None:
-        """Fail the flight's calls after an internal error, so that callers need not wait for the deadline."""
+        """Fail a batch's calls after an internal error, so that callers need not wait for the deadline."""
         for call in flight.calls:
             call.fail(Fault(f"internal client error: {error!r}"))
 

@@ -82,7 +82,8 @@ class BulkConnection(asyncio.Protocol):
             while not self._answered.done() and unsent != (unsent := self._transport.get_write_buffer_size()):
                 await asyncio.wait([self._answered], timeout=patience_s)
         finally:
-            self._answered.cancel()  # No effect if the response has arrived.
+            # Stop waiting for the response headers; this has no effect if they have arrived.
+            self._answered.cancel()
         if self._answered.cancelled():
             raise Silent(f"{url} did not respond within {patience_s:.3g} s")
         try:
@@ -132,10 +133,11 @@ class BulkConnection(asyncio.Protocol):
         self._transport.abort()
         await self._lost.wait()
 
-    # asyncio callbacks
+    # Callbacks of `asyncio.Protocol`, which the event loop calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is duck-typed.
+        # Uvloop's transport has the methods of `asyncio.Transport` but is not a subclass.
+        self._transport = cast("asyncio.Transport", transport)
 
     def pause_writing(self) -> None:
         self._drained = asyncio.get_running_loop().create_future()
@@ -148,7 +150,7 @@ class BulkConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._head += data
         if self._answered is None or self._answered.done() or len(self._head) > MAX_HEAD_BYTES + len(data):
-            self._transport.abort()  # Unsolicited data, or oversized headers.
+            self._transport.abort()  # The member sent data that no request asked for, or oversized headers.
         elif b"\r\n\r\n" in self._head:
             self._transport.pause_reading()
             self._answered.set_result(self._head)

@@ -136,10 +136,11 @@ class Connection(asyncio.Protocol):
             self._transport.close()
             await self._lost
 
-    # asyncio callbacks
+    # Callbacks of `asyncio.Protocol`, which the event loop calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is duck-typed.
+        # Uvloop's transport has the methods of `asyncio.Transport` but is not a subclass.
+        self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
         if (
@@ -171,7 +172,7 @@ class Connection(asyncio.Protocol):
             self.used_at = time.monotonic()
             ended(outcome)
 
-    # httptools callbacks
+    # Callbacks of the httptools response parser
 
     def on_message_begin(self) -> None:
         self._headers = {}
@@ -302,15 +303,17 @@ class Connections:
 class Dialer:
     """Establishes connections. It must be used from a single event loop.
 
-    An attempt waits only `CONNECT_TIMEOUT_S` before it fails over, so a dead member costs little. The oldest
-    pending handshake continues in the background, and the next attempt on that member waits for it too;
-    otherwise no handshake would ever finish when all members are slow. That attempt also starts a new
+    A request waits only `CONNECT_TIMEOUT_S` before it fails over, so a dead member delays it little. The
+    oldest pending handshake continues in the background, and the next attempt on that member waits for it
+    too; otherwise no handshake would ever finish when all members are slow. That attempt also starts a new
     handshake, because the old one can take seconds to notice that the member is back.
     """
 
     def __init__(self) -> None:
         self._late: defaultdict[tuple[Address, object], list[asyncio.Task[_Dialled]]] = defaultdict(list)
-        """Handshakes that outlived their attempt, oldest first."""
+        """Handshakes that continue in the background after their connection attempt timed out, oldest
+        first.
+        """
 
     async def connect(self, address: Address, timeout_s: float, protocol: Callable[[], Made]) -> Made:
         """Connect to a member, waiting at most `timeout_s` and at most `CONNECT_TIMEOUT_S`.
@@ -383,7 +386,8 @@ async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol
     if address.trust:
         try:
             await address.trust.refresh(address.host, address.port, transport.get_extra_info("peercert"))
-        except BaseException:  # Also on cancellation: no other owner could close the connection.
+        # Close the connection on any error or cancellation, because the caller never receives it.
+        except BaseException:
             transport.abort()
             raise
     return transport, connection

@@ -82,7 +82,7 @@ class Endpoints:
         return min(self._known, key=lambda endpoint: endpoint.aside_until)
 
     def rotate(self) -> Endpoint:
-        """Return the next member round-robin, skipping those set aside, to spread long-lived streams."""
+        """Return the next member round-robin, to spread streams; skip members that failed recently."""
         self._turn += 1
         at = self._turn % len(self._known)
         now = self._clock()
@@ -92,7 +92,7 @@ class Endpoints:
         return min(self._known, key=lambda endpoint: endpoint.aside_until)
 
     def any_ready(self) -> bool:
-        """Whether any member is not set aside, so that a retry needs no backoff."""
+        """Whether any member is outside its post-failure cooldown, so that a retry needs no backoff."""
         now = self._clock()
         return any(endpoint.aside_until <= now for endpoint in self._known)
 

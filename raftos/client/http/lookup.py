@@ -36,4 +36,5 @@ async def _look_up(host: str) -> object:
 def _forget(running: dict[str, _Lookup], host: str, ended: _Lookup) -> None:
     del running[host]
     if not ended.cancelled():
-        ended.exception()  # All callers may have left; avoid asyncio's unretrieved-exception warning.
+        # Retrieve the lookup's exception, or asyncio logs a warning if no caller is still waiting.
+        ended.exception()

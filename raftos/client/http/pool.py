@@ -42,13 +42,15 @@ FIRST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.1
 PROBE_TIMEOUT_S = 1.0
 CLOCK_VALID_S = 20.0
-"""How long a reading of cluster time is trusted. Cluster time stops during an outage, and members reject a
-request id that is more than a minute ahead.
+"""How long a reading of cluster time is extrapolated. Cluster time stops during an outage, and members reject
+a request id whose timestamp is more than a minute ahead of it.
 """
 SHORTEST_ATTEMPT_S = 0.05
 SHORTEST_TIMEOUT_S = 0.1
 LONGEST_TIMEOUT_MS = 60_000
-"""The maximum commit timeout that is sent to a member. Some requests take longer for other reasons."""
+"""The maximum commit timeout that the client asks a member for, even if the request's own timeout is
+longer.
+"""
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -60,7 +62,9 @@ _UNKNOWN_REQUEST = {
     ),
     "invalid": re.compile(r"invalid value '([\w.]+)' in `(?:command|query)\.type`"),
 }
-"""How released members reject a route, command or query that a later version added."""
+"""Patterns, by error code, of the messages with which older members reject an unknown route, command or
+query.
+"""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
 _STREAM_HEADERS = "Accept: text/event-stream\r\nAccept-Encoding: gzip\r\n"
 
@@ -142,8 +146,9 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
             self.last_doubt = error.message
 
     def has_time_left(self) -> bool:
-        """Whether there is time to retry: an attempt cut short turns a sure failure into an unknown
-        outcome.
+        """Whether enough time remains for another attempt.
+
+        An attempt that the deadline interrupts would turn a certain failure into an unknown outcome.
         """
         return self.deadline - time.monotonic() > SHORTEST_ATTEMPT_S
 
@@ -296,7 +301,7 @@ class Pool:
             yield reply
 
     def record_outcome(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
-        """Record an attempt's outcome: prefer the member on success, set it aside on a retryable error."""
+        """Record an attempt's outcome: prefer the member on success, avoid it after a retryable error."""
         if trouble is None:
             self._endpoints.mark_responsive(endpoint)
         elif trouble.retryable:
@@ -317,7 +322,8 @@ class Pool:
         await self._dialling.close()
 
     def _head(self, address: Address, request: Request, timeout_s: float, more: str = "") -> bytes:
-        # The member times out first, because its "no quorum" error says more than a client timeout.
+        # Give the member 80 % of the timeout, so that the caller gets its "no quorum" error instead of a less
+        # informative client timeout.
         return (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._authorization}"
             f"{self._members_header}Content-Type: {request.content_type}\r\nContent-Length: "
@@ -366,7 +372,10 @@ def error_from(body: ErrorBody) -> RaftosError:
 
 
 def _retryable_if_stopping(error: RaftosError, path: str) -> RaftosError:
-    """Make a fault retryable if a stopping 0.1.0 member sent it for an (idempotent) chunk request."""
+    """Convert the Fault that a 0.1.0 member returns for a chunk request during shutdown to NotReady.
+
+    Chunk requests are idempotent, so retrying is safe.
+    """
     if isinstance(error, Fault) and path.startswith("/v1/chunks/") and "RuntimeError" in error.message:
         return NotReady(error.message)
     return error

@@ -72,7 +72,7 @@ class MessageParser:
             self._event = value
         elif name == b"id" and b"\0" not in value:
             self._id = value
-        # Comments, unknown fields and `retry` are ignored; followers have their own backoff.
+        # SSE comments, unknown fields and `retry` are ignored; the client has its own reconnect backoff.
 
     def _end_block(self, messages: list[Message]) -> None:
         if self._data:

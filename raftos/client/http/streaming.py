@@ -129,10 +129,11 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
         self._change.set()
 
-    # asyncio callbacks
+    # Callbacks of `asyncio.Protocol`, which the event loop calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is duck-typed.
+        # Uvloop's transport has the methods of `asyncio.Transport` but is not a subclass.
+        self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -145,7 +146,7 @@ class Stream(asyncio.Protocol):
         self._fail("the connection was closed")
         self._lost.set()
 
-    # httptools callbacks
+    # Callbacks of the httptools response parser
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._headers[name.lower()] = value
@@ -172,6 +173,7 @@ async def open_stream(
     stream = await dialling.connect(address, timeout_s, Stream)
     try:
         return await stream.begin(request, address.url, timeout_s), stream
-    except BaseException:  # Also on cancellation: no other owner could close the stream.
+    # Close the stream on any error or cancellation, because the caller never receives it.
+    except BaseException:
         stream.abort()
         raise

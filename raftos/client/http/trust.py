@@ -31,7 +31,7 @@ _successors: dict[str, str] = {}
 
 
 class Trust:
-    """The CAs that a client trusts: `authority` (PEM certificates), or else the one that matches `pin`."""
+    """The CAs that a client trusts: `authority` (PEM), or else the CA whose fingerprint is `pin`."""
 
     def __init__(self, authority: str = "", pin: str = "") -> None:
         self.authority = ""
@@ -43,7 +43,9 @@ class Trust:
         """The subjects of the trusted certificates, in the format of the `ssl` module."""
         self._refreshed_s = -REFRESH_INTERVAL_S
         self._knows_all = True
-        """False if the unauthenticated download also listed CAs that the pin could not verify."""
+        """False if the first, unauthenticated CA download also listed certificates that do not match the
+        pinned fingerprint, and so are not trusted yet.
+        """
         if authority:
             self._trust(_successors.get(authority, authority))
 
@@ -78,7 +80,7 @@ class Trust:
         ):
             return
         self._refreshed_s = time.monotonic()
-        with suppress(OSError):  # Keep the current CAs; a later connection retries.
+        with suppress(OSError):  # If the download fails, keep the current CAs; a later connection retries.
             async with asyncio.timeout(REFRESH_TIMEOUT_S):
                 certificates = "".join(await fetch_authorities(host, port, self._context))
             self._knows_all = True

@@ -96,7 +96,8 @@ class Copy:
     def forget(self) -> None:
         """Cancel the update task from any thread, without waiting for it."""
         if self._task is not None:
-            with suppress(RuntimeError):  # The loop is closed, and the task with it.
+            # If the event loop is already closed, the update task has ended and needs no cancelling.
+            with suppress(RuntimeError):
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     def _forked(self) -> None:
@@ -119,7 +120,7 @@ class Copy:
                 _log.warning("the mirror of %r cannot be renewed: %s", self._prefix, error.message)
                 await asyncio.sleep(min(LONGEST_PAUSE_S, 0.1 * 2**failures))
             else:
-                return  # The client was closed.
+                return  # The watch ends without an error only when the client is closed.
             finally:
                 if following is not None:
                     await following.aclose()
@@ -139,7 +140,8 @@ class Copy:
                 for change in _changes(await following.news()):
                     _merge(loaded, change)
                 since = following.position or since
-        except BaseException:  # Also on cancellation: no other owner could close the watch.
+        # Close the watch on any error or cancellation, because the caller never receives it.
+        except BaseException:
             await following.aclose()
             raise
         self._following, self._fresh_at = following, time.monotonic()
@@ -290,7 +292,8 @@ class Mirror(Mirrored):
     def __init__(self, background: Background, mirror: AsyncMirror) -> None:
         super().__init__(mirror.source)
         self._background = background
-        self._mirror = mirror  # Keep a reference: garbage-collecting it would stop the updates.
+        # Keep a reference to the async mirror: its garbage collection would stop the updates.
+        self._mirror = mirror
         background.run(mirror.source.open())
 
     def _values(self) -> dict[str, bytes]:
@@ -325,5 +328,5 @@ class CallbackThread:
         self._thread = ThreadPoolExecutor(1, "raftos-mirror")
 
     def __call__(self, key: str, value: bytes | None) -> None:
-        with suppress(RuntimeError):  # The interpreter is shutting down.
+        with suppress(RuntimeError):  # Submitting the callback fails while the interpreter is shutting down.
             self._thread.submit(_call, self._on_change, key, value)

@@ -62,7 +62,9 @@ RENEWALS = 3
 """The number of renewals per TTL."""
 RETRY_S = 0.1
 FAREWELL_S = 1.0
-"""How long `close` waits for acquisitions with an unknown outcome to be withdrawn."""
+"""How long closing the client waits to release locks that requests with an unknown outcome may have
+acquired.
+"""
 
 
 Stop = Callable[[str], Coroutine[Any, Any, object]]
@@ -153,7 +155,8 @@ class AsyncLock:
         self._busy = True
         try:
             lease = await self._tenures.win(self.name, self._holder, ttl_s=self._ttl_s, wait_s=self._wait_s)
-        except BaseException:  # Also on cancellation, so that the caller can try again.
+        # Reset the lock's state on any error or cancellation, so that the caller can try again.
+        except BaseException:
             self._busy = False
             raise
         self.token, self._ends_s, self._lost_because = lease.token, lease.ends_s, None
@@ -211,7 +214,8 @@ class AsyncLock:
             except (NotFound, Conflict):
                 raise
             except RaftosError:
-                pause_s = RETRY_S  # Any other error may clear before the lease expires.
+                # Retry soon: errors other than NotFound and Conflict may clear before the lease expires.
+                pause_s = RETRY_S
             else:
                 return lease_end_s(sent_s, self._ttl_s)
 
@@ -226,12 +230,13 @@ class AsyncLock:
         return await self.acquire()
 
     async def __aexit__(self, *_: object) -> None:
-        with suppress(RaftosError):  # The lease expires anyway; do not mask the block's error.
+        # If the release fails, the lease still expires; do not mask the `with` block's own error.
+        with suppress(RaftosError):
             await self.release()
 
 
 class Tenures:
-    """A client's background tasks for locks: renewing leases and withdrawing unconfirmed acquisitions."""
+    """A client's background tasks, which renew leases and release locks acquired without confirmation."""
 
     def __init__(self, leases: Leases) -> None:
         self.leases = leases
@@ -240,16 +245,16 @@ class Tenures:
         at_fork.tell(self, Tenures._forked)
 
     def _forked(self) -> None:
-        """In a forked child, drop the parent's renewal and withdrawal tasks."""
+        """In a forked child, drop the parent's background tasks that renew and release locks."""
         self._held, self._withdrawals = {}, set()
 
     async def win(self, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None) -> Lease:
-        """Acquire the lock. If this fails with an unknown outcome, withdraw the claim in the background."""
+        """Acquire the lock. If the outcome is unknown, raise and release the lock in the background."""
         claimant = msgspec.structs.replace(holder, claim=secrets.token_hex(8))
         claim = Claim(self.leases, name, claimant, ttl_s=ttl_s, wait_s=wait_s)
         try:
             return await claim.win()
-        except BaseException:  # Also on cancellation: the lock may have been acquired unnoticed.
+        except BaseException:  # After an error or cancellation, the request may still have acquired the lock.
             if claim.in_doubt:
                 self._withdrawals.add(task := asyncio.get_running_loop().create_task(claim.withdraw()))
                 task.add_done_callback(self._withdrawals.discard)
@@ -263,7 +268,7 @@ class Tenures:
         return renewer
 
     async def aclose(self) -> None:
-        """Stop renewing locks, and withdraw acquisitions whose outcome is unknown."""
+        """Stop renewing locks, and release any that a request with an unknown outcome acquired."""
         await asyncio.gather(*(stop("the client was closed") for stop in self._held.values()))
         if self._withdrawals:
             _, late = await asyncio.wait(self._withdrawals, timeout=FAREWELL_S)
@@ -342,7 +347,7 @@ class AsyncLocks:
         return [self._holding(item) async for item in self._leases.held()]
 
     async def aclose(self) -> None:
-        """Stop renewing locks, and withdraw acquisitions whose outcome is unknown."""
+        """Stop renewing locks, and release any that a request with an unknown outcome acquired."""
         await self._tenures.aclose()
 
     def _holding(self, item: Item) -> Holding:
@@ -411,7 +416,8 @@ class BlockingLock(Blocking):
         return self.acquire()
 
     def __exit__(self, *_: object) -> None:
-        with suppress(RaftosError):  # The lease expires anyway; do not mask the block's error.
+        # If the release fails, the lease still expires; do not mask the `with` block's own error.
+        with suppress(RaftosError):
             self.release()
 
 

@@ -128,7 +128,8 @@ class Claim:
         """Try once to acquire the lock; return None if it is already held."""
         sent_s, was_in_doubt, self.in_doubt = now_s(), self.in_doubt, True
         holder = msgspec.json.encode(self._holder)
-        # Shield the request from cancellation, so that `withdraw` can wait for its result.
+        # Run the request as its own task, so that after a cancellation `withdraw` can wait for its result and
+        # release the lock.
         self._taking = asyncio.ensure_future(self._leases.take(self._name, holder, ttl_s=self._ttl_s))
         try:
             token = await asyncio.shield(self._taking)
@@ -144,7 +145,10 @@ class Claim:
         return Lease(token, lease_end_s(sent_s, self._ttl_s))
 
     async def _wait_for_holder(self) -> Lease | None:
-        """Wait for the lock to be freed and return None, or return the lease if this claim holds it."""
+        """Wait until the lock is released and return None.
+
+        Return the lease instead if an earlier, unconfirmed attempt turns out to have acquired the lock.
+        """
         item = await self._read_lock()
         if item is None:
             return None
@@ -176,7 +180,8 @@ class Claim:
         """Watch until another attempt may succeed and return True. If watching fails, poll once instead."""
         with suppress(Unavailable, LimitReached, Compacted):
             async with self._leases.follow(self._name) as changes:
-                # The watch reports all later changes, so one read is enough.
+                # Read the lock once, in case it changed before the watch began; the watch reports later
+                # changes.
                 if self._is_free_or_ours(await self._read_lock()):
                     return True
                 async for change in changes:

@@ -123,7 +123,7 @@ class AsyncTasks:
         return await self._send(command, parts)
 
     async def _create(self, command: Submit) -> Submitted:
-        """Submit, and retry without hints if rejected: a member at feature level 2 rejects hints."""
+        """Submit tasks; if rejected, retry without `large_output`, which feature level 2 does not know."""
         try:
             return await self._core.command(command, _decode_submitted)
         except (NotEnabled, InvalidInput):
@@ -136,12 +136,16 @@ class AsyncTasks:
         if len(parts) == 1:
             return done
         if command.key is not None and (await self.show(done.id)).argv != command.spec.argv:
-            return done  # The key belongs to another command, which must not get these items.
+            # The idempotency key matched an existing submission of another command; do not add these items to
+            # it.
+            return done
         try:
             return await self._extend(done, parts, sum(len(items) or count or 0 for count, items in parts))
         except RaftosError as error:
             remedy = "cancel it" if command.key is None else "submit it again with the same key"
-            if command.key is None:  # Without a key the array can never be completed or finish.
+            # Without an idempotency key the caller cannot resume a partly submitted array, which would wait
+            # for its missing tasks forever, so cancel it.
+            if command.key is None:
                 with suppress(RaftosError):
                     await self.cancel(done.id)
                     remedy = "it was cancelled"
@@ -162,7 +166,8 @@ class AsyncTasks:
                     _decode_submitted,
                 )
             except Conflict:
-                # Another client with the same key is completing the array, or has completed it.
+                # Another client with the same idempotency key is submitting the rest of the array, or has
+                # done so.
                 return msgspec.structs.replace(done, count=(await self.show(done.id)).count)
         return done
 
@@ -282,7 +287,8 @@ class AsyncTasks:
         ended: set[int] = set()
         place = 1
         async for event in self._endings(submitted.id):
-            if event is None:  # Events may have been missed, at the start or during failover.
+            # The stream has just started or failed over and may have missed events, so check the tasks again.
+            if event is None:
                 ended = {
                     _number(task.id)
                     async for task in self.list(submission=submitted.id)
@@ -319,7 +325,8 @@ class AsyncTasks:
                 else:
                     ended = event.fields["tasks"]
                 shown = await self.show_many([each for each in ended if each not in seen])
-                page = [each for each in shown if each.state in ENDED]  # A task may have been retried since.
+                # Check the state again: a task may have been retried since it was reported as ended.
+                page = [each for each in shown if each.state in ENDED]
                 seen.update(each.id for each in page)
                 yield page
                 if len(seen) >= whole.count:
@@ -347,7 +354,7 @@ class AsyncTasks:
         """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
         done = await self._core.command(Retry(task), _decode_retried)
         count = done.count
-        with suppress(Conflict):  # The last batch was exactly full, so no task is left to retry.
+        with suppress(Conflict):  # Conflict means that the previous batch already retried the last task.
             while done.more:
                 done = await self._core.command(Retry(task), _decode_retried)
                 count += done.count
@@ -420,7 +427,7 @@ class BlockingTasks(Blocking):
 
 
 _Part = tuple[int | None, tuple[str, ...]]
-"""The task count or the items of one command, when an array is split over several commands."""
+"""The task count or the items of one request, when a large task array is submitted in several requests."""
 
 
 def _check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
@@ -442,7 +449,10 @@ def _check_array(count: int | None, items: Sequence[str] | None, together: int |
 
 
 def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) -> list[_Part]:
-    """Split an array into parts that fit in one command each, without splitting a group of `together`."""
+    """Split a task array into parts that each fit one request.
+
+    A group of `together` tasks, which must start together, is never split.
+    """
     max_count = max(MAX_COUNT - MAX_COUNT % together, together)
     if items is None:
         if count is None:
