@@ -20,7 +20,7 @@ def endpoints() -> list[str]:
     """Return the endpoints of the local member and of `RAFTOS_SEEDS`, in that order. Raises StartupError."""
     if not (listed := os.environ.get("RAFTOS_SEEDS")):
         return []
-    listen = with_port(os.environ.get("RAFTOS_LISTEN") or "0.0.0.0", API_PORT)  # noqa: S104 - nothing is bound
+    listen = with_port(os.environ.get("RAFTOS_LISTEN") or "0.0.0.0", API_PORT)  # noqa: S104 - not bound here
     host, port = split_address(listen)
     own = [f"127.0.0.1:{port}" if host in EVERYWHERE else listen] if os.environ.get(SECRET_FILE) else []
     seeds = [with_port(each.strip(), port) for each in listed.split(",") if each.strip()]

@@ -151,8 +151,8 @@ def _write(path: Path, pieces: Iterable[bytes]) -> None:
 def require_usable(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
     """Return the log position of a state file before a member uses it.
 
-    Raises StartupError if the file belongs to another cluster, is unreadable or unsupported, or is not newer than
-    `newer_than`.
+    Raises StartupError if the file belongs to another cluster, is unreadable or unsupported, or is not newer
+    than `newer_than`.
     """
     try:
         found = copied(path)
