@@ -73,7 +73,7 @@ class Agent:
         self._due = asyncio.Event()
         """Set when the next heartbeat is due, because its interval has passed or there are updates."""
         self._background: set[asyncio.Task[None]] = set()
-        """Background work that ends with the agent."""
+        """Background asyncio tasks, which are cancelled when the agent stops."""
         self._to_clean: list[Ended] = []
         self._certificates = InstanceCertificates(
             settings.work,
@@ -142,13 +142,14 @@ class Agent:
             await self.heartbeats.run(supervisor)
         finally:
             self._instances.close()
-            self._to_clean.clear()  # The next start removes their leftover files.
+            # The agent's next start removes the files of the tasks that were not cleaned up.
+            self._to_clean.clear()
             self._ports.retain(())
             tasks = (supervisor, *self.heartbeats.in_flight, *self._background)
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            with suppress(OSError):  # A running task may still have a directory there.
+            with suppress(OSError):  # The directory is not empty if a task is still running.
                 self._settings.work.rmdir()
 
     # The `Executor` protocol, called by `Attempts`.
@@ -214,10 +215,11 @@ class Agent:
     def forget(self, run: str) -> None:
         self.supervisor.forget(run)
 
-    # Supervisor events.
+    # Handling the supervisor's reports that a command has started or ended.
 
     def _on_event(self, event: Running | Ended) -> None:
-        if event.run.startswith(EXEC_PREFIX):  # An `exec` command left in the record is not a task.
+        # The supervisor also reports leftover `raftos exec` commands, which are not tasks.
+        if event.run.startswith(EXEC_PREFIX):
             self.supervisor.forget(event.run)
             return
         if isinstance(event, Running):
@@ -240,7 +242,7 @@ class Agent:
         self._to_clean.append(event)
 
     async def _clean_up_soon(self) -> None:
-        """Account for the output of ended tasks and remove their files, batched into one thread call."""
+        """Count ended tasks' output towards the disk limit and remove their files, in one thread call."""
 
         def clean_up(events: Sequence[Ended]) -> None:
             remove_finished(self._settings.work, [event.run for event in events])

@@ -35,12 +35,15 @@ GRACE_S = 10.0
 MIN_LEASE_S = 0.3
 """The remaining lease needed to start an attempt. With less, it would be killed before doing any work."""
 MAX_QUEUED_S = 1.0
-"""A granted attempt that has waited this long for capacity is returned, so that another node can run it."""
+"""An attempt that may start but waits this long for capacity is handed back, to run on another node."""
 MAX_RESULT_CHARACTERS = 256 * 1024
 """Total characters of results per heartbeat, as requests are limited to 4 MiB. One result is always sent."""
 PORT_TRIES = 100
 LEASE_SHARE = 0.8
-"""The lease as a fraction of the task's `lost_after_ms`, after which the leader declares the attempt lost."""
+"""The lease as a fraction of the task's `lost_after_ms`, after which the leader declares the attempt lost.
+
+`LEASE_SHARE` in `scheduler/heartbeats.py` is the same fraction, applied to the cluster's `down_after_ms`.
+"""
 
 
 class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -50,19 +53,19 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     ports: dict[str, int] = {}
     gpus: tuple[int, ...] = ()
     lease_s: float = 0.0
-    """The task's own lease duration, which applies if it is longer than the cluster's."""
+    """The lease duration from the task's `lost_after_ms`; used if longer than the cluster-wide lease."""
     service: InstanceOptions | None = None
     account: Account | None = None
     folder: str | None = None
-    """The working directory. Commands that join the attempt, such as health checks, use it and `account`."""
+    """The working directory, shared with helper commands such as health checks, which run as `account`."""
     session: SessionOptions | None = None
     password: str = ""
-    """The password of a session's app."""
+    """The password of the app that an interactive session runs."""
     is_container: bool = False
 
 
 class Executor(Protocol):
-    """Starts and stops attempts on the node, and extends their leases (`cover`)."""
+    """Starts and stops attempts on the node. The `cover` method extends their leases."""
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None: ...
 
@@ -117,7 +120,7 @@ class Attempts:
 
     @property
     def has_queued(self) -> bool:
-        """Whether a granted attempt is queued, ready to start as soon as capacity is free."""
+        """Whether an attempt has the leader's permission to start, and is waiting for free capacity."""
         return any(held.state == "waiting" and held.granted for held in self._held.values())
 
     @property
@@ -138,7 +141,7 @@ class Attempts:
     # Building heartbeats.
 
     def report(self) -> tuple[tuple[Attempt, ...], tuple[Wanted, ...], tuple[Ended, ...]]:
-        """The `held`, `starts` and `ends` fields of the next heartbeat."""
+        """The next heartbeat's lists: attempts on this node, requests to start, and unacknowledged ends."""
         self._request_starts()
         held = [each for each in self._held.values() if each.state in {"waiting", "running"}]
         starts = [
@@ -154,12 +157,12 @@ class Attempts:
             left -= len(each.end.result)
             if left >= 0 or not ends:
                 ends.append(each.end)
-            else:  # Report it as held until its result fits in a heartbeat.
+            else:  # The result does not fit in this heartbeat, so list the attempt as still on this node.
                 held.append(each)
         return tuple(each.attempt for each in held), tuple(starts), tuple(ends)
 
     def _request_starts(self) -> None:
-        """Mark the waiting attempts that fit, in assignment order, so that their start is requested."""
+        """Flag the waiting attempts that fit, oldest first, so that the next heartbeat asks to start them."""
         free = dict(self._capacity)
         for each in self._held.values():
             if each.state in {"running", "dropped"} or each.wanted or each.granted:
@@ -170,7 +173,8 @@ class Attempts:
                 _take(free, each.taken.needs)
                 each.wanted = True
                 each.taken = msgspec.structs.replace(each.taken, ports=self._ports_for(each.assigned))
-        # Short tasks arrive granted and would take all capacity, so also request the attempts they overtake.
+        # Short tasks arrive with permission to start, and would starve older attempts that lack it. So also
+        # request permission for each attempt that is queued before such a task with the same needs.
         later: list[dict[str, int]] = []
         for each in reversed(self._held.values()):
             if each.state != "waiting" or each.assigned is None:
@@ -237,7 +241,7 @@ class Attempts:
         held = self._held.get(run)
         if held is None or held.state == "waiting":
             self._held.pop(run, None)
-            if cancelled:  # The leader waits for the end of a cancelled attempt.
+            if cancelled:  # The leader waits for an end report of a cancelled attempt, even an unstarted one.
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it started")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
         elif held.state == "running":
@@ -258,7 +262,7 @@ class Attempts:
             self._executor.cover(leases)
 
     def start_ready(self, now_s: float) -> None:
-        """Start the attempts that have a grant, a lease and enough capacity, in assignment order."""
+        """Start the attempts that have the leader's permission, a lease and capacity, oldest first."""
         ready = [
             (run, held) for run, held in self._held.items()
             if held.state == "waiting" and held.granted and held.until_s >= now_s + MIN_LEASE_S
@@ -282,7 +286,7 @@ class Attempts:
                 self._executor.start(run, held.assigned, held.taken, held.until_s)
 
     def _return_overdue(self, now_s: float) -> None:
-        """Report granted attempts that have waited too long for capacity as not started."""
+        """Hand back to the leader, as not started, attempts that have waited too long for capacity."""
         for held in self._held.values():
             if held.state == "waiting" and held.granted and now_s >= held.since_s + MAX_QUEUED_S:
                 held.state = "ended"
@@ -298,7 +302,7 @@ class Attempts:
         del self._held[run]
         self._executor.forget(run)
 
-    # Supervisor events.
+    # Handling the supervisor's reports that a command has started or ended.
 
     def on_running(self, run: str, allocation: Allocation) -> None:
         """Record that a command is running, adopting it if a previous daemon started it."""

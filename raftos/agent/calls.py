@@ -1,4 +1,4 @@
-"""Handles calls that reach an agent in heartbeat responses, since it has no listener."""
+"""Handles RPCs to an agent that has no API listener. They arrive inside heartbeat responses."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class CallHandler:
             outcome = Return(call.id, error=error.body())
         try:
             await self._member(call.reply_to).ask(RETURN, outcome)
-        except RaftosError as error:  # The member retries if it still needs the result.
+        except RaftosError as error:  # The calling member repeats the call if it still needs the result.
             _log.info(
                 "could not return the result of a call to the member", verb=call.verb, reason=error.message
             )

@@ -20,7 +20,7 @@ _GPU = re.compile(r"nvidia([0-9]+)")
 
 
 def capacity(more: Mapping[str, int], process: Path = Path("/proc/self")) -> dict[str, int]:
-    """The node's `cpu` in millicores, `memory` in bytes and `gpu` count, if any, with `overrides` applied."""
+    """The node's `cpu` in millicores, `memory` in bytes and `gpu` count, if any. `more` overrides them."""
     detected = {
         "cpu": min([len(os.sched_getaffinity(0)) * CORE, *_cpu_limits(process)]),
         "memory": min([psutil.virtual_memory().total, *_memory_limits(process)]),

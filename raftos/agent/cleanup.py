@@ -25,7 +25,8 @@ def remove_finished(work: Path, runs: Iterable[str]) -> None:
 def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
     """Remove the directories of all tasks that no longer run.
 
-    The parent directory may be world-writable, so `work` could be another user's link to anything.
+    Nothing is removed unless this user owns `work`: its parent may be world-writable, so another user could
+    have made it a symlink to any directory.
     """
     with suppress(FileNotFoundError):
         if not is_own_folder(str(work)):

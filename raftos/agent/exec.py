@@ -27,7 +27,7 @@ from raftos.rpc.machines import Execute, Execution, Read, Write, Written
 from raftos.rpc.sessions import TerminalSize
 
 EXEC_PREFIX = "exec-"
-"""The prefix of the run names of `exec` commands. No task's run name has it."""
+"""The prefix of the ids under which the supervisor runs `exec` commands. No task attempt's id has it."""
 MAX_EXEC_COMMANDS = 100
 SUPERVISOR_START_S = 15.0
 DRAIN_S = 1.0
@@ -68,7 +68,8 @@ class Session(Stream):
         if self._input is not None:
             termios.tcsetwinsize(self._input, (size.rows, size.columns))
             if self._pid is not None and self._end is None:
-                with suppress(OSError):  # The kernel signals only for a controlling terminal.
+                # The kernel sends SIGWINCH only for a controlling terminal, so send it explicitly.
+                with suppress(OSError):
                     os.kill(self._pid, signal.SIGWINCH)
 
     def close(self) -> None:
@@ -103,7 +104,7 @@ class Session(Stream):
             for event in map(decode_event, lines):
                 if isinstance(event, Running) and event.run == run:
                     self._pid = event.pid
-                # Task events arrive on this connection too.
+                # The supervisor also sends events of tasks on this connection, so match the run id.
                 if isinstance(event, Ended) and event.run == run:
                     return event.end
         return End("lost", None, "it was killed because its supervisor exited")

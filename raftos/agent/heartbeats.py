@@ -35,22 +35,22 @@ from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
 BATCH_DELAY_S = 0.005
-"""How long an update waits so that others can share its heartbeat."""
+"""How long the report of a task's start or end is delayed, to batch several in one heartbeat."""
 BUSY_BATCH_DELAY_S = 0.1
-"""The batching delay while granted tasks are queued here, so that the node does not idle meanwhile."""
+"""The longer heartbeat batching delay, used while queued tasks can start without the leader."""
 HOLDING_WAIT_MS = 1_000
-"""The longest long poll of a heartbeat whose response renews leases."""
+"""The longest time that a member may hold a heartbeat (long poll) whose response renews leases."""
 WAIT_SHARE = 1 / 8
-"""The longest long poll as a fraction of the lease. A lease is two polls old when its renewal arrives, and
-tasks get SIGTERM in its last quarter: that leaves half of it for an election.
+"""The longest long poll of a heartbeat, as a fraction of the lease. A lease is two polls old when its renewal
+arrives, and tasks get SIGTERM in its last quarter, which leaves half of the lease for a leader election.
 """
 URGENT_SHARE = 1 / 3
 URGENT_CHECK_S = 0.25
 DEFAULT_LEASE_MS = 4_000
-"""Assumed for pacing until the leader has granted a lease."""
+"""The lease duration assumed for timing heartbeats until the leader has granted a lease."""
 RETRY_S = 0.5
 REFUSED_S = 2.0
-"""The retry interval of an agent that was denied registration; each retry costs the cluster a command."""
+"""The retry interval after the cluster rejects the agent's registration; each retry proposes a command."""
 LOST_S = 5.0
 REVOKED_S = 10.0
 """Service instances are stopped once the cluster has rejected this agent's token for this long."""
@@ -73,7 +73,7 @@ class Cluster(Protocol):
 
 
 class Heartbeats:
-    """Setting `due` sends the next heartbeat early. `stop(run, grace_s)` stops an attempt."""
+    """Sends an agent's heartbeats. Setting `due` sends one early. `stop(run, grace_s)` stops an attempt."""
 
     def __init__(
         self,
@@ -96,10 +96,10 @@ class Heartbeats:
         self._instances, self._sessions, self._ports = instances, sessions, ports
         self._output_names, self._gpus, self._load = output_names, gpus, load
         self.on_calls: Callable[[Sequence[Errand]], None] | None = None
-        """Handles the calls that heartbeat responses carry to an agent without an API listener."""
+        """Handles the RPCs that arrive in heartbeat responses, for an agent without an API listener."""
         self._in_flight: set[asyncio.Task[None]] = set()
         self._reporting: asyncio.Task[None] | None = None
-        """The in-flight heartbeat that carries starts or ends. Later updates wait for it, and are batched."""
+        """The in-flight heartbeat that reports task starts or ends. Later reports are batched behind it."""
         self._sent = self._applied = 0
         """Sequence numbers of the last heartbeat sent, and of the last whose response was applied."""
         self._last_regular = 0
@@ -125,7 +125,8 @@ class Heartbeats:
 
     async def run(self, supervisor: asyncio.Task[None]) -> None:
         """Send heartbeats until cancelled, or until the supervisor's task fails."""
-        with suppress(TimeoutError):  # A slow resolver must not delay lease renewals.
+        # Wait only briefly for the node's address: slow DNS must not delay lease renewals.
+        with suppress(TimeoutError):
             await asyncio.wait_for(self._looked_up.wait(), ADDRESS_WAIT_S)
         while True:
             self._due.clear()
@@ -203,11 +204,13 @@ class Heartbeats:
             self._schedule_next(delay_s)
 
     def _on_error(self, error: RaftosError) -> None:
-        if isinstance(error, InvalidInput):  # The cluster may have been restored on an older version.
+        # Rediscover the feature level: the cluster may have been restored on an older version.
+        if isinstance(error, InvalidInput):
             self._cluster_level = 0
         elif isinstance(error, Unauthorized):
             self._rejected_s = self._rejected_s or boot_s()
-            if boot_s() - self._rejected_s >= REVOKED_S:  # Their leases would never expire.
+            # The token seems revoked. Stop service instances and sessions, whose leases would never expire.
+            if boot_s() - self._rejected_s >= REVOKED_S:
                 for run in (*self._instances.monitors, *self._sessions.running):
                     self._stop(run, GRACE_S)
         self._log_connectivity(error.message)
@@ -221,7 +224,7 @@ class Heartbeats:
     def _report(
         self,
     ) -> tuple[tuple[agents.Attempt, ...], tuple[agents.Wanted, ...], tuple[agents.Ended, ...]]:
-        """`Attempts.report`, without the fields that the cluster does not accept yet."""
+        """The attempt lists for the next heartbeat, without fields above the cluster's feature level."""
         held, starts, ends = self._attempts.report()
         if self._cluster_level < TASK_OUTPUT_SINCE:
             replace = msgspec.structs.replace
@@ -233,7 +236,7 @@ class Heartbeats:
         return msgspec.structs.replace(self._load(), gpus=gpus)
 
     def _about(self) -> About:
-        """Describe this node. The `memory_limit` label is known only once a supervisor has run."""
+        """Describe this node for registration. The `memory_limit` label is known once a supervisor ran."""
         if (here := self._supervisor.here) is not None:
             self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
         about = self._settings.about
@@ -247,7 +250,7 @@ class Heartbeats:
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)
 
     def _has_unreported(self, heartbeat: Sync) -> bool:
-        """Whether there are starts or ends that this heartbeat did not report."""
+        """Whether the agent has task starts or ends that this heartbeat did not report."""
         _, starts, ends = self._report()
         return any(each not in heartbeat.starts for each in starts) or any(
             each not in heartbeat.ends for each in ends

@@ -36,7 +36,7 @@ MAX_DAEMON_DOWN_S = 10.0
 HEARTBEAT_INTERVAL_S = 0.5
 ANSWER_S = 1.0
 IDLE_S = 10.0
-"""The renewer exits after this many seconds without an update, if no command is running."""
+"""The renewer exits after this many seconds without a supervisor event, if no command is running."""
 
 
 class Part(msgspec.Struct, frozen=True):

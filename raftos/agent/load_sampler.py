@@ -48,6 +48,7 @@ class LoadSampler:
             "daemon_percent": round(self._own.cpu_percent(interval=None) / (psutil.cpu_count() or 1), 1),
         }
         if self._data_dir is not None:
-            with suppress(OSError):  # The figures are left out; writes report a failing disk.
+            # On error, omit the disk figures; a failing disk is reported when a write fails.
+            with suppress(OSError):
                 disk = psutil.disk_usage(self._data_dir)
                 self._load |= {"disk_free_bytes": disk.free, "disk_total_bytes": disk.total}

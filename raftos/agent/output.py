@@ -69,7 +69,8 @@ class Writer:
 
     def write(self, stream: int, data: bytes, time_ms: int) -> None:
         """Append a piece, or drop it if the disk write fails."""
-        if time_ms >= self._retry_ms or time_ms < self._retry_ms - RETRY_MS:  # The clock may be set back.
+        # The second test resumes writing if the wall clock was set back during the pause after an error.
+        if time_ms >= self._retry_ms or time_ms < self._retry_ms - RETRY_MS:
             try:
                 self._write(stream, data, time_ms)
             except OSError:
@@ -109,12 +110,12 @@ class Writer:
             return False
         if self._limit_bytes is None or free_bytes(self._folder) < 0:
             return True
-        # Headers can outweigh very short pieces, so the number of files has a bound too.
+        # Limit the number of files too: with very short writes, the record headers outweigh the output.
         too_many = len(self._later) > 2 * self._limit_bytes // SEGMENT_BYTES
         return too_many or self.position - int(self._later[1].name) >= self._limit_bytes
 
     def _pause_after_error(self, time_ms: int) -> None:
-        """Truncate the segment to its last complete piece, and pause writing for `RETRY_MS`."""
+        """Truncate the output file to its last complete record, and pause writing for `RETRY_MS`."""
         self._retry_ms = time_ms + RETRY_MS
         if self._descriptor is not None:
             with suppress(OSError):
@@ -136,11 +137,11 @@ class Reader:
     def __init__(self, folder: Path, position: int = 0) -> None:
         self._folder = folder
         self._file: BinaryIO | None = None
-        """The current segment, which is open only during a read."""
+        """The output file being read, which is open only during a read."""
         self._start = -1
-        """The start position of the current segment; -1 before the first read."""
+        """The position in the whole output at which the current file starts; -1 before the first read."""
         self._at = 0
-        """The output position of the next piece, whose header is at `_offset` in the segment file."""
+        """The position in the whole output of the next record, whose header is at `_offset` in the file."""
         self._offset = 0
         self.position = position
 
@@ -168,7 +169,8 @@ class Reader:
             following = self._following()
             if following is None:
                 return None
-            # A later segment exists, so this one is complete; it may have grown since it was last read.
+            # A later output file exists, so the current one is complete. Read it once more, as it may have
+            # grown since the last read.
             if (piece := self._piece()) is not None:
                 return piece
             self._close()
@@ -183,14 +185,14 @@ class Reader:
         return min((each for each in starts if each > self._start), default=None)
 
     def _piece(self) -> Piece | None:
-        """The next complete piece of the current segment that extends beyond `position`."""
+        """The next complete record of the current output file that extends beyond `position`."""
         if self._start < 0:
             return None
         if self._file is None:
             try:
                 self._file = (self._folder / f"{self._start:012}").open("rb")
             except FileNotFoundError:
-                return None  # The segment was deleted to free space.
+                return None  # The output file was deleted to free space.
         while True:
             self._file.seek(self._offset)
             header = self._file.read(_HEADER.size)
@@ -209,7 +211,7 @@ class Reader:
 
 
 def segments(folder: Path) -> list[int]:
-    """The start positions of the segments, in order. Raises FileNotFoundError."""
+    """The byte positions at which a command's output files start, in order. Raises FileNotFoundError."""
     return sorted(int(file.name) for file in folder.iterdir())
 
 

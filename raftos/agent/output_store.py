@@ -36,7 +36,7 @@ class OutputStore:
         self._sizes: OrderedDict[str, int] = OrderedDict()
         """The output size in bytes of each ended command, oldest first."""
         self._evicted: OrderedDict[str, None] = OrderedDict()
-        """The runs whose output was evicted, oldest first."""
+        """The ids of the commands whose output was deleted to free space, oldest first."""
         self._total = 0
         self._readers: OrderedDict[tuple[str, int], Reader] = OrderedDict()
         """Readers by run and position, so that a client that follows output resumes without a search."""
@@ -44,7 +44,7 @@ class OutputStore:
     # Reading.
 
     def page(self, run: str, after: int, max_bytes: int) -> tuple[list[Piece], int]:
-        """Return the pieces after a position, and the next position. Raises NotFound if they were evicted."""
+        """Return the output after a byte position, and the next position. Raises NotFound if evicted."""
         with self._lock:
             reader = self._readers.pop((run, after), None) or Reader(self._folder / run, after)
         try:
@@ -60,23 +60,23 @@ class OutputStore:
         return pieces, reader.position
 
     def has_more(self, run: str, after: int) -> bool:
-        """Whether anything is stored beyond a position."""
+        """Whether any output of the command is stored beyond the byte position `after`."""
         try:
             return bool(Reader(self._folder / run, after).read(1))
         except FileNotFoundError:
             return False
 
     def tail(self, run: str, lines: int) -> int:
-        """The position of the last `lines` lines."""
+        """The byte position at which the last `lines` lines of a command's output start."""
         try:
             return tail(self._folder / run, lines)
         except (FileNotFoundError, IndexError):
             return 0
 
-    # Eviction.
+    # Evicting old output to limit disk usage.
 
     def scan(self, is_running: Callable[[str], bool] = lambda _run: False) -> None:
-        """Account for the stored output of ended commands, and remove old empty directories."""
+        """Measure the stored output of ended commands, and remove old empty directories."""
         found = []
         for folder in self._folder.iterdir():
             if is_running(folder.name):
@@ -96,7 +96,7 @@ class OutputStore:
             self._evict()
 
     def ended(self, run: str) -> None:
-        """Account for the output of a command that has just ended, and evict older output if needed."""
+        """Add an ended command's output to the total size, and evict older output if needed."""
         size = size_of(self._folder / run)
         with self._lock:
             self._set_size(run, size)

@@ -13,8 +13,8 @@ from collections.abc import Callable, Container, Iterable
 from contextlib import ExitStack, suppress
 
 MAX_RESERVED = 256
-"""Limits the descriptors used. The oldest reservation is released first: its port is probably bound by
-now.
+"""The most ports reserved at a time, as each reservation uses a descriptor. The oldest is released first,
+because its task has probably bound the port by then.
 """
 TRIES = 100
 PORTS = range(10_000, 20_000)
@@ -22,7 +22,7 @@ PORTS = range(10_000, 20_000)
 
 
 class PortReservations:
-    """`pick(names)` gives an unbound port for each name."""
+    """Reserves ports for tasks among the agents of a host. `pick(names)` gives an unbound port per name."""
 
     def __init__(self, pick: Callable[[Iterable[str]], dict[str, int]]) -> None:
         self._pick = pick

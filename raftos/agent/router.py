@@ -135,13 +135,14 @@ class NodeRouter:
     async def _query(self, query: Query, kind: type[Answer]) -> Answer:
         return await self._cluster.query(query, msgspec.msgpack.Decoder(kind).decode)
 
-    # Task output.
+    # Serving requests for task output.
 
     async def _logs(self, request: verbs.ReadLogs, _who: Identity, _deadline: float) -> verbs.Logs:
         until_s = time.monotonic() + request.wait_ms / 1000
         if request.node is None or request.attempt is None:
             task = await self._task(request.id)
-            while request.attempt is None and not task.attempt:  # The task is not assigned yet.
+            # Wait until the task is assigned to a node, and so has a first attempt.
+            while request.attempt is None and not task.attempt:
                 over = task.state in {"succeeded", "failed", "cancelled"}
                 if over or time.monotonic() >= until_s:
                     return verbs.Logs(id=request.id, attempt=0, node=None, pieces=[], next=0, ended=over)
@@ -155,7 +156,7 @@ class NodeRouter:
         return await self._relay(request.node, verbs.LOGS, request)
 
     async def _task(self, task_id: str) -> tasks.TaskDetail:
-        """Look up one task. Raises NotFound, or InvalidInput for an array."""
+        """Look up one task. Raises NotFound, or InvalidInput if the id names an array of tasks."""
         task = await self._query(tasks.Show(task_id), tasks.TaskDetail)
         if task.states is not msgspec.UNSET:
             raise InvalidInput(f"{task_id} has {task.count} tasks; name one of them, such as {task_id}.1")
@@ -180,7 +181,8 @@ class NodeRouter:
                 break
             await asyncio.sleep(POLL_S)
         if size and following < size and not await asyncio.to_thread(output_store.has_more, name, following):
-            pieces.append(Piece(following, 0, GAP, b"", size - following))  # Evicted, or never written.
+            # The rest of the output was evicted or never written, so report it as a gap.
+            pieces.append(Piece(following, 0, GAP, b"", size - following))
             following = size
         return verbs.Logs(
             id=request.id, attempt=request.attempt, node=self._name,
@@ -196,10 +198,11 @@ class NodeRouter:
             return None
         return task.usage.output_bytes if task.usage else 0
 
-    # `exec` commands.
+    # Serving `raftos exec` requests.
 
     async def _execute(self, request: verbs.Execute, who: Identity, _deadline: float) -> verbs.Session:
-        # Nodes relay with admin rights, so the first node sets `by_admin`. Only an admin may assert it.
+        # A relayed request carries the relaying node's admin rights, so the first node records in `by_admin`
+        # whether the client is an admin. The flag is trusted only from an admin.
         by_admin = who.may_learn_secret and (request.by_admin or not request.relayed)
         request = msgspec.structs.replace(request, by_admin=by_admin)
         if request.node != self._name:
@@ -229,7 +232,7 @@ class NodeRouter:
         self._exec_commands.stop(request.session)
         return verbs.Session(self._name, request.session)
 
-    # Sessions.
+    # Serving requests for interactive sessions.
 
     async def _session(self, session_id: str) -> SessionDetail:
         return await self._query(ShowSession(session_id), SessionDetail)
@@ -237,7 +240,7 @@ class NodeRouter:
     def _for_owner(
         self, verb: Verb[Streamed, Given], local: Callable[[SessionRuntime, Streamed], Awaitable[Given]]
     ) -> Served:
-        """Serve a session RPC for the session's owner only. The first member checks, before relaying."""
+        """Build an RPC handler that admits only a session's owner, checked before any relaying."""
 
         async def handle(request: Streamed, who: Identity, _deadline: float) -> Given:
             if not (request.relayed and who.is_holder):
@@ -257,7 +260,7 @@ class NodeRouter:
 
         return verb.by(handle)
 
-    # Processes.
+    # Listing the processes of nodes.
 
     async def _list(self, request: verbs.ListProcesses, _who: Identity, _deadline: float) -> verbs.Processes:
         if request.node is not None and request.node != self._name:

@@ -30,7 +30,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     jobs: JobRuntime | None = None
     containers: ContainerEngine | None = None
     capabilities: dict[str, str] = {}
-    """Detected labels, added after the configured ones up to the limit on labels."""
+    """Node labels detected on the host, added after the configured labels up to the limit on labels."""
     memory_bytes: int | None = None
     """The memory limit of tasks that reserve no memory."""
     max_processes: int | None = None

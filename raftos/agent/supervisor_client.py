@@ -109,18 +109,18 @@ class SupervisorClient:
         """`stand_in` is the argv and stdin of the lease renewer, which acts while this daemon is down."""
         self.folder = folder
         self.here: Here | None = None
-        """The connected supervisor's greeting; None while disconnected."""
+        """The connected supervisor's first message, with its pid and features; None while disconnected."""
         self._on_event = on_event
         self._kind = kind
         self._renewer = stand_in
         self._orders: dict[str, Order] = {}
-        """The orders that no supervisor has acknowledged yet, by run."""
+        """The requests to start a command that no supervisor has acknowledged yet, by run id."""
         self._unsent: set[str] = set()
         """The runs in `_orders` that were never sent to a supervisor."""
         self._in_use: set[str] = set()
-        """The runs that the current supervisor was sent or has reported, until they are forgotten."""
+        """The ids of the commands that the current supervisor was sent or has reported, until `forget`."""
         self._to_forget: set[str] = set()
-        """Runs that were forgotten while no supervisor was connected."""
+        """The ids of ended commands to drop from the supervisor's record once it is connected again."""
         self._exec_count = 0
         self._writer: asyncio.StreamWriter | None = None
         self._pid_requests: list[asyncio.Future[dict[int, str]]] = []
@@ -131,7 +131,7 @@ class SupervisorClient:
 
     @property
     def level(self) -> int:
-        """The highest level of an order that can run now."""
+        """The supervisor protocol version that is available to new commands."""
         return LEVEL if self.here is None else min(LEVEL, self.here.level)
 
     async def run(self) -> None:
@@ -151,7 +151,7 @@ class SupervisorClient:
                 await asyncio.sleep(RETRY_S)
 
     def _return_unsent(self, why: str) -> None:
-        """Report the orders that were never sent as not started, so that another node can run them."""
+        """Report commands never sent to a supervisor as not started, so that another node can run them."""
         for run in sorted(self._unsent):
             self._unsent.discard(run)
             self._on_event(
@@ -198,7 +198,7 @@ class SupervisorClient:
         self._replace_if_outdated()
 
     def _replace_if_outdated(self) -> bool:
-        """Stop an idle supervisor of a lower level, and return whether it did. `run` starts the next one."""
+        """Stop an idle supervisor of an older version, and return whether it did. `run` starts a new one."""
         if (
             self._writer is None
             or self.here is None

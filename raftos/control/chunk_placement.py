@@ -46,9 +46,9 @@ GRACE_MS = 10_000
 STARVED_MS = 2_000
 GIGABYTE = 10**9
 MAX_REPLACED = 4 * MAX_PLACED
-"""Maximum groups whose holders are replaced in one round."""
+"""Maximum placement groups whose replica nodes are replaced in one planning round."""
 MAX_MOVING = 64
-"""Maximum groups being rebalanced at a time."""
+"""Maximum placement groups being rebalanced at a time."""
 
 
 class Candidate(NamedTuple):
@@ -61,7 +61,7 @@ class Candidate(NamedTuple):
 
 @dataclass(frozen=True)
 class Situation:
-    """The input of placement, and its cache key. `revision` stands for `groups` in comparisons."""
+    """The chunk placement planner's input, also its cache key: `revision` is compared instead of `groups`."""
 
     revision: int
     groups: Sequence[GroupHolders] = field(compare=False)
@@ -70,17 +70,17 @@ class Situation:
     silent: frozenset[str]
     """The members that have been unresponsive for longer than the grace period."""
     lacking: frozenset[int]
-    """The groups in which some holder is missing chunks."""
+    """The placement groups in which some replica node is missing chunks."""
     acted: Mapping[str, int] = field(hash=False)
-    """For each member, the newest placement revision that it has acted on."""
+    """For each member, the newest revision of the chunk placement that it has acted on."""
     former: Mapping[str, frozenset[int]] = field(hash=False)
-    """For each member, the groups that it no longer holds but still has chunks of."""
+    """For each member, the placement groups that were moved off it, but of which it still has chunks."""
     full: frozenset[str]
     """Members without space for another chunk."""
     cramped: frozenset[str]
     """Members with so little free space that rebalancing could fill them."""
     starved: frozenset[int]
-    """Groups with chunks that a full holder cannot take."""
+    """Placement groups with chunks that a replica node cannot store because its disk is full."""
 
 
 def plan(view: View) -> list[Command]:
@@ -111,7 +111,7 @@ def plan(view: View) -> list[Command]:
 
 @lru_cache(maxsize=1)
 def _plan_placement(situation: Situation) -> tuple[Place, ...]:
-    """Plan the changes of holders: repairs first, else rebalancing. Cached, as the input rarely changes."""
+    """Plan changes of replica nodes: repairs, or else rebalancing. Cached, as the input rarely changes."""
     known = {group.group: group for group in situation.groups}
     groups = [known.get(number) or _unplaced(number) for number in range(GROUPS)]
     round_ = _Round(situation)
@@ -122,12 +122,15 @@ def _plan_placement(situation: Situation) -> tuple[Place, ...]:
 
 
 def _overdue(report: StoreReport) -> Iterable[int]:
-    """The groups in which a member has been missing chunks for longer than a routine check takes."""
+    """The placement groups whose chunks a member has been missing for longer than a routine check takes."""
     return report.lacking if report.lacking_ms >= STARVED_MS else ()
 
 
 def _cramped(reports: Mapping[str, StoreReport]) -> set[str]:
-    """The members too full for rebalancing. The margin exceeds the data in transit, to avoid flapping."""
+    """The members too full to receive chunks by rebalancing.
+
+    The required free space exceeds the data being moved, so that placement does not flap.
+    """
     max_used_bytes = max((report.used_bytes for report in reports.values()), default=0)
     return {
         member
@@ -159,7 +162,7 @@ def _is_gone(view: View, member: str) -> bool:
 
 
 def _plan_withdrawals(view: View) -> Iterator[Command]:
-    """Yield commands that withdraw the stores of removed members, once no group refers to them."""
+    """Yield commands that unregister removed members' chunk stores, once no placement group lists them."""
     named = {member for group in view.groups for member in (*group.holders, *group.former)}
     for store in view.stores:
         if _is_gone(view, store.member) and store.member not in named:
@@ -167,7 +170,7 @@ def _plan_withdrawals(view: View) -> Iterator[Command]:
 
 
 class _Round:
-    """One round of planning."""
+    """One round of planning which members store each placement group."""
 
     def __init__(self, situation: Situation) -> None:
         self._situation = situation
@@ -182,7 +185,7 @@ class _Round:
         )
 
     def repair(self, group: GroupHolders) -> Placing | None:
-        """Replace a group's failed, leaving or full holders; None if no change is needed."""
+        """Replace a placement group's failed, departing or full replica nodes; None if nothing changes."""
         staying = [member for member in group.holders if self._can_stay(member)]
         ranked = sorted(self._ranks[group.group], key=self._situation.full.__contains__)
         if group.group in self._situation.starved:
@@ -190,7 +193,7 @@ class _Round:
         holders = [*staying, *(member for member in ranked if member not in staying)][: group.copies]
         if len(staying) >= group.copies:
             holders = staying
-        # A silent holder without a replacement keeps its place, since it may come back.
+        # An unresponsive replica node stays listed if no member can replace it, since it may come back.
         unresponsive = [
             member for member in group.holders if member in self._stores and member in self._silent
         ]
@@ -201,7 +204,7 @@ class _Round:
         return self._changed(group, holders)
 
     def _replace_full(self, group: GroupHolders, holders: list[str], ranked: Sequence[str]) -> list[str]:
-        """The holders with one full member replaced, if another has free space."""
+        """The replica nodes with one full member replaced, if another member has free space."""
         situation = self._situation
         full = [member for member in ranked if member in holders and member in situation.full]
         if not full or not self._have_acted(group):
@@ -219,7 +222,7 @@ class _Round:
         return store is not None and not store.leaving and member not in self._silent
 
     def rebalance(self, groups: Sequence[GroupHolders]) -> Iterator[Placing]:
-        """Yield changes that move groups towards their top-ranked members, a limited number at a time."""
+        """Yield changes that move placement groups to their preferred members, a few at a time."""
         situation = self._situation
         moving = sum(map(self._is_moving, groups))
         for group in groups:
@@ -236,7 +239,8 @@ class _Round:
             if moving >= MAX_MOVING:
                 return
             moving += 1
-            # Add a holder first, and drop one once the new one has caught up, so that no replica is lost.
+            # Add a replica node first, and drop an old one only after the new one has copied the chunks, so
+            # that no replica is lost.
             if len(group.holders) <= group.copies:
                 holders = [*group.holders, *to_add[:1]]
             else:
@@ -245,11 +249,11 @@ class _Round:
                 yield changed
 
     def _is_moving(self, group: GroupHolders) -> bool:
-        """Whether the group's chunks are still being moved. Unresponsive former holders are ignored."""
+        """Whether a placement group's chunks are still moving. Ignores unresponsive former replica nodes."""
         return group.group in self._situation.lacking or not self._silent.issuperset(group.former)
 
     def _have_acted(self, group: GroupHolders) -> bool:
-        """Whether every holder's report reflects the group's current placement."""
+        """Whether every replica node's report reflects the placement group's current revision."""
         return all(self._has_acted(member, group) for member in group.holders)
 
     def _has_acted(self, member: str, group: GroupHolders) -> bool:
@@ -266,7 +270,7 @@ class _Round:
         return Placing(group.group, group.revision, tuple(holders), tuple(former))
 
     def _has_nothing(self, member: str, group: GroupHolders) -> bool:
-        """Whether a former holder has seen the current placement, and reports no chunks left in the group."""
+        """Whether a former replica node knows of its removal from the group, and has none of its chunks."""
         return (
             member in group.former
             and self._has_acted(member, group)
@@ -274,12 +278,12 @@ class _Round:
         )
 
 
-# Ranks
+# Ranking the members for each placement group by rendezvous hashing
 
 
 @lru_cache(maxsize=4)
 def _ranked(members: tuple[Candidate, ...]) -> list[tuple[str, ...]]:
-    """For each group, all members in order of preference."""
+    """For each placement group, all members in order of preference as its replica nodes."""
     return [_rank(group, members) for group in range(GROUPS)]
 
 

@@ -36,7 +36,7 @@ PLANNERS: tuple[Planner, ...] = (
 )
 
 CATCH_UP_S = 0.05
-"""The pause while the search index has a backlog. The usual one allows under 10,000 messages per second."""
+"""The pause between rounds while search indexing lags; the normal pause caps it below 10,000 messages/s."""
 
 _log = structlog.get_logger(__name__)
 

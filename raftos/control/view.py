@@ -29,22 +29,22 @@ class Liveness(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """The input of one planning round. Times are milliseconds."""
+    """The cluster state from which the leader plans one round of maintenance. Times are milliseconds."""
 
     leading_ms: int
     """How long this member has led."""
     down_after_ms: int
-    """The silence after which a member is marked down."""
+    """How long a member may be unresponsive before it is marked down."""
     members: Mapping[str, Liveness] = {}
     """The liveness of each registered member, by id."""
     removed: frozenset[str] = frozenset()
     """The ids of the members removed from the Raft configuration."""
     due: tuple[Command, ...] = ()
-    """The expiry and retention commands that the domains report as due."""
+    """The commands that are due now to expire or delete old state."""
     level: int = FIRST_LEVEL
     """The feature level that is enabled."""
     registered_levels: Mapping[str, int | None] = {}
-    """The level that each member of the configuration registered, by id; None if it never registered."""
+    """The feature level that each Raft member registered, by id; None if it never registered."""
     stores: Sequence[files.Keeper] = ()
     """The members that store chunks."""
     groups: Sequence[files.GroupHolders] = ()
@@ -63,7 +63,7 @@ class LastHeard:
         self._heard_s.update(dict.fromkeys(member_ids, now_s))
 
     def forget(self) -> None:
-        """Clear all times, so that a new leader starts without stale data."""
+        """Clear the members' last response times, so that a new leader starts without stale data."""
         self._heard_s.clear()
 
     def ms_ago(self, member_id: str, now_s: float) -> int | None:

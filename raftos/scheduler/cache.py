@@ -40,13 +40,13 @@ FAILED_STARTS = 3
 NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
-"""Load is rounded down to tenths, so that a node's rank does not change with every heartbeat."""
+"""Node load is rounded down to tenths, so that the order of nodes does not change with every heartbeat."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
 class Ranked(NamedTuple):
-    """An entry in the heap of nodes, least used first. It is outdated once the node has another `rank`."""
+    """An entry in the heap of nodes, least used first. Stale if its version, `rank`, is not the node's."""
 
     used: float
     load: int
@@ -87,7 +87,7 @@ class Node(msgspec.Struct):
     obstacle: str = ""
     """The agent's reason for the last failed start."""
     rank: int = 0
-    """The version of the node's current entry in the ranking."""
+    """The version number of the node's current entry in the heap of nodes; older entries are stale."""
 
     def used(self, free: dict[str, int]) -> float:
         """The fraction in use of the node's scarcest resource, given these free amounts."""
@@ -106,7 +106,7 @@ class Queue(msgspec.Struct):
     line: DemandKey
     since_ms: int
     waits: bool
-    """Whether the submission is held, because it waits for other submissions or is being cancelled."""
+    """Whether placement is paused, because the submission waits for others or is being cancelled."""
     waiting: dict[int, None] = {}
     under_way: int = 0
     explained: str = ""
@@ -124,7 +124,7 @@ class Queue(msgspec.Struct):
 
 
 class DemandQueue(msgspec.Struct):
-    """Submissions with the same demand. `order` is a heap of their ids, from which removal is lazy."""
+    """Submissions with equal scheduling requirements. `order` is a heap of their ids, with lazy removal."""
 
     key: DemandKey
     members: set[int] = set()
@@ -173,30 +173,30 @@ class SchedulerCache:
         self.avoid: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.resting: list[tuple[int, int]] = []
-        """A heap of (not-before time, task) for delayed tasks. Entries not in `asleep` are stale."""
+        """A heap of (earliest start time, task) for delayed tasks. Entries not in `asleep` are stale."""
         self.asleep: set[int] = set()
-        """Pending tasks that may not be placed yet."""
+        """Pending tasks that are delayed, for example by a retry backoff, and may not be placed yet."""
         self.ranking: list[Ranked] = []
         self._used: dict[str, None] = {}
         self.changes = 0
-        """Incremented by each entry with task or agent events, which may give a planner work."""
+        """Counts the applied log entries with task or agent events, so the scheduler knows when to plan."""
         self._updates: dict[str, list[tuple[int, int]]] = {}
-        """The nodes that have updates, each with the attempts newly allowed to start."""
+        """The nodes to notify of changed assignments, each with the attempts newly allowed to start."""
         self._ended_now: set[int] = set()
         """Tasks that failed or were cancelled in the current log entry."""
         self.ended: Counter[str] = Counter()
         """Tasks that ended under this leader, by state."""
         self.waits = Histogram(WAIT_BUCKETS_S)
         self.unchecked: set[int] = set()
-        """Submissions whose secrets must be checked before the next placement."""
+        """Submissions that must not be placed before checking that their secrets can be delivered."""
         self.unexplained: set[int] = set()
-        """Submissions whose `blocked` has changed and is not recorded yet."""
+        """Submissions whose reason for being blocked has changed, and is not committed to the log yet."""
         self.has_blocked = False
-        """Whether any submission was blocked under this leader."""
+        """Whether any submission was blocked in this term because its secrets could not be delivered."""
         self.has_ended = False
         """Whether a submission has ended or begun to be cancelled since the scheduler last reset this."""
         self.cancelled: set[int] = set()
-        """Submissions with cancelled tasks. The caller checks the tables for which of them to `hold`."""
+        """Submissions with cancelled tasks. The scheduler stops placing those that are wholly cancelled."""
 
     # Loading from the tables
 
@@ -239,7 +239,7 @@ class SchedulerCache:
         self.rank(node)
 
     def note_explained(self, explained: Iterable[tuple[int, str]]) -> None:
-        """Record that these pending reasons have been committed."""
+        """Record the committed explanations, as (submission, reason), of why tasks are still pending."""
         for number, reason in explained:
             if number in self.queues:
                 self.queues[number].explained = reason
@@ -255,7 +255,7 @@ class SchedulerCache:
             node.is_known = node.alive = False
             self.rank(node)
 
-    # Following events
+    # Updating the cache from committed events
 
     def follow(self, batch: EventBatch) -> list[str]:
         """Apply the events of one log entry; return the names of the agents whose records changed."""
@@ -304,7 +304,8 @@ class SchedulerCache:
             started.append((task, self.places[task].attempt))
             self._observe_wait(task, now_ms)
             together = self.queues[task >> NUMBER_BITS].demand.together or 1
-            if rank_of(task, together) == 0:  # The other ranks wait for the head's ports.
+            # Of tasks that run together, the others need the first one's ports, so notify their nodes.
+            if rank_of(task, together) == 0:
                 for place in filter(None, map(self.places.get, range(task + 1, task + together))):
                     self._updates.setdefault(place.node, [])
 
@@ -330,7 +331,8 @@ class SchedulerCache:
                 if why != "recalled" or place.node_fault:
                     self.avoid[task] = place.node
                 self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
-            # A task can be requeued and then end with its group in one entry; the end event comes first.
+            # One log entry can requeue a task and then cancel it, because a task that must run together with
+            # it failed. The `ended` event is delivered first, so do not queue such a task again.
             if task not in self._ended_now:
                 self._wait(task, event["not_before_ms"], now_ms)
 
@@ -352,7 +354,7 @@ class SchedulerCache:
             self._drop(int(event["id"]))
 
     def hold(self, number: int) -> None:
-        """Stop placing a submission that is being cancelled, which takes one command per 1,000 tasks."""
+        """Stop placing a submission's tasks during its cancellation, which can span many log entries."""
         self.has_ended = True
         if (queue := self.queues.get(number)) is not None:
             queue.waits = True
@@ -366,7 +368,7 @@ class SchedulerCache:
             self.unexplained.add(number)
             self._sync_demand_queue(queue)
 
-    # Tasks
+    # Tracking pending and assigned tasks
 
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
         queue = self.queues.get(number)
@@ -384,7 +386,7 @@ class SchedulerCache:
         return queue
 
     def _sync_demand_queue(self, queue: Queue) -> None:
-        """Keep the submission in its demand queue exactly while it has tasks that may be placed."""
+        """List a submission in the scheduling queue for its requirements only while it has tasks to place."""
         demand_queue = self.demand_queues.get(queue.line)
         if queue.placeable() > 0:
             if demand_queue is None:
@@ -411,7 +413,7 @@ class SchedulerCache:
         self._sync_demand_queue(queue)
 
     def release_due(self, now_ms: int) -> None:
-        """Requeue the delayed tasks whose not-before time has passed."""
+        """Requeue the delayed tasks whose earliest start time has passed."""
         while self.resting and self.resting[0][0] <= now_ms:
             _, task = heapq.heappop(self.resting)
             if task in self.asleep:
@@ -455,7 +457,7 @@ class SchedulerCache:
         if queue is not None and (demand_queue := self.demand_queues.get(queue.line)) is not None:
             self._leave_demand_queue(demand_queue, number)
 
-    # Nodes
+    # Tracking the usage and ranking of nodes
 
     def _node(self, name: str) -> Node:
         node = self.nodes.get(name)
@@ -488,11 +490,11 @@ class SchedulerCache:
 
     @property
     def has_updates(self) -> bool:
-        """Whether any node has updates to be sent."""
+        """Whether any node must be notified of changed assignments."""
         return bool(self._updates)
 
     def take_updates(self) -> list[tuple[str, list[tuple[int, int]]]]:
-        """Return and clear the nodes that have updates, each with the attempts newly allowed to start."""
+        """Return and clear the nodes to notify, each with the attempts newly allowed to start."""
         updates, self._updates = self._updates, {}
         return list(updates.items())
 
@@ -512,7 +514,7 @@ class SchedulerCache:
             queue.usual_ms = max(wall_ms, before + (wall_ms - before) / 8)
 
     def rank(self, node: Node) -> None:
-        """Update a node's position in the ranking after a change."""
+        """Update a node's position in the heap of least used nodes, after its usage or state changed."""
         node.rank += 1
         if node.alive and not node.draining:
             heapq.heappush(self.ranking, Ranked(node.used(node.free), node.load, node.name, node.rank))

@@ -48,15 +48,25 @@ from raftos.state.domains.tasks import (
 from raftos.state.domains.tasks.queries import Work
 
 LEASE_SHARE = 0.8
-"""The lease as a fraction of the timeout after which an attempt is lost. The rest allows for clock drift."""
+"""The lease as a fraction of `down_after_ms`, after which an attempt is lost. The rest allows for clock
+drift.
+
+`LEASE_SHARE` in `agent/attempts.py` is the same fraction, applied to a task's own `lost_after_ms`.
+"""
 MAX_TICK_GAP_S = 0.5
-"""The most that one gap between ticks counts as agent silence; a longer gap means that the leader stalled."""
+"""The most that one gap between liveness checks adds to an agent's time without heartbeats. A longer gap
+means that the leader itself stalled.
+"""
 LONG_MS = 10_000
-"""The duration recorded for a task that a node returned unstarted, so that fewer are queued in advance."""
+"""The run time assumed for a task that a node handed back unstarted.
+
+The scheduler queues tasks on busy nodes in advance only in proportion to how short they are, so this high
+estimate makes it queue fewer tasks of that submission.
+"""
 MAX_RESULT_BYTES = 64 * 1024
 MAX_PART_BYTES = 1024 * 1024
-"""Limits the results in one command, at half the size of a log entry. Also limits the assignments in one
-response, which may be batched with many others between members.
+"""Limits the bytes of task results in one command, to half the size of a log entry. Also limits the
+assignments in one heartbeat response, as members relay many responses in one message.
 """
 MAX_DEPTH = 100
 MAX_REASON_CHARACTERS = 1_000
@@ -75,7 +85,7 @@ class LastHeartbeat(msgspec.Struct):
     """The latest heartbeat from an agent."""
 
     at_s: float
-    """The arrival time, on the clock of `HeartbeatTracker._advance_clock`."""
+    """When the heartbeat arrived, in seconds since this member became leader, excluding its stalls."""
     via: str
     """The id of the member that relayed the heartbeat."""
     held: set[Key]
@@ -107,7 +117,10 @@ class HeartbeatTracker:
         self.on_health_change: Callable[[], None] = lambda: None
         self._given_up: set[Key] = set()
         self._withheld: dict[Key, float] = {}
-        """Since when each attempt has had no lease because its agent's level is too low to receive it."""
+        """Since when each assigned attempt could not be sent to its agent, and so has had no lease.
+
+        Either the agent's feature level is too low, or the task's secrets cannot be delivered.
+        """
         self._refused: dict[str, str] = {}
         """Why each agent's registration was rejected, by id, until the response is sent."""
 
@@ -153,9 +166,11 @@ class HeartbeatTracker:
         return commands
 
     def _excuse_node_fault(self, item: Ending) -> Ending:
-        """Requeue a task that its node could not start, without using up one of its `losses`.
+        """Requeue a task that its node could not start, without counting against the task's `losses` limit.
 
-        An ending without a reason is free. Members of a group still pay: the others run and wait for them.
+        This clears the reason, because the state machine does not count an unstarted attempt that has none. A
+        task that runs in a group (`together`) keeps its reason and is counted, because the rest of the group
+        is already running and waiting for it.
         """
         if item.started or not item.reason or self._is_unstarted_of_group(item):
             return item
@@ -178,7 +193,8 @@ class HeartbeatTracker:
         namesake = self.cache.nodes.get(about.name)
         is_same = namesake is not None and namesake.agent is not None and namesake.agent.id == agent_id
         if namesake is not None and namesake.tasks and not is_same:
-            # The name's previous agent may still run its tasks, and the new one would run them too.
+            # Reject the registration: the previous agent with this node name may still be running its tasks,
+            # and the new agent would run them a second time.
             self._refused[agent_id] = (
                 f"the previous node named {about.name!r} may still be running its tasks; this node is "
                 "admitted once they are marked lost"
@@ -251,7 +267,7 @@ class HeartbeatTracker:
         }
 
     def instance_reports(self) -> dict[int, InstanceReport]:
-        """The latest report on each service instance, by task. A node reports only on its own."""
+        """The latest health report of each service instance, by task, taken only from the node running it."""
         reports: dict[int, InstanceReport] = {}
         for node in self.cache.nodes.values():
             if node.agent and (last := self._last_heartbeats.get(node.agent.id)) and last.sync.instances:
@@ -277,7 +293,8 @@ class HeartbeatTracker:
             response = msgspec.structs.replace(self._updates_for(node, last.held, set()), granted=granted)
             if response != Told():
                 by_member.setdefault(last.via, []).append((node.agent.id, response))
-                # The agent sends a heartbeat on receiving this, or when its poll times out if this is lost.
+                # End the long poll. The agent sends a new heartbeat on receiving this response, or when its
+                # poll times out if the response is lost.
                 last.waits = False
         return by_member
 
@@ -313,13 +330,14 @@ class HeartbeatTracker:
 
     def _assigned(self, new: list[Key], level: int) -> Iterable[Assigned]:
         found = self._work_of(task for task, _ in new) if new else {}
-        left_bytes = MAX_PART_BYTES  # The remaining assignments go in the next response.
+        left_bytes = MAX_PART_BYTES  # Assignments beyond this size limit go in the next heartbeat response.
         for task, attempt in new:
             if (work := found.get(task)) is None or left_bytes <= 0:
                 continue
             rank = rank_of(task, work.together) if work.together > 1 and level >= GROUPS_SINCE else None
             if rank and work.spec.ports and work.head is None:
-                continue  # The head has not picked its ports yet.
+                # This task needs the ports of the first task in its group, which are not picked yet.
+                continue
             left_bytes -= _size_of(work)
             yield Assigned(
                 task=name_of(task),
@@ -339,7 +357,7 @@ class HeartbeatTracker:
             )
 
     def _head(self, task: int, together: int) -> str | None:
-        """The node of the first task in a task's group; None if it has no group or that task is unplaced."""
+        """The node of the first of the tasks that run together with `task`; None if alone or unplaced."""
         if together == 1:
             return None
         place = self.cache.places.get(task - rank_of(task, together))
@@ -408,7 +426,7 @@ class HeartbeatTracker:
         ]
 
     def _lost_after_ms(self, task: int, place: TaskLocation) -> int:
-        """The silence after which an attempt is lost. A task's longer timeout applies only once started."""
+        """How long without heartbeats until an attempt is lost. A task's own timeout applies once started."""
         own_ms = self.cache.queues[task >> NUMBER_BITS].demand.lost_after_ms
         if own_ms is None or place.state == ASSIGNED:
             return self._down_after_ms
@@ -424,7 +442,7 @@ def _attempt(key: Key) -> Attempt:
 
 
 def _ending(node: str, ended: Ended) -> Ending:
-    """Convert a reported end for the log. An invalid result is dropped, and the reason says so."""
+    """Convert an agent's report of an ended attempt for the log, dropping an invalid result with a reason."""
     reason, result = ended.reason[:MAX_REASON_CHARACTERS], ended.result.encode()
     if len(result) > MAX_RESULT_BYTES:
         result, reason = b"", f"{RESULT_DROPPED}: it is larger than {MAX_RESULT_BYTES} bytes"

@@ -63,7 +63,7 @@ AWAITING_RESTORE = (
 )
 TICK_S = 0.2
 LIVENESS_S = 0.05
-"""Checking liveness visits every node, so rounds in quick succession skip it."""
+"""The minimum interval between checks for unresponsive nodes, because each check visits every node."""
 EXPLAIN_S = 1.0
 MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
@@ -94,10 +94,10 @@ class SchedulerTerm:
         """The placement rounds whose `tasks.Assign` command is in flight."""
         self._explained_s = self._ticked_s = 0.0
         self._planned = -1
-        """The cache's `changes` counter as of the last completed round."""
+        """The cache's `changes` counter at the last completed planning round, to detect new work."""
 
     async def run(self) -> None:
-        """Claim the term, load the cache, then run planning rounds until cancelled."""
+        """Fence off earlier leaders, load the cache, then run planning rounds until cancelled."""
         step = self._begin
         try:
             while True:
@@ -134,7 +134,8 @@ class SchedulerTerm:
         if member.machine.level < tasks.Submit.since:
             raise NotReady("tasks need feature level 2; upgrade all members")
         await member.submit_own(agents.Lead(self._term), self._deadline())
-        # The claim is applied, so the tables include everything that earlier leaders committed.
+        # `agents.Lead` has been applied, so the tables include everything that earlier leaders committed.
+        # Buffer new events while the tables are read.
         self._buffered = []
         revision, opened = await member.read_at_once(_read_all)
         cache, early = SchedulerCache(), self._buffered
@@ -187,7 +188,7 @@ class SchedulerTerm:
         filled = {task: with_environment(self._member, task, work) for task, work in works.items()}
         return {task: work for task, work in filled.items() if work is not None}
 
-    # Planning
+    # Planning rounds: failure detection, placement and work stealing
 
     async def _round(self) -> None:
         assert self._agents is not None
@@ -202,7 +203,8 @@ class SchedulerTerm:
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         if self._cache.demand_queues and not is_paused:
             self._place(now_ms)
-        # While tasks are pending there is seldom anything to steal, so check only periodically.
+        # Look for queued tasks to move to idle nodes. While tasks are pending, nodes are seldom idle, so
+        # check only periodically then.
         if is_periodic_round or (changes != self._planned and not self._cache.demand_queues):
             stolen = stealing.plan(self._cache, now_ms)
             commands += [tasks.Recall(self._term, tuple(stolen))] if stolen else []
@@ -257,7 +259,7 @@ class SchedulerTerm:
     def _deadline(self) -> float:
         return time.monotonic() + self._member.config.request_timeout_ms / 1000
 
-    # Agents
+    # Serving agents' heartbeats and relaying calls to agents
 
     async def answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
         """Process heartbeats and return their responses. Raises Unavailable unless the leader is ready."""
@@ -265,7 +267,8 @@ class SchedulerTerm:
         if tracker is None:
             raise NotReady("this member has just become the leader")
         level = self._member.machine.level
-        # One field above the level would get a command rejected that also carries other agents' reports.
+        # Leave out heartbeats with fields above the cluster's feature level. Reports are batched, so one such
+        # field would make the state machine reject other agents' reports too.
         too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
         commands = tracker.receive(
             [sync for sync in syncs if sync.agent not in too_new], via, time.monotonic()
@@ -347,7 +350,7 @@ class SchedulerTerm:
         try:
             await self._member.consensus.ask(member_id, body, NOTIFY_TIMEOUT_S)
         except RaftosError as error:
-            # The agents get the updates with their next heartbeat, through any member.
+            # A failure is harmless: the agents get their updates in their next heartbeat response.
             _log.info(
                 "tasks: could not send updates to the agents at a member",
                 member=member_id,

@@ -43,7 +43,7 @@ MAX_AHEAD = 64
 MAX_TASKS_PER_NODE = 4_000
 """Maximum tasks per node, however small, because every heartbeat lists them all (`MAX_HELD`)."""
 WAITS = ""
-"""Returned instead of a node name when the task fits only on a node that it should avoid."""
+"""Returned instead of a node name when the task fits only on the node of its last failed attempt."""
 EXPLAIN_AFTER_MS = 1_000
 MAX_EXPLAINED = 100
 MAX_NAMED = 5
@@ -52,7 +52,7 @@ MAX_NAMED = 5
 def plan(
     cache: SchedulerCache, now_ms: int, most: int = MAX_PLACED, under_way: Iterable[Assignment] = ()
 ) -> list[Assignment]:
-    """Return up to `limit` assignments, without modifying the cache.
+    """Return up to `most` assignments of tasks to nodes, without modifying the cache.
 
     `under_way` lists the assignments of earlier rounds that are not known to be committed yet.
     """
@@ -77,7 +77,10 @@ def plan(
 
 
 def _times_ahead(queue: Queue) -> int:
-    """The multiple of a node's capacity to queue in advance. Above 1, the tasks are granted in advance."""
+    """How many times its capacity a full node is assigned in advance; more for shorter tasks.
+
+    Above 1, the node may start the queued tasks without asking the leader.
+    """
     if queue.usual_ms is None or queue.demand.ports:
         return 1
     return max(1, min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms, 1))))
@@ -140,7 +143,10 @@ class _Round:
     # Choosing the next submission
 
     def advance_queue(self, key: DemandKey) -> None:
-        """Make a demand queue's next submission a candidate. Not called if the previous one did not fit."""
+        """Make the next submission with these requirements a candidate for placement.
+
+        Not called if the previous such submission did not fit, since the next would not fit either.
+        """
         if (number := next(self._orders[key], None)) is not None:
             queue = self._cache.queues[number]
             urgency = queue.demand.priority + (self._now_ms - queue.since_ms) // AGEING_MS
@@ -157,14 +163,17 @@ class _Round:
         return max(0, queue.placeable() - len(self._in_flight.get(queue.number, ())))
 
     def count_to_place(self, queue: Queue, limit: int) -> int:
-        """How many tasks of a submission to place: at most `limit`, and only whole groups."""
+        """How many tasks to place: at most `limit`, without splitting tasks that must run together."""
         count = min(self.placeable(queue), limit)
         return sum(map(len, self._groups(queue, count))) if (queue.demand.together or 1) > 1 else count
 
     def _groups(self, queue: Queue, count: int) -> Iterable[list[int]]:
-        """Yield pending groups of up to `count` tasks in total. A task requeued alone is its own group."""
+        """Yield the sets of pending tasks that must be placed together, up to `count` tasks in total.
+
+        A task that was requeued without the rest of its set is yielded alone.
+        """
         together = queue.demand.together or 1
-        # Task numbers start at 1.
+        # The low 20 bits are the task's number within its submission, which starts at 1.
         for _, group in groupby(
             sorted(self._waiting(queue)), lambda task: ((task & 0xFFFFF) - 1) // together
         ):
@@ -207,7 +216,8 @@ class _Round:
             share = self._even_share - len(self._cache.nodes[name].tasks)
             share = max(1, min(share, self._fitting(name, demand)))
             given = tasks[placed : placed + share]
-            if not avoid.keys().isdisjoint(given):  # Tasks that avoid a node are placed one by one.
+            # Tasks that should avoid the node of their last failed attempt are placed one by one.
+            if not avoid.keys().isdisjoint(given):
                 given = given[:1]
             self._use(name, demand, len(given))
             self._placed[name, not demand.ports] += given
@@ -278,8 +288,9 @@ class _Round:
         return True
 
     def _node_for(self, task: int, demand: Demand, aside: list[Ranked]) -> str | None:
-        """Return the best node on which the task fits, `WAITS`, or None if it fits nowhere.
+        """Return the best node on which the task fits, or None if it fits nowhere.
 
+        `WAITS` means that the task should wait instead of returning to the node of its last failed attempt.
         Unsuitable nodes are moved to `aside`, since no other task of the submission fits there either.
         """
         avoided = self._cache.avoid.get(task)
@@ -303,7 +314,8 @@ class _Round:
             else:
                 found = name
         if avoided_entry is not None:
-            # Reuse the avoided node instead of waiting, unless starts fail there and another node could do.
+            # If no other node is free, reuse the node of the task's last failed attempt, unless that node is
+            # failing to start tasks and another node could run this one later.
             can_start = not self._cache.nodes[avoided_entry.name].failed_starts
             if found is None and (can_start or not self._fits_elsewhere(avoided_entry.name, demand)):
                 return avoided_entry.name
@@ -332,7 +344,7 @@ class _Round:
         heapq.heappush(self._ranking, Ranked(node.used(free), node.load, name, rank))
 
     def reserve(self, demand: Demand) -> None:
-        """Reserve enough nodes for this demand for the rest of the round, those closest to fitting first."""
+        """Keep other tasks off the nodes closest to fitting this demand, for the rest of the round."""
         if self._reservations >= MAX_RESERVED or not self._heads:
             return
         lacks = sorted(
@@ -362,9 +374,10 @@ class _Round:
 
 
 def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
-    """The changed pending reasons of submissions that no node could ever run; empty once one could.
+    """Explain why submissions cannot run on any node, as (submission, reason) for changed reasons only.
 
-    A cluster that is merely busy yields no reasons. `common` is a reason that applies to all submissions.
+    The reason becomes empty once a node could run the submission; a cluster that is merely busy yields no
+    reasons. `common` is a reason that applies to all submissions.
     """
     changed = (cache.queues[number] for number in cache.unexplained)
     found = [(queue.number, queue.blocked) for queue in changed if not queue.waits]

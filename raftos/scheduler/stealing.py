@@ -25,7 +25,7 @@ MAX_STOLEN = 100
 
 
 def plan(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
-    """The attempts to recall."""
+    """The unstarted attempts to take back from their nodes, so that they can start sooner elsewhere."""
     if not cache.ahead:
         return []
     recalled = [
@@ -45,7 +45,7 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
 
 
 def _steal_queued(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
-    """The attempts queued on overcommitted nodes that fit on idle nodes which no pending task could use."""
+    """The attempts queued on full nodes that could move to idle nodes which no pending task can use."""
     full = [node for node in cache.nodes.values() if node.alive and min(node.free.values(), default=0) < 0]
     if not full:
         return []

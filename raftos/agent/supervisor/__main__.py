@@ -55,11 +55,13 @@ for _ in 1 2 3 4 5 6 7 8 9 10; do
     sleep 0.05
 done
 """
-"""A shell script that waits until the guard and supervisor close their pipe, then kills their orphans."""
+"""The shell script of the outer watchdog ("last guard"). It waits until the inner watchdog and the supervisor
+have exited, which closes its pipe, then kills their orphans.
+"""
 
 
 def main(folder: str, kind: str) -> int:
-    """Fork the supervisor and its guards; return once it listens. Raises OSError for a bad directory."""
+    """Fork the supervisor and its watchdogs; return once it listens. Raises OSError for a bad directory."""
     os.chdir(folder)  # A socket path is limited to 108 bytes, so use a relative one.
     lock = take_lock()
     if lock is None:
@@ -90,13 +92,13 @@ def main(folder: str, kind: str) -> int:
 
 
 def start_last_guard(lock: int) -> None:
-    """Exec the last guard, which keeps the lock until it exits; return only in a forked child."""
+    """Become the outer watchdog, a shell that holds the lock until it exits; only a forked child returns."""
     become_subreaper()
     ended, _alive = os.pipe()
     if os.fork():
         os.set_inheritable(lock, True)
         os.dup2(ended, 0)
-        os.execv("/bin/sh", ["sh", "-c", LAST_GUARD])  # noqa: S606 - the last guard is a shell script
+        os.execv("/bin/sh", ["sh", "-c", LAST_GUARD])  # noqa: S606 - the outer watchdog is a shell script
     os.close(ended)
 
 
@@ -106,7 +108,7 @@ def become_subreaper() -> None:
 
 
 def take_lock() -> int | None:
-    """Take the lock once the previous supervisor and its guards have exited; None on timeout."""
+    """Lock the directory once the previous supervisor and its watchdogs have exited; None on timeout."""
     lock = os.open("lock", os.O_CREAT | os.O_RDWR, 0o600)
     deadline = time.monotonic() + LOCK_WITHIN_S
     while time.monotonic() < deadline:
@@ -128,7 +130,8 @@ def guard(supervisor_pid: int, shared: mmap.mmap) -> None:
         signal.sigtimedwait({signal.SIGCHLD}, WATCH_S if due_s else IDLE_S)
     with suppress(ChildProcessError):
         while True:
-            # Kill parents first: the supervisor would report the exits, and a shell run its next command.
+            # Kill parents before children. Otherwise the supervisor would report the kills as normal exits,
+            # and a shell would run its next command.
             for pid in procfs.with_descendants(procfs.children(os.getpid())):
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
@@ -149,7 +152,7 @@ def clean_up(record: Record) -> None:
 
 
 def belongs_to_command(process: procfs.ProcessStat, known: dict[str, Any]) -> bool:
-    """Whether a process is the main process of a recorded command, or carries that command's mark."""
+    """Whether a process is a recorded command's main process, or has its marker environment variable."""
     return (process.pid, process.started_ticks) == (known.get("pid"), known.get("ticks")) or (
         procfs.belongs_to(process.pid, known["uid"])
         and procfs.has_in_environment(process.pid, f"{MARK}={known['mark']}".encode())

@@ -29,7 +29,7 @@ EMPTY_S = 0.02
 """The retry interval for removing the cgroup of a command that has just ended."""
 READ_BYTES = 256 * 1024
 DESCRIPTORS_PER_RUN = 3
-"""Two pipes and an output file."""
+"""The descriptors that a running command uses in the supervisor: two pipes and an output file."""
 OWN_DESCRIPTORS = 64
 """Descriptors reserved for the supervisor, which opens files to measure and kill commands."""
 
@@ -63,15 +63,17 @@ class Commands:
     # Starting commands.
 
     def start(self, order: Order, streams: list[int]) -> None:
-        """Start a command, or record why it cannot start. Without `output`, `streams` is its stdio."""
+        """Start a command, or record why it cannot start. `streams` is its stdio if it has no `output`."""
         if order.until_s is not None and boot_s() >= order.until_s:
-            # The lease has expired, so the task may run elsewhere. An empty reason costs it no attempt.
+            # The lease has expired, so the task may already run elsewhere. With an empty reason, the cluster
+            # requeues the task without counting the attempt against its `retries` or `losses` limit.
             self._record_not_started(order, None, "", is_broken=True)
             return
         try:
             self._launch(order, streams)
         except CannotRun as error:
-            # A requested working directory may be missing here but exist on another node.
+            # Blame the node only if the supervisor's own scratch directory is unusable. A working directory
+            # that the task requested may be missing here but exist on another node.
             is_broken = error.exit_code is None and order.folder is None
             self._record_not_started(order, error.exit_code, str(error), is_broken=is_broken)
         except OSError as error:
@@ -158,7 +160,7 @@ class Commands:
         self._selector.unregister(descriptor)
         os.close(descriptor)
 
-    # Output and exit.
+    # Copying the output of commands, and handling their exit.
 
     def _copy(self, run: Run, stream: int, read: int) -> None:
         with suppress(BlockingIOError):
@@ -189,7 +191,7 @@ class Commands:
             self._close(read)
         end = run.end()
         if run.order.scratch is not None:
-            with suppress(OSError):  # If it is not empty, the agent removes it.
+            with suppress(OSError):  # If the scratch directory is not empty, the agent removes it.
                 os.rmdir(run.order.scratch)
         if not run.group.remove():
             self._emptying.append(run.group)
@@ -197,7 +199,7 @@ class Commands:
         self._record.remember({"run": run.order.run, "end": end})
         self._notify(run.order.run)
 
-    # Timers.
+    # Enforcing leases and limits periodically.
 
     def check(self, now_s: float) -> float:
         """Enforce leases, time limits and memory limits; return the time of the next check."""
@@ -221,7 +223,7 @@ class Commands:
     def suspend_limits(self) -> None:
         self.containment.suspend_limits()
         for run in self.runs.values():
-            # This is permanent: a memory controller that is enabled again counts only new pages.
+            # Sample this command's memory from now on: a re-enabled memory controller counts only new pages.
             run.group.limits_memory = False
 
     def resume_limits(self) -> None:
@@ -235,7 +237,7 @@ class Commands:
 
 
 def account_of(order: Order) -> User:
-    """The account that runs an order; creates a principal's home if it is missing. Raises OSError."""
+    """The system user that a command runs as; creates its home directory if needed. Raises OSError."""
     if order.uid is None or order.home is None:
         return user(order.user)
     account = User(order.user or str(order.uid), order.uid, order.uid, [], order.home)
@@ -247,7 +249,7 @@ def account_of(order: Order) -> User:
 
 
 def _lock_other_homes(home: str, uid: int) -> None:
-    """A restored cluster can issue a uid again. The previous principal's home then goes to root."""
+    """Give other home directories owned by `uid` to root, as a restored cluster can reissue a uid."""
     homes, name = os.path.split(home)
     prefix = f"{name.partition('-')[0]}-"
     for other in os.listdir(homes):
@@ -281,7 +283,7 @@ def is_own_folder(path: str) -> bool:
 
 
 def starting(order: Order, account: User, mark: str, kind: str) -> dict[str, Any]:
-    """The record line for a command about to start: what a later agent or supervisor needs to find it."""
+    """The line saved before a command starts, with which a later agent or supervisor can find it."""
     return {
         "run": order.run, "note": order.note,
         "boot": procfs.boot_id(), "uid": account.uid, "mark": mark, "kind": kind,

@@ -39,7 +39,7 @@ EMPTY_WITHIN_S = 0.5
 
 
 class Limits(NamedTuple):
-    """The hard limits are named after their controllers: millicores, bytes, and processes or threads."""
+    """A command's cgroup limits: `cpu` in millicores, `memory` in bytes, `pids` in processes or threads."""
 
     cpu: int | None = None
     memory: int | None = None
@@ -60,13 +60,13 @@ class Group(Protocol):
 
     first: int | None
     limits_memory: bool
-    """Whether the kernel enforces the limit on all of its memory. If not, the supervisor samples it."""
+    """Whether the kernel enforces the command's memory limit. If not, the supervisor samples its usage."""
 
     def entered(self) -> AbstractContextManager[None]:
-        """Move the supervisor into the group temporarily, so that children start in it. Raises OSError."""
+        """Move the supervisor into the command's cgroup, so that children start in it. Raises OSError."""
 
     def limit(self, limits: Limits) -> frozenset[str]:
-        """Set limits once the supervisor has left; return the controllers in effect. Raises OSError."""
+        """Set the cgroup's limits, after `entered` ends; return the controllers in effect. Raises OSError."""
 
     def container_parent(self) -> str:
         """Prepare for a container, before `entered`; return podman's `--cgroup-parent`. Raises OSError."""
@@ -76,12 +76,12 @@ class Group(Protocol):
     def kill(self) -> None: ...
 
     def cpu_s(self) -> float | None:
-        """CPU seconds of all the group's processes, including exited ones; None if not tracked."""
+        """CPU seconds of all the command's processes, including exited ones; None if not tracked."""
 
     def hit_memory_limit(self) -> bool: ...
 
     def remove(self) -> bool:
-        """Remove the group. Return False if exiting processes are still in it; the caller retries."""
+        """Remove the command's cgroup. Return False if processes are still exiting; the caller retries."""
 
 
 class Containment(Protocol):
@@ -92,16 +92,16 @@ class Containment(Protocol):
     """Children of the supervisor that belong to no command, such as the lease renewer."""
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
-        """Create the group of a command that is about to start. Raises OSError."""
+        """Create the cgroup or process tree that tracks a command about to start. Raises OSError."""
 
     def suspend_limits(self) -> None:
-        """Disable the controllers, so that systemd can start a daemon. Groups lose their limits."""
+        """Disable the cgroup controllers, so that systemd can start a daemon. Commands lose their limits."""
 
     def resume_limits(self) -> None:
-        """Enable the controllers again. The caller then sets the limits of existing groups."""
+        """Enable the cgroup controllers again. The caller then sets the limits of running commands."""
 
     def clean_up(self) -> None:
-        """Kill the processes of every group, and remove the groups."""
+        """Kill the processes of every command, and remove their cgroups."""
 
 
 # Containment by cgroup.
@@ -128,7 +128,7 @@ class Cgroup:
     def limit(self, limits: Limits) -> frozenset[str]:
         if limits.memory is not None and "memory" in self._controllers:
             write(f"{self._path}/memory.oom.group", "1")
-            with suppress(OSError):  # Without swap there is no such file.
+            with suppress(OSError):  # `memory.swap.max` is missing on a kernel without swap.
                 write(f"{self._path}/memory.swap.max", "0")
             write(f"{self._path}/memory.max", str(limits.memory))
         if limits.cpu_weight is not None and "cpu" in self._controllers:
@@ -185,10 +185,11 @@ class Cgroups:
 
     def suspend_limits(self) -> None:
         if self._controllers:
-            # A container runtime enables more controllers, at every level.
+            # Disable controllers in every nested cgroup, because a container runtime enables its own there.
             for group in (*subtree(str(self._base)), self._base.parent):
                 disabled = " ".join(f"-{name}" for name in read(f"{group}/cgroup.subtree_control").split())
-                with suppress(OSError):  # Another agent in the same unit may still use them.
+                # Disabling fails if another agent in the same systemd unit still uses the controllers.
+                with suppress(OSError):
                     write(f"{group}/cgroup.subtree_control", disabled)
             self._controllers = frozenset()
 
@@ -341,7 +342,7 @@ def _is_delegated(group: Path) -> bool:
 
 
 class Branch:
-    """A command's processes when there is no cgroup, found by ancestry and by their mark."""
+    """A command's processes without a cgroup, found by ancestry and by a marker environment variable."""
 
     def __init__(self, tree: Tree, mark: str) -> None:
         self._tree = tree
@@ -391,14 +392,14 @@ class Tree:
         self.spared: set[int] = set()
         self._branches: dict[str, Branch] = {}
         self._marks: dict[int, str | None] = {}
-        """The mark of each orphan seen so far, by pid."""
+        """The value of the `MARK` environment variable of each orphaned process seen so far, by pid."""
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
         branch = self._branches[mark] = Branch(self, mark)
         return branch
 
     def orphans_of(self, mark: str) -> list[int]:
-        """The orphans of one command. Unmarked orphans count too if it is the only command."""
+        """The orphans whose `MARK` variable is `mark`, plus those with none if only one command runs."""
         firsts = {branch.first for branch in self._branches.values()} | self.spared
         orphans = [pid for pid in procfs.children(os.getpid()) if pid not in firsts]
         self._marks = {pid: self._marks.get(pid) or self._mark_of(pid) for pid in orphans}
@@ -421,7 +422,7 @@ class Tree:
         """Do nothing: there are no kernel limits."""
 
     def clean_up(self) -> None:
-        """Do nothing: only the record identifies the processes of a previous supervisor."""
+        """Do nothing: without cgroups, a previous supervisor's processes are found from its record file."""
 
 
 def counters(file: str) -> dict[str, int]:

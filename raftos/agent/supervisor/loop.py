@@ -7,7 +7,7 @@ The agent connects to a Unix socket in the supervisor's directory. Each line is 
     {"do": "stop", "run": ID, "grace_s": 10.0}      SIGTERM, then SIGKILL after the grace period
     {"do": "forget", "run": ID}                     the cluster has acknowledged the run's end
     {"do": "count"}                                 list the pids of each command
-    {"do": "lead", "argv": [...], "say": "..."}     sent by the daemon: how to start its lease renewer
+    {"do": "lead", "argv": [...], "say": "..."}     sent by the daemon: configures its lease renewer
     {"do": "stand_in"}                              sent by the lease renewer (`agent/lease_renewer.py`)
 
     {"is": "here", "pid": ..., "level": ..., "containment": ..., "limits_memory": ..., "runs": N}   then N of:
@@ -49,15 +49,15 @@ MAX_STREAMS = 30
 MAX_UNREAD_BYTES = 16 * 1024 * 1024
 """A client with more unread bytes than this is disconnected; it receives the full state on reconnecting."""
 LAST_GRACE_S = 2.0
-"""The grace period of all commands when the supervisor itself receives SIGTERM."""
+"""The time from SIGTERM to SIGKILL for all commands when the supervisor itself receives SIGTERM."""
 CONNECT_TIMEOUT_S = 10.0
 """How long a new supervisor waits for its agent to connect before exiting."""
 RENEWER_DELAY_S = 1.0
 """How long a command must run before the supervisor starts a lease renewer."""
 RUNNING_DELAY_S = 0.02
-"""How long the event `running` waits for `ended`, so that a short task wakes its agent only once."""
+"""How long a `running` event is delayed, so that a short task's `ended` event is sent in the same write."""
 LATE_S = 0.15
-"""How long after a lease expires the guard intervenes, if the supervisor has not killed the command."""
+"""How long after a lease expires the watchdog process kills the command, if the supervisor has not."""
 
 
 class Peer:
@@ -111,7 +111,7 @@ class Peer:
 
 
 class Supervisor:
-    """The event loop. `due` publishes to the guard the deadline of the next kill, or 0 if there is none."""
+    """The supervisor's event loop. `due` tells its watchdog the deadline of the next kill, or 0 for none."""
 
     def __init__(
         self, listener: socket.socket, record: Record, containment: Containment, due: Callable[[float], None]
@@ -126,7 +126,7 @@ class Supervisor:
         self._daemon: Peer | None = None
         self._renewer: Peer | None = None
         self._renewer_launch: dict[str, Any] | None = None
-        """The daemon's `lead` message, which says how to start the lease renewer."""
+        """The daemon's `lead` message, which configures the lease renewer: its argv and stdin."""
         self._renewer_process: subprocess.Popen[bytes] | None = None
         self._waiting: deque[tuple[Peer, dict[str, Any]]] = deque()
         """Queued messages. One is handled per iteration, so that slow starts do not delay lease checks."""
@@ -174,7 +174,7 @@ class Supervisor:
             self._renewer_process = None
             self._renewer_launch = (
                 None if code else self._renewer_launch
-            )  # Do not restart a renewer that failed.
+            )  # Do not restart a lease renewer that exited with an error.
             self._commands.containment.spared.clear()
         self._commands.reap()
         self._next_s = 0.0
@@ -265,7 +265,8 @@ class Supervisor:
             )
             self._commands.containment.spared.add(self._renewer_process.pid)
             assert self._renewer_process.stdin is not None
-            with self._renewer_process.stdin as stdin:  # Does not block: a pipe buffers 64 KiB.
+            # The write does not block, because the renewer's configuration fits in the pipe's 64 KiB buffer.
+            with self._renewer_process.stdin as stdin:
                 stdin.write(self._renewer_launch["say"].encode())
 
     def _start(self, peer: Peer, order: Order) -> None:
@@ -292,7 +293,8 @@ class Supervisor:
         for peer in self._peers if owner is None else self._peers & {owner}:
             may_wait = peer is self._daemon and run in self._commands.runs
             (peer.send_soon if may_wait else peer.send)(self._event(run))
-        if owner is not None and owner not in self._peers:  # No connection is left to acknowledge its end.
+        # The client that started the command has disconnected, so no acknowledgement of its end will come.
+        if owner is not None and owner not in self._peers:
             self._forget(run)
 
     def _event(self, run: str) -> dict[str, Any]:

@@ -34,7 +34,10 @@ def boot_id() -> str:
 
 
 def read_stat(pid: int) -> ProcessStat | None:
-    """Read fields 3 and 22 of proc_pid_stat(5), counting from after the name, which may contain anything."""
+    """Read a process's state and start time, fields 3 and 22 of proc_pid_stat(5).
+
+    Fields are counted from after the process name, which may contain any character.
+    """
     fields = read(f"/proc/{pid}/stat").rpartition(")")[2].split()
     return ProcessStat(pid, fields[0], int(fields[19])) if fields else None
 

@@ -28,7 +28,9 @@ class Record:
     def __init__(self, file: Path) -> None:
         self._file = file
         self.known: dict[str, dict[str, Any]] = {}
-        """The merged lines of each run that is not forgotten, with `end` once it has ended."""
+        """For each command whose end is not yet acknowledged, its merged lines; with `end` once it has
+        ended.
+        """
         for line in self._lines():
             self._apply(line)
         self._open()
@@ -68,7 +70,7 @@ class Record:
             return [json.loads(line) for line in file if line.endswith(b"}\n")]
 
     def _compact(self) -> None:
-        """Rewrite the file without the forgotten runs; on a full disk, leave it unchanged."""
+        """Rewrite the file without the commands whose end was acknowledged; on a full disk, leave it."""
         draft = self._file.with_name(f"{self._file.name}.new")
         with suppress(OSError):
             draft.write_bytes(b"".join(map(_encoded, self.known.values())))

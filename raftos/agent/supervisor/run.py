@@ -77,7 +77,7 @@ class Order(NamedTuple):
     """A hard CPU limit, in millicores."""
     max_processes: int | None = None
     enforced: bool = False
-    """Kill the command unless the kernel enforces all its limits."""
+    """Whether to kill the command if the kernel cannot enforce all its resource limits."""
     container_env: str | None = None
     """If set, `argv` starts with `podman run`, which gets a cgroup and reads this text from stdin."""
 
@@ -87,7 +87,7 @@ class Order(NamedTuple):
 
     @property
     def level(self) -> int:
-        """The lowest supervisor level that honours every field; an older one ignores unknown fields."""
+        """The lowest supervisor protocol version that supports every field set; older ones ignore fields."""
         if self.enforced or self.container_env is not None:
             return SESSIONS_SINCE
         if self.uid is not None:
@@ -142,7 +142,9 @@ class Run:
         self._reason: Reason | None = None
         self.until_s: float | None = None
         self.was_killed = False
-        """Whether SIGKILL was sent. The lease then counts as enforced, however long the exit takes."""
+        """Whether SIGKILL was sent. If so, the watchdog ignores this command's lease, even if it exits
+        slowly.
+        """
         self._warn_s = self._kill_s = NEVER_S
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0
@@ -151,7 +153,7 @@ class Run:
             self.cover(order.until_s)
         self._stderr_tail = b""
 
-    # Stopping.
+    # Stopping the command, and enforcing its lease and limits.
 
     def stop(self, reason: Reason, now_s: float, grace_s: float = GRACE_S) -> None:
         """Send SIGTERM, and schedule SIGKILL for the end of the grace period."""
@@ -198,14 +200,14 @@ class Run:
         limit = self.order.memory_bytes
         if limit is None or self.state != "running":
             return
-        # With cgroup v1, the kernel kills only one process of the group.
+        # Kill all of the command's processes: with cgroup v1, the kernel's OOM killer kills only one.
         if self.group.hit_memory_limit() or (held > limit and not self.group.limits_memory):
             self._reason = self._reason or "memory_limit"
             self.group.kill()
 
     def on_main_exit(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
         """Handle the exit of the main process: kill the remaining processes and record the usage."""
-        self.group.first = None  # The pid may be reused from now on.
+        self.group.first = None  # The main process has been reaped, so the kernel may reuse its pid.
         self.group.kill()
         self.was_killed = True
         self._status = status
@@ -216,7 +218,7 @@ class Run:
         self.state = "closing"
         self.closing_s = now_s
 
-    # Output.
+    # Storing the command's output.
 
     def take(self, stream: int, data: bytes) -> None:
         if self.output is not None:
@@ -224,7 +226,7 @@ class Run:
         if stream == STDERR:
             self._stderr_tail = (self._stderr_tail + data)[-STDERR_TAIL_BYTES:]
 
-    # The outcome.
+    # Reporting how the command ended.
 
     def end(self) -> dict[str, Any]:
         """Mark the run as ended, and return the `end` record for the agent."""

@@ -172,13 +172,15 @@ def launch(
             )  # fmt: skip
             try:
                 process = spawn(executable=_first_in_path(argv[0], environment["PATH"]))
-            except OSError:  # The full search skips files that the user cannot run.
+            # The first match may not be executable by the user, so let `subprocess` search all of PATH.
+            except OSError:
                 process = spawn()
     except (OSError, ValueError) as error:
         raise _classify_error(error, argv[0], folder, environment["PATH"], account) from error
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard_limit))
-    process.returncode = 0  # The supervisor reaps all its children itself.
+    # Keep `Popen` from waiting for the child, because the supervisor reaps all its children itself.
+    process.returncode = 0
     with suppress(OSError):
         write(f"/proc/{process.pid}/oom_score_adj", str(_oom_score()))
     return process.pid
@@ -187,7 +189,9 @@ def launch(
 def _first_in_path(command: str, search_path: str) -> str | None:
     """The first match for a command in PATH, found several times faster than by `subprocess`."""
     for folder in () if "/" in command else search_path.split(":"):
-        if not folder.startswith("/"):  # It depends on the command's working directory.
+        # A relative PATH entry depends on the command's working directory, so leave the search to
+        # `subprocess`.
+        if not folder.startswith("/"):
             break
         if os.access(file := f"{folder}/{command}", os.F_OK):
             return file
@@ -210,7 +214,8 @@ def _classify_error(
         return error
     if error.filename == folder:
         return CannotRun(None, f"cannot work in {folder} as {account.name}: {os.strerror(error.errno)}")
-    if error.filename != command:  # For example a cgroup file.
+    # An error about another file, such as a cgroup file, is not the command's fault.
+    if error.filename != command:
         return error
     if error.errno == errno.E2BIG:
         return CannotRun(NOT_EXECUTABLE, "its arguments and environment exceed the system's size limit")
