@@ -44,7 +44,10 @@ class PeerAddresses:
         self._known[peer] = address
 
     def follow(self, configuration: Configuration, transport: Transport, drop: Callable[[str], None]) -> None:
-        """Dial the members that are new in a configuration, and call `drop` later for each removed one."""
+        """Dial the members that are new in a configuration, and disconnect the removed ones.
+
+        `drop` is called with each removed member's id after a grace period.
+        """
         before, self.followed = self.followed, configuration
         log.info("configuration", voters=configuration.voters, learners=configuration.learners)
         for peer, address in _addresses_in(configuration).items():
@@ -64,7 +67,7 @@ def _addresses_in(configuration: Configuration) -> dict[str, str]:
 
 
 def _is_dialable(peer: str, address: str) -> bool:
-    """Whether a peer's id and address are valid. A bad committed value is logged, so startup continues."""
+    """Whether a peer's id and address are valid. Invalid ones are only logged, so startup continues."""
     try:
         check_peer(peer, address)
     except StartupError as error:

@@ -45,7 +45,7 @@ class Status(msgspec.Struct, frozen=True):
     has_quorum: bool
     """Whether this member is the leader, or had a message from one within an election timeout."""
     learners: tuple[str, ...] = ()
-    """The ids of the non-voting members, including those in `joining`."""
+    """The ids of the non-voting members, including those that await automatic promotion (`joining`)."""
     joining: tuple[str, ...] = ()
     """The ids of the learners that are promoted automatically once they have caught up."""
     removed: tuple[str, ...] = ()
@@ -140,9 +140,10 @@ class Consensus(Protocol):
         """
 
     def watching(self, watching: bool) -> None:
-        """Set whether this member has watchers. If so, the leader sends it each commit index without delay.
+        """Set whether clients watch for changes on this member, which then learns of commits without delay.
 
-        Otherwise the member learns of a commit up to 5 ms later. Takes effect within one heartbeat.
+        Without such clients, the leader sends the commit index up to 5 ms later. Takes effect within one
+        heartbeat.
         """
 
     def cluster_time_ms(self) -> int:

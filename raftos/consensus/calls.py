@@ -37,14 +37,14 @@ def decode_call(body: bytes) -> tuple[LeaderCall, float]:
 
 
 class Calls:
-    """The futures of one member's pending calls into the replica."""
+    """The futures of one member's pending calls into its Raft core, such as proposals and reads."""
 
     def __init__(self) -> None:
         self._open: set[asyncio.Future[Any]] = set()
         self._closed = False
 
     def new(self) -> asyncio.Future[Any]:
-        """Create the future for a call. Raises NotReady after `abandon`, as it would never complete."""
+        """Create a call's future. Raises NotReady if the member is stopping, as it would never complete."""
         if self._closed:
             raise NotReady("this member is shutting down permanently; try another member")
         call: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
@@ -71,9 +71,9 @@ class Calls:
 
 
 def merge_results(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
-    """Concatenate the results of a split proposal.
+    """Concatenate the results of a proposal that was split into several log entries.
 
-    Raises NoQuorum if every part failed with it, and OutcomeUnknown after any other failure.
+    Raises NoQuorum if every part failed with NoQuorum, and OutcomeUnknown after any other failure.
     """
     failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if not failures:

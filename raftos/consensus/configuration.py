@@ -26,7 +26,7 @@ import msgspec
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound, StartupError
 
 CONFIGURATION = 16
-"""The first byte of a log command that holds a configuration (the journal's `MARK`)."""
+"""The first byte of a log command that holds a Raft configuration. Equals `journal.records.MARK`."""
 
 MAX_ID_LENGTH = 64
 MAX_ADDRESS_LENGTH = 256
@@ -97,7 +97,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def learners(self) -> tuple[str, ...]:
-        """The ids of the non-voting members, including the joining ones."""
+        """The ids of the non-voting members, including those that await automatic promotion."""
         return tuple(peer.id for peer in self.peers if peer.standing != Standing.VOTER)
 
     @property

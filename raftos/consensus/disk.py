@@ -18,9 +18,12 @@ from collections.abc import Callable, Sequence
 SMALL_BYTES = 32 * 1024
 QUICK_S = 0.001
 STALL_S = 0.05
-"""A sync that takes at least this long replaces the moving average, which sends writes to the thread."""
+"""A sync at least this slow is a disk stall: later writes move from the event loop to the disk thread.
+
+Its duration replaces the moving average of sync times.
+"""
 OUTLIER_S = 0.004
-"""The cap on one sync's duration in the moving average, for syncs shorter than STALL_S."""
+"""The most that one sync counts for in the moving average of sync times, unless it reaches STALL_S."""
 _DECAY = 0.9
 
 
@@ -53,7 +56,10 @@ class Disk:
             self._jobs.put(lambda: self._on_thread(lambda: self._run_timed(write), done))
 
     def run_in_background(self, job: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
-        """Run a slow job, such as deleting files, on the thread after earlier writes. It is not timed."""
+        """Run a slow job, such as deleting files, on the disk thread after the queued writes.
+
+        Its duration does not count towards the average sync time.
+        """
         self._jobs.put(lambda: self._on_thread(lambda: self._run_catching(job), done))
 
     def stop(self) -> None:
@@ -94,10 +100,10 @@ class Disk:
 
 
 class Removals:
-    """A queue of journal files to delete, oldest first. Errors go to `failed`, which may call `resume`.
+    """A queue of journal files to delete, oldest first.
 
-    A deletion that fails for lack of space blocks the later ones, which would otherwise leave a gap in the
-    log.
+    A deletion error is passed to the `failed` callback, and pauses the queue until `resume` is called.
+    Skipping a file that could not be deleted, as on a full disk, would leave a gap in the log.
     """
 
     def __init__(
@@ -116,7 +122,10 @@ class Removals:
             self.resume()
 
     def resume(self) -> None:
-        """Try to delete the remaining files. Call it once after each call of `failed`."""
+        """Try to delete the journal files that are still queued.
+
+        A deletion error pauses the queue, so the owner calls this once after each error reported to it.
+        """
         names = tuple(self._names)
         if names:
             self._disk.run_in_background(

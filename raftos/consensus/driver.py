@@ -53,7 +53,7 @@ from raftos.state.machine import CannotApply
 _LEADERLESS_TICK_S = 0.01
 """The tick interval while no leader is known. With a leader, the driver ticks twice per heartbeat."""
 _MAX_STEP_S = 0.02
-"""How long to apply entries before yielding, so that a large backlog does not delay heartbeats."""
+"""How long to apply entries before yielding to the event loop, so that heartbeats are not delayed."""
 _RETRY_S = 0.25
 """The retry interval for writing, deleting or applying while the disk is full."""
 
@@ -75,7 +75,7 @@ class Driver:
         addresses: Mapping[str, str] | None = None,
         version: str = "",
     ) -> None:
-        """`addresses` maps member ids to their last known peer addresses.
+        """Set up the driver. `addresses` maps member ids to their last known peer addresses.
 
         `secrets` are the cluster secrets, the active one first. If `links` is given, all peer connections use
         its TLS contexts.
@@ -107,9 +107,9 @@ class Driver:
         self._applied_listeners: list[Callable[[int], None]] = []
         self._last_role: tuple[Role, int] = (Role.FOLLOWER, 0)
         self.failed: asyncio.Future[None]
-        """Fails with the exception that stopped this member permanently. The process must then exit."""
+        """A future that receives the exception that stopped this member. The process must then exit."""
 
-    # The `Consensus` interface.
+    # Methods that implement the `Consensus` interface.
 
     async def start(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -250,7 +250,8 @@ class Driver:
             self._snapshot_manager.distrust(reason)
             self._set_trouble("distrust", reason)
         else:
-            self._troubles.note("distrust", reason)  # `start` passes it to the replica.
+            # The Raft core does not exist yet; `start` passes the recorded reason to it.
+            self._troubles.note("distrust", reason)
 
     def watching(self, watching: bool) -> None:
         self._replica.watching = watching
@@ -263,7 +264,7 @@ class Driver:
         trouble = status.trouble or self._snapshot_manager.trouble
         return status if trouble is None else msgspec.structs.replace(status, trouble=trouble)
 
-    # Inputs: links, messages and time.
+    # Input handlers: peer connection events, received messages and timer ticks.
 
     def linked(self, peer: str, generation: int) -> None:
         self._replica.linked(time.monotonic(), peer, generation)
@@ -280,11 +281,11 @@ class Driver:
         self._schedule_step()
 
     def moved(self, peer: str, address: str) -> None:
-        """Record a peer's new address. The transport already dials it."""
+        """Record a peer's new address. The transport has already switched to that address."""
         self._addresses.note(peer, address)
 
     def received(self, peer: str, generation: int, frames: list[bytes]) -> None:
-        """Decode and dispatch the frames of one link. Raises Malformed, which closes the link."""
+        """Decode and dispatch frames from a peer. Raises Malformed, which closes the connection."""
         now = time.monotonic()
         try:
             for frame in frames:
@@ -319,7 +320,7 @@ class Driver:
         self._schedule_tick()
 
     def _schedule_tick(self) -> None:
-        """Schedule the next tick. An earlier timer is left in place, or flapping links would delay it."""
+        """Schedule the next tick, unless one is due sooner: flapping connections must not postpone it."""
         interval_s = self._timings.heartbeat_s / 2
         has_leader = self._replica.core.leader is not None
         due = self._loop.time() + (interval_s if has_leader else min(interval_s, _LEADERLESS_TICK_S))
@@ -350,7 +351,7 @@ class Driver:
             self._write_and_acknowledge()
             if self._replica.core.configuration is not self._addresses.followed:
                 self._follow_configuration()
-        except Exception as failure:  # noqa: BLE001 - no step may follow a half-completed one
+        except Exception as failure:  # noqa: BLE001 - after a half-completed step, the member must stop
             self._fail(failure)
         self._running = False
         if self._replica.core.expelled is not None:
@@ -449,7 +450,7 @@ class Driver:
         for listener in self._applied_listeners:
             listener(header.index)
 
-    # Outputs: send, write, apply.
+    # Processing the Raft core's output: send messages, write the journal, apply entries.
 
     def _send(self, frames: list[tuple[str, int, Message]]) -> None:
         if not frames:
@@ -465,7 +466,7 @@ class Driver:
             self._transport.send(peer, generation, encoded)
 
     def _write_and_acknowledge(self) -> None:
-        """Start the next journal write and, if it finished inline, send the acknowledgements it released.
+        """Start the next journal write and, if it finished inline, send the messages that awaited its sync.
 
         Called before applying entries, because peers are waiting for those acknowledgements.
         """

@@ -33,7 +33,7 @@ class Troubles:
         return next((self._messages[reason] for reason in BY_SEVERITY if reason in self._messages), None)
 
     def note(self, reason: Reason, message: str | None) -> bool:
-        """Set or clear (None) the error message for `reason`. Returns whether `most_severe` changed."""
+        """Set or clear (None) the error for `reason`. Returns whether the most severe error changed."""
         if self._messages.get(reason) == message:
             return False
         before = self.most_severe

@@ -1,4 +1,7 @@
-"""Routes RPCs between members: to the member's own handler, or to the leader for a transfer or a change."""
+"""Routes RPCs between members: general requests to a peer, and leader-only operations to the leader.
+
+The leader-only operations are leadership transfers and membership changes.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,14 @@ from raftos.errors import (
 )
 
 _MEMBER, _DRIVER = 0, 1
-"""RPC channels: the member's handler, and the calls that only the leader serves."""
+"""RPC channel ids: general requests to a member, and leadership transfers or membership changes."""
 
 
 class CallRouter:
-    """`kick` schedules a step of the replica."""
+    """Routes RPCs to peers, and leadership transfers and membership changes to the leader.
+
+    The `kick` callback schedules a processing step of the local Raft core.
+    """
 
     def __init__(
         self, replica: Replica, calls: Calls, transport: Transport, kick: Callable[[], None], handle: Handler
@@ -46,7 +52,7 @@ class CallRouter:
         return await self._handle(peer, body)
 
     async def call_leader(self, call: LeaderCall, deadline: float) -> Any:
-        """Run a transfer or membership change on the current leader, locally or by RPC.
+        """Run a leadership transfer or membership change on the current leader, locally or by RPC.
 
         Raises the leader's error, Unreachable or NoQuorum.
         """

@@ -50,7 +50,7 @@ class MemoryCluster:
         return MemoryConsensus(machine, member_id, cluster=self)
 
     def admit(self, member: MemoryConsensus) -> None:
-        """Register a member. It catches up if it was already configured, and leads if there is no leader."""
+        """Register a member, which catches up if it is in the configuration and leads if no member does."""
         self.members[member.member_id] = member
         if (peer := self.configuration.peer(member.member_id)) is None:
             self._put(Peer(member.member_id, ""))
@@ -207,7 +207,7 @@ class MemoryConsensus:
             self.cluster.elect(next(iter(others), self.member_id))
 
     def watching(self, watching: bool) -> None:
-        """Do nothing: every reachable member applies each commit immediately."""
+        """Do nothing: this fake never delays commit notifications, with or without watchers."""
 
     def cluster_time_ms(self) -> int:
         return self._stamp_ms() - self.behind_ms

@@ -30,7 +30,10 @@ from raftos.errors import StartupError
 from raftos.state.recovery import recovery_entry
 
 TERMS_AHEAD = 1_000_000
-"""How far recovery raises the term. At one election per second, the others would need 11 days for it."""
+"""How far quorum recovery raises the term, so that the lost members cannot have reached the new one.
+
+At one election per second, they would need 11 days.
+"""
 
 
 class Recovered(msgspec.Struct, frozen=True):

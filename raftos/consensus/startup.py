@@ -53,8 +53,10 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
 
     `begun` means that the member has had a journal before, so a missing one is an error.
     """
-    with suppress(StateIncomplete):  # An incomplete state is restored from a snapshot below.
-        stored_format(folder / "state", cluster_id)  # Reject newer data before recovery touches the journal.
+    # An incomplete state database is no error here: `open_member` restores it from a snapshot.
+    with suppress(StateIncomplete):
+        # Reject data from a newer version before recovery modifies the journal.
+        stored_format(folder / "state", cluster_id)
     storage = _storage(folder / "journal")
     # The journal is compacted in whole segments, so a small disk needs small segments.
     segment_bytes = min(SEGMENT_BYTES, max(GROWTH_BYTES, shutil.disk_usage(folder).total // 64))
@@ -119,7 +121,7 @@ def open_member(
 
 
 def _open_machine(state: Path, open_machine: Callable[[Path], Machine], snapshots: SnapshotStore) -> Machine:
-    """Open the state machine. A damaged state that came from a snapshot is restored from the newest one."""
+    """Open the state machine. If it is damaged and came from a snapshot, restore the newest snapshot."""
     try:
         return open_machine(state)
     except StateIncomplete:

@@ -31,7 +31,7 @@ class NewerFormat(StartupError):
 
 
 class DiskFull(Exception):
-    """The disk or quota is full. Nothing counts as written; retry the same `Write` later."""
+    """The disk or quota is full. No part of the journal write counts as written; retry it later."""
 
 
 class JournalFailed(Exception):

@@ -76,7 +76,7 @@ class Journal:
         self._taken_index = self.synced_index
         self._outstanding: Write | None = None
         self._cut_position = 0
-        """The `position` of the latest change that removed entries from the end of the log."""
+        """The value of the change counter `position` at the latest truncation of the log's end."""
         self._segments = SegmentSet(recovered.closed_ends, recovered.segment)
         self._choose_segment()
 
@@ -123,16 +123,16 @@ class Journal:
 
     @property
     def previous_term(self) -> int:
-        """The term of the entry before the first."""
+        """The term of entry `first_index - 1`, the last one that was compacted."""
         return self._log.previous_term
 
     @property
     def mark(self) -> Mark | None:
-        """The newest marked (configuration) entry, even if it is compacted; None if there is none."""
+        """The newest Raft configuration entry, even if it is compacted; None if there is none."""
         return self._log.marks.newest
 
     def mark_at(self, index: int) -> Mark | None:
-        """The newest mark at or below an index. Raises ValueError for one below `first_index - 1`."""
+        """The newest configuration entry at or below `index`. Raises ValueError below `first_index - 1`."""
         if index < self._log.first_index - 1:
             raise ValueError(f"marks before entry {self._log.first_index - 1} are already trimmed")
         return self._log.marks.at(index)
@@ -167,7 +167,7 @@ class Journal:
         """
         return self._log.entries(start, stop, max_bytes)
 
-    # Changes. They are only buffered until `take`.
+    # Methods that change the log. Changes stay in memory until `take` hands them to the disk writer.
 
     def append(self, payload: bytes, index: int, term: int) -> None:
         """Add the entry `last_index + 1`. Raises ValueError for another index."""
@@ -189,7 +189,7 @@ class Journal:
     def install(self, index: int, term: int, mark: bytes | None) -> None:
         """Reset the log to follow a snapshot whose last entry is (`index`, `term`), unless it has that entry.
 
-        The snapshot must already be durable. `mark` is the payload of the newest marked entry that it covers.
+        The snapshot must already be durable. `mark` is the encoded Raft configuration at `index`, or None.
         Raises ValueError if the snapshot is older than the compacted prefix, or if `mark` is empty.
         """
         if index < max(self._log.first_index - 1, 1):
@@ -219,7 +219,7 @@ class Journal:
         if self.is_new:
             self.position += 1
 
-    # Compaction.
+    # Log compaction: releasing the segment files that a snapshot covers.
 
     def trim(self, index: int) -> int:
         """Compact the segments that have no live entry after `index`, and return the new `first_index`.
@@ -239,7 +239,7 @@ class Journal:
         """Return and clear the names of compacted files, for `writer.remove` on the disk thread."""
         return self._segments.take_removals()
 
-    # Durability.
+    # Handing buffered records to the disk writer, and recording when they are durable.
 
     def take(self) -> Write | None:
         """Return the buffered records as one `Write`; None if there are none or a write is outstanding."""

@@ -49,7 +49,7 @@ class Entry(NamedTuple):
 
 
 def place(segment: int, offset: int) -> int:
-    """Pack a record's segment number (under 16 million) and offset (under 1 TiB) into one integer."""
+    """Pack a record's disk location, its segment number (< 16 million) and offset (< 1 TiB), into an int."""
     return segment << _OFFSET_BITS | offset
 
 
@@ -79,7 +79,7 @@ class Log:
         return self._terms[-1] if self._terms else self.previous_term
 
     def append(self, payload: bytes, term: int, record_place: int) -> None:
-        """Add the entry after the last one."""
+        """Append one entry. `record_place` is its packed location on disk (segment and offset)."""
         self.last_index += 1
         self._terms.append(term)
         self._places.append(record_place)
@@ -89,7 +89,10 @@ class Log:
             self.marks.append(Mark(self.last_index, payload))
 
     def extend(self, payloads: Sequence[bytes], terms: Sequence[int], places: Sequence[int]) -> None:
-        """Append a batch of durable, unmarked entries. Used during recovery."""
+        """Append entries read from disk at startup, none of which may be a configuration entry.
+
+        `places` are their packed locations on disk (segment and offset).
+        """
         start, count = self.last_index + 1, len(payloads)
         totals = accumulate(map(len, payloads), initial=self._total(self.last_index))
         next(totals)
@@ -123,7 +126,10 @@ class Log:
         self.marks.trim(first_index)
 
     def reset(self, index: int, term: int, mark: Mark | None) -> None:
-        """Empty the log, so that the next entry is `index + 1`."""
+        """Empty the log, so that the next entry is `index + 1`.
+
+        `mark` is the configuration entry in effect at `index`, or None.
+        """
         self.first_index, self.previous_term, self.last_index = index + 1, term, index
         self._total_before = 0
         del self._terms[:], self._places[:], self._totals[:]
@@ -156,7 +162,9 @@ class Log:
         return self.previous_term if index == self.first_index - 1 else None
 
     def segment_after(self, index: int) -> int | None:
-        """The segment of the first entry after `index`; None where there is none."""
+        """The number of the segment file with the first entry after `index`; None if there is no such
+        entry.
+        """
         at = max(index + 1 - self.first_index, 0)
         return self._places[at] >> _OFFSET_BITS if at < len(self._places) else None
 
@@ -189,7 +197,10 @@ class Log:
         return [self.entry(index) for index in range(first, end)]
 
     def _cut(self, first: int, beyond: int, max_bytes: int) -> int:
-        """The exclusive end of the range from `first` that fits into `max_bytes`; at least `first + 1`."""
+        """The exclusive end of the entries from index `first` whose payloads fit into `max_bytes`.
+
+        The result is at least `first + 1` and at most `beyond`.
+        """
         limit = self._total(first - 1) + max_bytes
         at = bisect_right(self._totals, limit, first - self.first_index, beyond - self.first_index)
         return max(self.first_index + at, first + 1)

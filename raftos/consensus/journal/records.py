@@ -43,7 +43,7 @@ import msgspec
 
 FORMAT: Final = 1
 FIRST_RELEASE_FORMAT: Final = 2
-"""The first release's number for the same layout as FORMAT. The next new format must be 3."""
+"""The format number that the first release wrote for today's layout, so the next format must be 3."""
 
 SEGMENT: Final = 1
 ENTRY: Final = 2
@@ -52,7 +52,7 @@ TRUNCATE: Final = 4
 BASE: Final = 5
 
 MARK: Final = 16
-"""The first byte of a marked entry's payload."""
+"""The first payload byte of an entry that holds a Raft configuration. Such an entry is called a mark."""
 
 END: Final = b"\xa5END"
 
@@ -77,7 +77,7 @@ class Identity(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """A marked (configuration) entry. For one that came with a snapshot, `index` is the snapshot's."""
+    """A log entry that holds a Raft configuration. If it came with a snapshot, `index` is the snapshot's."""
 
     index: int  # type: ignore[assignment]  # Shadows the unused tuple.index.
     payload: bytes
@@ -96,7 +96,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     term: int
     vote: str | None
     mark: Mark | None
-    """The log's newest marked (configuration) entry at the start of this segment."""
+    """The log's newest Raft configuration entry at the start of this segment."""
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
@@ -176,10 +176,10 @@ def decode_segment_header(payload: bytes) -> SegmentHeader | None:
 
 
 def encode_mark(mark: Mark | None) -> bytes:
-    """Encode a mark as the payload of a TRUNCATE record."""
+    """Encode `mark`, the newest configuration entry left by a truncation, for the TRUNCATE record."""
     return msgspec.msgpack.encode(mark)
 
 
 def decode_mark(payload: bytes) -> Mark | None:
-    """Decode the mark in a TRUNCATE record. Raises msgspec.MsgspecError if it is invalid."""
+    """Decode the configuration entry in a TRUNCATE record. Raises msgspec.MsgspecError if it is invalid."""
     return msgspec.msgpack.decode(payload, type=Mark | None)

@@ -45,7 +45,7 @@ from raftos.consensus.journal.storage import Storage
 
 
 class Recovery:
-    """Replays the segments. After `run`, the attributes hold the journal's recovered state."""
+    """Replays the journal's segment files. After `run`, the attributes hold the recovered state."""
 
     def __init__(self, storage: Storage, identity: Identity, cache_bytes: int) -> None:
         self.log = Log(storage, cache_bytes)
@@ -56,11 +56,11 @@ class Recovery:
         self.end = 0
         """The offset at which the last segment's last record ends."""
         self.closed_ends: dict[int, int] = {}
-        """For each earlier segment, by number, the offset at which its last record ends."""
+        """For each segment file but the last, by number, the offset at which its last record ends."""
         self._storage = storage
         self._identity = identity
         self._starts_compacted = False
-        """Whether replay started after compacted segments, whose entries a later record may truncate."""
+        """Whether the oldest segments were deleted by compaction, so a truncation may precede the log."""
 
     def run(self) -> None:
         """Replay all segments, then repair a torn tail. Raises StartupError and OSError."""
@@ -98,7 +98,8 @@ class Recovery:
             )
         record = reader.next() if version else None
         if record is None:
-            # Only the last segment may have a torn header, and not if its predecessors are all deleted.
+            # A crash can tear only the last segment's header. Compaction always retains a durable segment, so
+            # a sole segment with a torn header must be number 1.
             if not reader.is_last or (number > 1 and not self.segment):
                 raise reader.damage("the segment's header is missing")
             return False
@@ -156,7 +157,7 @@ class Recovery:
             raise self._inconsistent(reader)
 
     def _is_valid_base(self, record: Record) -> bool:
-        """Whether a BASE record is valid: it neither precedes the log nor matches an entry in it."""
+        """Whether a log reset to a snapshot (BASE) is valid: not before the log, nor at a matching entry."""
         if self._starts_compacted:
             return True
         log = self.log

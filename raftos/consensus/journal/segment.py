@@ -41,7 +41,7 @@ _END: Final = int.from_bytes(END, "little")
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
-    """A record that passed its checks."""
+    """A journal record whose checksums have been verified."""
 
     kind: int
     index: int
@@ -50,7 +50,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
 
 
 class Run(NamedTuple):
-    """A batch of consecutive, verified, unmarked entries."""
+    """A batch of consecutive log entries with verified checksums, none of them a configuration entry."""
 
     payloads: list[bytes]
     terms: list[int]
@@ -76,7 +76,7 @@ class SegmentReader:
         self._window_start = 0
 
     def preamble(self) -> int | None:
-        """The segment's format version; None where it is torn. Raises CorruptJournal."""
+        """Read the segment's format version; None if a crash left it incomplete. Raises CorruptJournal."""
         version = decode_preamble(self._at(0, PREAMBLE_BYTES))
         if version is None:
             self._end_at(PREAMBLE_BYTES, "the preamble fails its checksum")
@@ -103,7 +103,10 @@ class SegmentReader:
         return Record(head.kind, head.index, head.term, payload)
 
     def run(self, index: int, segment_place: int) -> Run:
-        """Read the consecutive unmarked entries from `index` that are complete in the buffer, if any."""
+        """Read the consecutive entries from `index` that are complete in the buffer, if any.
+
+        Stops at a configuration entry. `segment_place` is the packed disk location of the segment's start.
+        """
         window, at = self._fill_window(self.end, HEAD_BYTES + TAIL_BYTES)
         window_place = segment_place + self.end - at
         self.end -= at
@@ -137,7 +140,7 @@ class SegmentReader:
         return CorruptJournal(self.name, self.end if offset is None else offset, what)
 
     def _end_at(self, limit: int, what: str) -> None:
-        """Check that the records end here, or raise CorruptJournal.
+        """Check that the segment has no further records, or raise CorruptJournal with the message `what`.
 
         Only zeros may follow, except in the last segment, where a torn record may extend up to `limit`.
         """
@@ -147,7 +150,11 @@ class SegmentReader:
         self.is_torn = zeros_from > self.end
 
     def _accept_torn_marker(self, mark: bytes, end: int) -> None:
-        """Accept a valid record at the journal's end whose end marker is torn, since it may be durable."""
+        """Accept the journal's last record if only its end marker is torn, since it may be durable.
+
+        `mark` is the end marker as read from disk, and `end` the record's end offset. Raises CorruptJournal
+        if a torn write cannot explain the marker.
+        """
         written = mark.rstrip(b"\0")
         zeros_from = self._zeros_from(self.end)
         if not self.is_last or not END.startswith(written) or zeros_from > end - len(END) + len(written):
@@ -170,7 +177,7 @@ class SegmentReader:
         return window[at : at + size]
 
     def _fill_window(self, offset: int, size: int) -> tuple[bytes, int]:
-        """Buffer up to `size` bytes from `offset`. Returns the buffer and their position in it."""
+        """Buffer up to `size` bytes from `offset`. Returns the buffer and the position of `offset` in it."""
         at = offset - self._window_start
         if at < 0 or at + size > len(self._window):
             self._window = self._storage.read(self.name, offset, max(size, _WINDOW_BYTES))

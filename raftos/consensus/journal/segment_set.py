@@ -11,7 +11,7 @@ from raftos.consensus.journal.records import segment_name
 
 
 class SegmentSet:
-    """The journal's live segments. `ends` maps closed segments' numbers, oldest first, to their sizes."""
+    """The journal's segment files in use. `ends` maps each full one's number to its size, oldest first."""
 
     def __init__(self, ends: dict[int, int], synced: int) -> None:
         self.synced = synced
@@ -25,9 +25,9 @@ class SegmentSet:
         self.closed_bytes += end
 
     def release(self, keep_from: int) -> int | None:
-        """Release the segments numbered below `keep_from`, but never the newest durable one.
+        """Queue the segments numbered below `keep_from` for deletion, but never the newest durable one.
 
-        Returns the number of the first remaining segment, or None if nothing was released.
+        Returns the number of the first remaining segment, or None if nothing was queued.
         """
         start = min(keep_from, self.synced)
         released = [number for number in self._ends if number < start]
@@ -37,6 +37,6 @@ class SegmentSet:
         return start if released else None
 
     def take_removals(self) -> list[str]:
-        """Return and clear the file names of the released segments, oldest first."""
+        """Return and clear the names of the segment files queued for deletion, oldest first."""
         removals, self._removals = self._removals, []
         return removals

@@ -31,7 +31,7 @@ class Write(NamedTuple):
     offset: int
     data: bytes
     position: int
-    """The value that `Journal.synced_position` takes once this write is durable."""
+    """The number of journal changes that are durable once this write is (`Journal.synced_position`)."""
     last_index: int
     term: int
     vote: str | None

@@ -74,17 +74,23 @@ Level = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Build = Annotated[str, msgspec.Meta(max_length=MAX_BUILD_LENGTH, pattern=r"\A[ -~]*\Z")]
 
 LastGeneration = Callable[[str], int | None]
-"""Returns the last link generation for a peer: 0 before the first link, None if it must be rejected."""
+"""Returns the sequence number (generation) of the last connection with a peer.
+
+That is 0 before the first connection, and None if the peer must be rejected.
+"""
 
 SUPERSEDED = "another link with it was made during the handshake"
 
 
 class Refused(Exception):
-    """The peer failed the handshake or broke the protocol. The fixed message calls the peer "it"."""
+    """The peer failed the handshake or broke the protocol.
+
+    The message is a fixed text for the log, in which "it" means the peer.
+    """
 
 
 class About(msgspec.Struct, frozen=True, array_like=True):
-    """The details that a member advertises to peers. An empty address leaves the known one unchanged."""
+    """The details that a member advertises in a handshake. If `address` is empty, peers keep the old one."""
 
     level: Level = LEVEL
     build: Build = ""
@@ -132,7 +138,7 @@ class Identity:
     min_peer_level: int = FIRST_LEVEL
 
     def check_peer(self, about: About) -> None:
-        """Raise Refused if the peer's feature level is too low to read this member's log entries."""
+        """Raise Refused if the peer's software (its feature level) is too old for this member's log."""
         if about.level < self.min_peer_level:
             raise Refused(
                 "it runs the first release of raftos, which cannot share a cluster with this version; "
@@ -140,7 +146,7 @@ class Identity:
             )
 
     def dials(self, peer: str) -> bool:
-        """Whether this member is the pair's regular dialler, the lower id. The other dials as a fallback."""
+        """Whether this member normally dials `peer`: the lower id dials, the higher only as a fallback."""
         return self.member_id < peer
 
 
@@ -160,12 +166,19 @@ def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...]
 
 
 def first_offer(last: int, now_ms: int) -> int:
-    """The generation for a dialler to offer: above `last`, and above those of earlier milliseconds."""
+    """The sequence number (generation) for a dialler to propose for a new connection.
+
+    It exceeds `last`, the previous connection's, and is derived from the clock so that it grows across
+    restarts.
+    """
     return max(last + 1, now_ms << 16)
 
 
 class Dialling:
-    """The dialler's side: send `hello`, then feed `receive` until `generation` is set."""
+    """The connecting side of a handshake: send `hello`, then pass each incoming frame to `receive`.
+
+    The handshake is complete once `generation`, the connection's sequence number, is set.
+    """
 
     def __init__(self, identity: Identity, peer: str, offer: int, last: LastGeneration) -> None:
         self.peer = peer
@@ -209,7 +222,11 @@ class Dialling:
 
 
 class Accepting:
-    """The acceptor's side: feed `receive` until `generation` is set. `peer` is "" until it is known."""
+    """The accepting side of a handshake: pass each incoming frame to `receive`.
+
+    The handshake is complete once `generation`, the connection's sequence number, is set. `peer` is "" until
+    the dialler has sent its id.
+    """
 
     def __init__(self, identity: Identity, last: LastGeneration) -> None:
         self.peer = ""
@@ -243,7 +260,7 @@ class Accepting:
         return self._challenge
 
     def _check(self, hello: Hello) -> int:
-        """Validate a `Hello`, and return the last link generation with its sender. Raises Refused."""
+        """Validate a `Hello`; return the number of the last connection with its sender. Raises Refused."""
         if hello.version != PROTOCOL_VERSION:
             raise Refused(f"it does not use version {PROTOCOL_VERSION} of the peer protocol")
         if hello.cluster_id != self._identity.cluster_id:
@@ -291,6 +308,9 @@ def _require_newer(last: LastGeneration, peer: str, generation: int) -> int:
 
 
 def _choose_generation(offer: int, last: int, *, reverse: bool) -> int:
-    """Choose a generation of at least `offer` and above `last`: even if `reverse`, otherwise odd."""
+    """Choose a new connection's sequence number: at least `offer` and above `last`.
+
+    It is even if the higher id dialled (`reverse`) and otherwise odd, so simultaneous dials never tie.
+    """
     lowest = max(offer, last + 1)
     return lowest + (lowest % 2 == reverse)

@@ -1,4 +1,4 @@
-"""One TCP connection between two members: a handshake, then the frames of one generation.
+"""One TCP connection between two members: a handshake, then length-prefixed frames.
 
 A frame is a 4-byte big-endian length followed by that many bytes. An empty frame is a keepalive ping and is
 not delivered. Before authentication, frames are limited to 1 KiB and the handshake to two seconds; afterwards
@@ -30,7 +30,7 @@ MAX_FRAME_BYTES = 16 * 1024 * 1024
 _length = struct.Struct(">I")
 _PING = _length.pack(0)
 _TLS_HANDSHAKE = 0x160301
-"""The first bytes of a TLS ClientHello (RFC 8446, 5.1). As a frame length, they exceed every limit."""
+"""The first bytes of a TLS ClientHello (RFC 8446, 5.1). Read as a frame length, they exceed any limit."""
 
 CLOSED_EARLY = "it closed the connection during the handshake; its log may say why"
 
@@ -47,7 +47,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     redial_first_s: float = 0.02
     redial_longest_s: float = 0.5
     reverse_after_s: float = 1.0
-    """The higher id of a pair also dials after being disconnected for 1 to 1.5 times this long."""
+    """The member with the higher id also dials, once disconnected for 1 to 1.5 times this long."""
     hearing_every_s: float = 0.05
     hearing_longest_s: float = 30.0
     """How long progress on one incomplete frame counts as a sign that the peer is alive."""
@@ -83,7 +83,7 @@ def join_frames(frames: Iterable[bytes]) -> bytes:
         if not 0 < size_bytes <= MAX_FRAME_BYTES:
             raise ValueError(f"a frame has 1 to {MAX_FRAME_BYTES} bytes, not {size_bytes}")
         parts += (_length.pack(size_bytes), frame)
-    # One joined write costs less than writelines, measured with 1, 8 and 64 small frames.
+    # One joined write is faster than writelines, measured with 1, 8 and 64 small frames.
     return b"".join(parts)
 
 
@@ -138,7 +138,7 @@ class FrameReader:
 
 
 class Link(asyncio.Protocol):
-    """One connection. `generation` is 0 until the handshake is done."""
+    """One connection to a peer. Its sequence number, `generation`, is 0 until the handshake is done."""
 
     def __init__(self, owner: Owner, handshake: Handshake, settings: Settings) -> None:
         self.generation = 0
@@ -158,7 +158,7 @@ class Link(asyncio.Protocol):
 
     @property
     def about(self) -> About:
-        """The peer's advertised details; defaults until the handshake has set `generation`."""
+        """The peer's advertised feature level, build and address; defaults until the handshake is done."""
         return self._handshake.about
 
     @property
@@ -167,7 +167,7 @@ class Link(asyncio.Protocol):
 
     @property
     def peer(self) -> str:
-        """The peer's id: "" until it is known, and unauthenticated until `generation` is set."""
+        """The peer's id: "" until it is known, and unauthenticated until the handshake is done."""
         return self._handshake.peer
 
     @property
@@ -222,8 +222,8 @@ class Link(asyncio.Protocol):
     def keep_alive(self, now_s: float, paused_s: float = 0.0) -> None:
         """Close the link if the peer is unresponsive, or send a ping if idle. `now_s` is the loop's time.
 
-        `paused_s` is how long this process was stalled since the last call, which is not held against the
-        peer.
+        `paused_s` is how long this process was stalled since the last call, which does not count towards the
+        peer's timeout.
         """
         self._received_at_s = min(now_s, self._received_at_s + paused_s)
         if now_s - self._received_at_s >= self._settings.silent_after_s:
@@ -242,7 +242,7 @@ class Link(asyncio.Protocol):
             self._loop.call_soon(self.connection_lost, None)
 
     def _report_progress(self, now_s: float) -> None:
-        """Report progress on an incomplete frame, after a read that completed no frame."""
+        """Notify the owner that a large frame is still arriving, which shows that the peer is alive."""
         if not self._reader.unfinished:
             self._unfinished_since_s = 0.0
             return

@@ -71,7 +71,7 @@ class Listener(Protocol):
     """Callbacks for link changes and frames. They run on the event loop and must not block."""
 
     def linked(self, peer: str, generation: int) -> None:
-        """Handle a new link to `peer`. Frames can now be sent to this `generation`."""
+        """Handle a new connection to `peer`. `generation` is its sequence number, which `send` requires."""
 
     def unlinked(self, peer: str, generation: int) -> None:
         """Handle a closed link. The most recently sent frames may have been lost."""
@@ -85,7 +85,8 @@ class Listener(Protocol):
     def moved(self, peer: str, address: str) -> None:
         """Handle a peer that advertised an address other than the known one.
 
-        The transport has already stored it, except for a guest, whose address is reported on every new link.
+        The transport has already stored it, unless the peer is not a configured member; such a peer's address
+        is reported on every new connection.
         """
 
 
@@ -151,7 +152,7 @@ class Transport:
 
     @property
     def connected(self) -> frozenset[str]:
-        """The ids of the currently connected peers and guests."""
+        """The ids of all connected members, including those not in this member's configuration."""
         return self._links.connected()
 
     def level(self, peer: str) -> int | None:
@@ -203,10 +204,11 @@ class Transport:
             await self._links.close_all()
 
     def send(self, peer: str, generation: int, frames: Sequence[bytes]) -> bool:
-        """Send frames on the link `generation`, in one write. True does not guarantee delivery.
+        """Send frames to `peer` in one write. True does not guarantee delivery.
 
-        Returns False and drops the frames if `generation` is not the current link with `peer`. Raises
-        ValueError, sending nothing, if a frame is empty or exceeds `link.MAX_FRAME_BYTES` (16 MiB).
+        Returns False and drops the frames if `generation` is not the sequence number of the current
+        connection. Raises ValueError, sending nothing, if a frame is empty or exceeds `link.MAX_FRAME_BYTES`
+        (16 MiB).
         """
         link = self._links.current.get(peer)
         return link is not None and link.generation == generation and link.send(frames)
@@ -229,7 +231,7 @@ class Transport:
             )
 
     def drop_peer(self, peer: str) -> None:
-        """Close the link with a peer and forget its address. If it dials again, it is a guest."""
+        """Disconnect a peer, forget its address and stop dialling it. The peer may still connect to us."""
         self._peers.pop(peer, None)
         if task := self._diallers.pop(peer, None):
             task.cancel()
@@ -252,15 +254,18 @@ class Transport:
         self._diallers[peer] = asyncio.create_task(dialler)
 
     async def _keep_linked(self, peer: str, *, replacing: bool) -> None:
-        """Dial `peer` with backoff whenever it has no link. With `replacing`, first dial regardless."""
+        """Dial `peer` with backoff whenever it is disconnected.
+
+        With `replacing`, dial once even if it is connected, to replace a connection to its old address.
+        """
         backoff_s = self._settings.redial_first_s
         while True:
             was_linked = not replacing and await self._links.wait_unlinked(peer)
             replacing = False
             if was_linked or await self._dial_once(peer):
                 backoff_s = self._settings.redial_first_s
-            # Jitter, so that members that lost the same peer do not all redial together.
-            # Jitter needs no secure randomness
+            # Jitter, so that members that lost the same peer do not all redial together. It needs no secure
+            # randomness.
             await asyncio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311
             backoff_s = min(2 * backoff_s, self._settings.redial_longest_s)
 
@@ -268,7 +273,7 @@ class Transport:
         """Dial `peer` as a fallback, whenever it has not dialled this member within `reverse_after_s`."""
         while True:
             await self._links.wait_unlinked(peer)
-            # Only jitter
+            # The random factor is only jitter, so it needs no secure randomness.
             await asyncio.sleep(self._settings.reverse_after_s * random.uniform(1, 1.5))  # noqa: S311
             if not self._links.open_link(peer):
                 await self._dial_once(peer)
@@ -307,7 +312,8 @@ class Transport:
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
-        # A late sweep means that this process was stalled, and peers' data may still be unread.
+        # If this timer fired late, the process was stalled and peers' data may still be unread, so the delay
+        # does not count towards their timeouts.
         self._links.keep_alive(now_s, paused_s=max(0.0, now_s - self._sweep_due_s))
         self._sweep_due_s = now_s + min(self._settings.ping_after_s, self._settings.silent_after_s) / 4
         self._sweeper = loop.call_at(self._sweep_due_s, self._sweep)
@@ -328,9 +334,12 @@ class _Links:
         self._refused = refused
         self.current: dict[str, Link] = {}
         self.generations: dict[str, int] = {}
-        """The last link generation of each peer and of each connected guest."""
+        """The sequence number of the last connection with each member that is configured or connected."""
         self._forgotten = 0
-        """The highest generation deleted from `generations`. A returning member's link must exceed it."""
+        """The highest connection number among the members deleted from `generations`.
+
+        If such a member reconnects, its new connection must get a higher number.
+        """
         self._peers = peers
         self._listener = listener
         self._open: dict[Link, None] = {}
@@ -346,7 +355,7 @@ class _Links:
         return None if link is None or link.closed else link
 
     async def wait_unlinked(self, peer: str) -> bool:
-        """Wait until `peer` has no link, following replacements. Returns whether it had one."""
+        """Wait until `peer` has no connection, old or new. Returns whether it was connected at the call."""
         was_linked = False
         while link := self.current.get(peer):
             was_linked = True
@@ -357,7 +366,10 @@ class _Links:
         return self.generations.get(peer, self._forgotten) if peer in self._peers else None
 
     def last_of_anyone(self, peer: str) -> int | None:
-        """The last link generation of a peer or guest; None for a new guest beyond MAX_GUESTS."""
+        """The sequence number of the last connection with `peer`, whether or not it is configured.
+
+        None rejects the peer: it is not configured, and MAX_GUESTS such members are already connected.
+        """
         if peer not in self._peers and peer not in self.current:
             guests = sum(linked not in self._peers for linked in self.current)
             if guests >= MAX_GUESTS:
@@ -371,7 +383,10 @@ class _Links:
             self._forget(peer)
 
     def _forget(self, peer: str) -> None:
-        """Delete a departed member's generation, retaining only the maximum so that memory stays bounded."""
+        """Delete a departed member's last connection number, so that memory stays bounded.
+
+        Only the maximum over all departed members is retained.
+        """
         self._forgotten = max(self._forgotten, self.generations.pop(peer, 0))
 
     def opened(self, link: Link) -> None:

@@ -38,13 +38,13 @@ class _Read:
     """The local call to complete, or None if the read is a follower's read index request."""
     peer: str = ""
     generation: int = 0
-    """The generation of the link on which the follower's request arrived and the response must be sent."""
+    """The sequence number of the connection on which the follower asked; the response must use the same."""
     request_id: int = 0
 
 
 @dataclass
 class _ConfirmationRound:
-    """One round of `Confirm` messages: the read index it confirms, and the reads that share it."""
+    """One round of the leader's quorum check: the read index it confirms, and the reads that share it."""
 
     id: int
     term: int
@@ -97,7 +97,10 @@ class Barriers:
             self._core.send(peer, BarrierAnswered(message.id, 0))
 
     def advance(self) -> None:
-        """Requeue reads after a leader change, then start or retry a round or read index request."""
+        """Requeue reads after a leader change, then start or retry the confirmation of pending reads.
+
+        The leader checks its leadership with a quorum; a follower asks the leader for a read index.
+        """
         if self._round is not None and (not self._core.is_leader or self._round.term != self._core.term):
             self._abort_round()
         if self._index_request is not None and self._core.leader != self._index_request.leader:
@@ -124,6 +127,7 @@ class Barriers:
     def _has_committed_in_term(self) -> bool:
         """Whether this leader has committed an entry of its term, so that its commit index is current."""
         core = self._core
+        # Only the simulation turns `read_own_term` off, to show that reads are stale without this check.
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
     def _send_round(self, round_: _ConfirmationRound) -> None:
@@ -142,6 +146,7 @@ class Barriers:
         core = self._core
         if core.slow_disk:
             return
+        # Only the simulation turns `read_match_term` off, to show that a deposed leader would be confirmed.
         if message.term == core.term or not core.rules.read_match_term:
             core.send_after_sync(peer, Confirmed(message.term, message.round))
 
@@ -152,11 +157,13 @@ class Barriers:
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
-        """Give the round's reads their read index, if a quorum of voters has confirmed it."""
+        """Give the waiting reads their read index, once a quorum has confirmed this member's leadership."""
         round_ = self._round
         if round_ is None or len(round_.confirmed.intersection(self._core.voters)) < self._core.majority:
             return
         self._round = None
+        # Only the simulation turns `read_new_round` off, to show that a read which joins a confirmation round
+        # already in flight can be stale.
         if not self._core.rules.read_new_round:
             round_.reads.extend(self._pending_reads)
             self._pending_reads = []
@@ -169,7 +176,7 @@ class Barriers:
         self._round = None
 
     def _advance_follower(self) -> None:
-        """Reject other members' requests, and ask the leader for a read index for the local reads."""
+        """As a follower, reject peers' read index requests, and ask the leader for one for local reads."""
         core = self._core
         remote_reads = [read for read in self._pending_reads if read.token is None]
         for read in remote_reads:
@@ -196,7 +203,7 @@ class Barriers:
             self._resolve(read, message.index)
 
     def _resolve(self, read: _Read, index: int) -> None:
-        """Send a confirmed read index to the follower, or complete a local read once it is applied."""
+        """Send a confirmed read index to the follower that asked, or finish a local read once applied."""
         if read.token is None:
             self._core.respond(read.peer, read.generation, BarrierAnswered(read.request_id, index))
         elif index <= self.applied_index:
@@ -213,7 +220,7 @@ class Barriers:
             self._core.finish(read.token, read_index)
 
     def lost_link(self, peer: str) -> None:
-        """Handle a closed link: drop the read index requests of `peer`, and requeue the one sent to it."""
+        """Handle a disconnected peer: drop its read index requests, and requeue the reads sent to it."""
         self._pending_reads = [read for read in self._pending_reads if read.peer != peer]
         if self._index_request is not None and self._index_request.leader == peer:
             self._pending_reads = self._index_request.reads + self._pending_reads

@@ -33,7 +33,9 @@ class ReplicaLog(EngineLog, Protocol):
 
     @property
     def mark(self) -> Mark | None: ...
-    def install(self, index: int, term: int, mark: bytes | None) -> None: ...
+    def install(self, index: int, term: int, mark: bytes | None) -> None:
+        """Reset the log to follow a snapshot. `mark` is the snapshot's encoded Raft configuration."""
+
     def bytes_since(self, index: int) -> int: ...
     @property
     def position(self) -> int: ...
@@ -61,7 +63,7 @@ class Timings:
 
 
 Frame = tuple[str, int, Message]
-"""(peer, generation of the link, message)"""
+"""An outgoing message: (peer id, sequence number of the connection to send it on, message)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +95,7 @@ class Output:
 
 
 class Core:
-    """The state shared by one replica's components. Only the replica itself updates `now`."""
+    """The state shared by the components of one member's Raft node. Only `Replica` updates `now`."""
 
     def __init__(
         self,
@@ -104,7 +106,7 @@ class Core:
         random: Random,
         rules: Rules,
     ) -> None:
-        """`first` is the initial configuration, used until the log contains one."""
+        """`first` is the cluster's initial membership, used until the log contains a configuration entry."""
         self.member_id = member_id
         self.journal = journal
         self.timings = timings
@@ -113,7 +115,7 @@ class Core:
         self.now = 0.0
         self.links: dict[str, int] = {}
         self.connected: tuple[str, ...] = ()
-        """The peers of `links`, sorted."""
+        """The ids of the connected peers, sorted."""
         self.output = Output()
         self.engine: Engine
         self._first = first
@@ -121,7 +123,7 @@ class Core:
         self.snapshot: tuple[int, int, int] | None = None
         """(last index, last term, size in bytes) of the newest snapshot on this member's disk."""
         self.offered_index = 0
-        """The highest index of any snapshot offered. It is committed, even if the local log is shorter."""
+        """The highest index of any snapshot that a leader offered: committed, even if this log is shorter."""
         self.announced_index = 0
         """The highest commit index received from a leader. For status only: the local log may be shorter."""
         self.expelled: str | None = None
@@ -219,7 +221,7 @@ class Core:
             self._held.append((self.journal.position, peer, generation, message))
 
     def release(self) -> None:
-        """Send the held messages whose journal writes are now durable."""
+        """Send the messages that were waiting for journal writes which are now durable."""
         while self._held and self._held[0][0] <= self.journal.synced_position:
             _, peer, generation, message = self._held.popleft()
             if self.links.get(peer) == generation:

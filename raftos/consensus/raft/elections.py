@@ -144,13 +144,16 @@ class Elections:
             self._campaign_if_quorum()
 
     def _is_current_round(self, response: PreVoteAnswer) -> bool:
-        """Whether a response belongs to the current round. An earlier one may have been for a transfer."""
+        """Whether a response is for the current pre-vote round.
+
+        An earlier round may have been for a leadership transfer, which voters grant despite a live leader.
+        """
         core = self._core
         is_present = response.question == self._pre_vote_id or not core.rules.answer_once
         return is_present and response.term == self._pre_vote_term == core.term + 1
 
     def handle_vote_request(self, peer: str, request: VoteRequest) -> None:
-        """Pass a vote request to the engine, which responds once its vote is durable."""
+        """Pass a vote request to PySyncObj. The response is sent once the vote is durable."""
         core = self._core
         if request.term > core.term:
             self._pre_votes.clear()
@@ -171,7 +174,7 @@ class Elections:
             core.engine.vote_granted(core.now, peer, vote)
 
     def timeout_now(self, peer: str, message: TimeoutNow) -> None:
-        """Start a pre-vote at the leader's request, marked as a transfer so that voters grant it anyway."""
+        """Start a pre-vote for a leadership transfer, which voters grant even with a live leader."""
         core = self._core
         if message.term == core.term and peer == core.leader and core.fit_to_lead and core.is_voter:
             self._start_pre_vote(transfer=True)

@@ -77,7 +77,7 @@ APPEND_BYTES = 4 * 2**20
 PySyncObj would split larger entries into `transmission` pieces, incorrectly (PySyncObj finding 19).
 """
 MAX_APPEND_ENTRIES = 2_000
-"""Maximum entries per append. Reading one costs about 10 us, during which the event loop is blocked."""
+"""Maximum entries per append. Reading each takes about 10 us, during which the event loop is blocked."""
 MAX_ENTRY_BYTES = APPEND_BYTES // 2
 """The size limit of a log entry, chosen so that any entry fits into one append."""
 
@@ -86,7 +86,7 @@ _clock = SimpleNamespace(now=0.0)
 
 
 class EngineLog(Protocol):
-    """The journal, as the engine uses it."""
+    """The part of the journal's interface that the PySyncObj adapter uses."""
 
     term: int
     vote: str | None
@@ -105,7 +105,7 @@ class EngineLog(Protocol):
 
 
 class _Codec:
-    """Replaces pickle: a command is its payload, the method number is always 0."""
+    """Replaces pickle in PySyncObj: payloads pass through as bytes, and always call replicated method 0."""
 
     @staticmethod
     def dumps(command: tuple[int, tuple[bytes]]) -> bytes:
@@ -168,7 +168,8 @@ class _JournalAdapter:
         if isinstance(item, int):
             return b"", first + item, self._log.term_at(first + item)
         start = first + (item.start or 0)
-        # A follower reads an open range only to see whether an entry exists and has a successor.
+        # PySyncObj slices without an end only to see whether an entry exists and has a successor, so two
+        # entries suffice.
         stop = start + 2 if item.stop is None else min(first + item.stop, start + MAX_APPEND_ENTRIES)
         last = self._log.last_index
         return [(_NO_OP, index, self._log.term_at(index)) for index in range(start, min(stop, last + 1))]
@@ -220,7 +221,8 @@ class _Outbox(Transport):  # type: ignore[misc]  # PySyncObj has no types
 
 
 _OUTGOING: dict[str, Callable[[dict[str, Any]], Message]] = {
-    # PySyncObj's response has no term, so the replica replaces the 0 (PySyncObj finding 3).
+    # PySyncObj's response has no term. The 0 is a placeholder, replaced with the current term before sending
+    # (PySyncObj finding 3).
     "next_node_idx": lambda m: Acknowledged(0, m["next_node_idx"], m["success"], m["reset"]),
     "request_vote": lambda m: VoteRequest(m["term"], m["last_log_index"], m["last_log_term"]),
     "response_vote": lambda m: VoteGranted(m["term"]),

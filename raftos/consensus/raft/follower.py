@@ -27,7 +27,7 @@ class FollowerRole:
         self._last_acknowledged: tuple[str, int | None, Acknowledged] | None = None
         self._acknowledged_at = core.now
         self.watching = False
-        """Whether this member has watchers. The next acknowledgement reports this to the leader."""
+        """Whether clients watch for changes on this member. Acknowledgements report this to the leader."""
 
     def send(self, peer: str, message: Message) -> None:
         """Send a vote request, vote or acknowledgement from PySyncObj, once the journal is durable."""
@@ -98,7 +98,7 @@ class FollowerRole:
             self._acknowledged_at = core.now
             core.send_after_sync(peer, message)
 
-    # Snapshots.
+    # Handling snapshots offered by the leader.
 
     def handle_snapshot_offer(self, peer: str, offer: SnapshotOffered) -> None:
         """Queue the download of an offered snapshot, or acknowledge it if its index is already committed."""
@@ -107,7 +107,9 @@ class FollowerRole:
             core.send_after_sync(peer, StaleTerm(core.term))
             return
         if offer.term > core.term or core.is_leader:
-            return  # The next heartbeat updates the term and leader, and the offer is repeated.
+            # Ignore the offer for now: the next heartbeat updates the term and leader, and the leader repeats
+            # the offer.
+            return
         if offer.index <= core.engine.commit_index:
             self._acknowledge(peer, offer.index)
         else:
@@ -123,7 +125,8 @@ class FollowerRole:
     def installed(self, index: int, term: int, mark: bytes | None) -> None:
         """Reset the log to a restored snapshot, and acknowledge its index to the leader.
 
-        Later entries are retained if the log has the snapshot's last entry with the same term.
+        `mark` is the snapshot's encoded Raft configuration. Later entries are retained if the log has the
+        snapshot's last entry with the same term.
         """
         core = self._core
         core.journal.install(index, term, mark)

@@ -53,7 +53,7 @@ class Rules:
 
 
 class Log(Protocol):
-    """The part of the log interface that the guard reads."""
+    """The part of the log interface that this module's safety checks read."""
 
     @property
     def first_index(self) -> int: ...
@@ -69,7 +69,7 @@ class SafetyViolation(Exception):
 
 @dataclass(frozen=True)
 class Admitted:
-    """An append that is safe to pass to PySyncObj, and a limit for its acknowledgement."""
+    """An append that is safe to pass to PySyncObj, and the highest log index to acknowledge for it."""
 
     append: Append
     acknowledge_to: int | None = None
@@ -93,7 +93,7 @@ def well_formed(append: Append) -> bool:
 
 
 def _is_readable(command: bytes) -> bool:
-    """Whether a configuration entry decodes. Checked first, since it takes effect when appended."""
+    """Whether a configuration entry decodes. Checked before appending, which puts it into effect."""
     try:
         decode(command)
     except UNDECODABLE:
@@ -131,7 +131,10 @@ def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> A
 
 
 def _admit_compacted(log: Log, commit_index: int, append: Append, rules: Rules) -> Admitted:
-    """Admit an append that starts in the compacted prefix, whose entries are committed and so match."""
+    """Rewrite an append that starts in the compacted log prefix, so that PySyncObj can accept it.
+
+    Compacted entries are committed, so they match the leader's and are skipped.
+    """
     base = log.first_index - 1
     skipped = base - append.prev_index
     if len(append.entries) > skipped:

@@ -114,7 +114,10 @@ class Changes:
             )
 
     def _require_majority(self, after: Configuration) -> None:
-        """Raise Conflict if `after` has no responsive quorum. Changes to learners only always pass."""
+        """Raise Conflict unless a quorum of the voters in the new configuration `after` is responsive.
+
+        A change that affects only learners always passes.
+        """
         if after.voters == self._core.voters:
             return
         responsive = [voter for voter in after.voters if self._is_responsive(voter)]
@@ -130,7 +133,7 @@ class Changes:
         core = self._core
         return peer == core.member_id or (peer in core.links and self._replication.is_responsive(peer))
 
-    # Periodic work.
+    # Completing, expiring and automatically starting membership changes.
 
     def advance(self) -> None:
         """Complete the committed changes, and fail the rest with OutcomeUnknown if leadership was lost."""
@@ -168,7 +171,7 @@ class Changes:
                 try:
                     self._propose(Promote(peer.id))
                 except RaftosError:
-                    continue  # Not promotable yet. The next tick retries.
+                    continue  # This learner cannot be promoted yet; the next tick retries.
                 return
 
 

@@ -40,7 +40,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 Entry = tuple[bytes, int, int]
-"""(command, index, term)"""
+"""A log entry as sent in an append: (command, index, term)."""
 
 
 class Append(Message, frozen=True, tag=1):
@@ -58,7 +58,7 @@ class Acknowledged(Message, frozen=True, tag=2):
     success: bool
     reset: bool
     watching: bool = False
-    """Whether the follower has watchers. If so, the leader sends it each new commit index without delay."""
+    """Whether clients watch for changes on the follower, so that it needs commit indexes promptly."""
 
 
 class VoteRequest(Message, frozen=True, tag=3):

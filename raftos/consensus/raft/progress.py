@@ -43,11 +43,11 @@ class FollowerProgress:
 
     @property
     def full(self) -> bool:
-        """Whether the window is full, so that no entries may be sent until the follower responds."""
+        """Whether the in-flight limit is reached, so no entries may be sent until the follower responds."""
         return bool(self._in_flight) and (self._probing or self._in_flight_bytes >= self.window_bytes)
 
     def probe(self) -> None:
-        """Enter the probing state, and treat the appends in flight and the last commit index as lost."""
+        """Start probing for the match index, treating the appends and commit index in flight as lost."""
         self._probing, self._in_flight_bytes, self.sent_commit = True, 0, 0
         self._in_flight.clear()
 

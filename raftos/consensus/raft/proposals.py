@@ -28,9 +28,10 @@ from raftos.state.command import encode_entry
 
 MAX_ENTRIES_IN_FLIGHT = 2
 MIN_PIPELINED_REQUESTS = 32
-"""The pending requests that justify a second entry in flight, which costs every member a sync.
+"""How many requests must be pending for the leader to append a second entry while one is uncommitted.
 
-Fewer suffice if they are as many as the first entry has.
+Each entry makes every member sync its disk, so small ones are avoided. Fewer requests suffice if they are as
+many as the uncommitted entry has.
 """
 MAX_FORWARDS_IN_FLIGHT = 4
 MAX_BATCH_REQUESTS = 2_000
@@ -50,7 +51,7 @@ class _Proposal:
     """The local call to complete, or None if a peer forwarded the proposal."""
     peer: str = ""
     generation: int = 0
-    """The generation of the link on which a forwarded proposal arrived and the response must be sent."""
+    """The sequence number of the connection that a forwarded proposal came on; the response must use it."""
     forward_id: int = 0
     sent: bool = False
 
@@ -194,7 +195,10 @@ class Proposals:
         self._core.respond(proposal.peer, proposal.generation, message)
 
     def lost_link(self, peer: str) -> None:
-        """Handle a closed link: drop the queued proposals of `peer`, which it resends, and requeue ours."""
+        """Handle a disconnected peer: drop the proposals it forwarded, and requeue those forwarded to it.
+
+        The peer resends its own proposals.
+        """
         self._drop_pending_of(peer)
         if peer == self._forwarded_to:
             self._requeue_forwarded()
@@ -246,14 +250,14 @@ class Proposals:
         for proposal in proposals:
             if proposal.deadline <= now:
                 if proposal.token is None:
-                    # Without a response, the peer would count this forward as in flight forever.
+                    # Without a response, the peer would count its forwarded proposal as in flight forever.
                     self._respond(proposal, Outcome.LATE, [])
                 else:
                     self._core.finish(proposal.token, _timeout_error(proposal))
         return [proposal for proposal in proposals if proposal.deadline > now]
 
     def _expire_within(self, batch: list[_Proposal], now: float) -> None:
-        """Fail the overdue calls of a batch in flight, leaving placeholders so that results still line up."""
+        """Fail the overdue calls of a batch in flight. Placeholders keep results matched by position."""
         for position, proposal in enumerate(batch):
             if proposal.deadline <= now and proposal.token is not None:
                 self._core.finish(proposal.token, _timeout_error(proposal))

@@ -140,10 +140,10 @@ class Replica:
             Removed: self._handle_removed,
         }
 
-    # Inputs. Each only updates state and queues output; `step` completes the work.
+    # Input methods. Each only updates state and queues output; `step` then processes the changes.
 
     def linked(self, now: float, peer: str, generation: int) -> None:
-        """Record that a link to `peer` is up. A newer generation replaces the older link.
+        """Record a connection to `peer`. It replaces one with a lower sequence number (`generation`).
 
         The peer may be unknown, if it was added by a configuration that this member has not received yet.
         """
@@ -174,8 +174,8 @@ class Replica:
     def received(self, now: float, peer: str, generation: int, message: Message) -> bool:
         """Handle a message, and return whether `step` has work to do.
 
-        A redundant acknowledgement needs no step. Messages from an older link `generation`, and responses
-        from non-members, are dropped.
+        A redundant acknowledgement needs no step. `generation` is the connection's sequence number. Messages
+        from an older connection, and responses from non-members, are dropped.
         """
         self.core.now = now
         handler = self._handlers.get(type(message))
@@ -226,7 +226,7 @@ class Replica:
             self.core.snapshot = (index, term, size_bytes)
 
     def snapshot_lost(self, now: float) -> None:
-        """Stop offering the current snapshot, whose file is gone. `snapshot_made` registers a replacement."""
+        """Stop offering the snapshot to followers, as its file is gone, until `snapshot_made` is called."""
         self.core.now = now
         self.core.snapshot = None
 
@@ -237,7 +237,7 @@ class Replica:
     def install(self, now: float, index: int, term: int, mark: bytes | None, time_ms: int) -> None:
         """Update the log after the state machine was restored from a snapshot that passed `wants_snapshot`.
 
-        `mark` is the snapshot's encoded configuration. Committed entries still queued for applying are
+        `mark` is the snapshot's encoded Raft configuration. Committed entries still queued for applying are
         dropped, because the snapshot includes them.
         """
         self.core.now = now
@@ -255,7 +255,7 @@ class Replica:
             self.following.receiving(peer)
 
     def synced(self, now: float) -> bool:
-        """Release the messages that waited for a journal sync. Returns whether `step` has more work to do."""
+        """Send the messages that waited for a journal sync. Returns whether `step` has more work to do."""
         core = self.core
         core.now = now
         self._unsynced_since = None
@@ -310,13 +310,13 @@ class Replica:
         self.elections.tick()
         self.proposals.expire()
         self.barriers.expire()
-        # Not `core.leader`, which may still name this member after it was deposed.
+        # `core.leader` is not used here, because it may still name this member after it was deposed.
         self.handover.advance(self._reachable_leader())
         self.changes.is_paused = self.handover.is_in_progress
         self.changes.tick()
         self._check_removed()
 
-    # Processing and output.
+    # Processing the queued inputs, and handing the output to the driver.
 
     def step(self, now: float) -> None:
         """Process the inputs received since the last step: commit, propose, serve reads and replicate."""
@@ -386,7 +386,7 @@ class Replica:
         leader = core.engine.leader
         return leader if leader in core.links and self.elections.has_live_leader else None
 
-    # Message handlers.
+    # Handlers for messages from peers.
 
     def _handle_acknowledged(self, peer: str, message: Acknowledged) -> None:
         core = self.core
@@ -443,7 +443,7 @@ class Replica:
         if self.core.leader == peer:
             self.elections.lost_leader()
 
-    # Slow disks.
+    # Detecting a stalled journal sync.
 
     def _check_slow_disk(self) -> None:
         """Detect a sync that takes longer than an election timeout, and step down if this member leads.
@@ -456,10 +456,10 @@ class Replica:
         if core.slow_disk and core.is_leader and core.others:
             core.engine.observe_term(core.now, core.term + 1)
 
-    # Status.
+    # Queries of the replica's time and status.
 
     def cluster_time_ms(self, now: float) -> int:
-        """Estimate cluster time: the last adopted timestamp plus the monotonic time elapsed since."""
+        """Estimate cluster time: the last timestamp taken from the log plus the monotonic time since."""
         return self._time_ms + int((now - self._time_at) * 1000)
 
     def _knows_time(self) -> bool:
@@ -473,7 +473,7 @@ class Replica:
 
     @property
     def watching(self) -> bool:
-        """Whether this member has watchers, which need to learn of commits without delay."""
+        """Whether clients watch for changes on this member, which must then learn of commits promptly."""
         return self.following.watching
 
     @watching.setter

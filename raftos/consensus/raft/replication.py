@@ -61,7 +61,7 @@ class Replication:
     def _follower(self, peer: str) -> FollowerProgress:
         return self._progress.follower(self._core.term, peer)
 
-    # Sending.
+    # Sending appends, heartbeats and snapshot offers to followers.
 
     def send_all(self) -> None:
         """Send each follower its missing entries or a heartbeat. Equal appends are built only once."""
@@ -76,7 +76,8 @@ class Replication:
     def _send(self, peer: str, appends: dict[int, tuple[Append, int]]) -> None:
         core, engine = self._core, self._core.engine
         if self._log.synced_term != core.term and core.rules.durable_first:
-            # A sole voter wins without a sync, so after a crash it could lead this term a second time.
+            # Send nothing until this term is durable. A sole voter wins its election without a sync, so after
+            # a crash it could otherwise lead the same term twice.
             return
         follower = self._follower(peer)
         if follower.full:
@@ -132,7 +133,7 @@ class Replication:
             follower.offered_at = core.now
             core.send(peer, SnapshotOffered(core.term, *snapshot))
 
-    # Acknowledgements.
+    # Handling the followers' responses to appends.
 
     def acknowledged(self, peer: str, message: Acknowledged) -> bool:
         """Process a follower's response. Returns whether entries may now be committed or need to be sent."""
@@ -165,7 +166,11 @@ class Replication:
         )
 
     def _count(self, peer: str, message: Acknowledged) -> bool:
-        """Pass an acknowledgement to the engine up to the leader's durable index, and defer the rest."""
+        """Count a follower's acknowledgement towards the commit quorum, up to the leader's durable index.
+
+        Entries that the leader has not synced yet are counted after its sync. Returns whether the counted
+        index is above the commit index, so that more entries may commit.
+        """
         core = self._core
         part, more = guard.durable_part(message, self._log.synced_index, core.rules)
         if more:
@@ -179,7 +184,7 @@ class Replication:
         return bool(self._awaiting_sync)
 
     def count_waiting(self) -> bool:
-        """Pass the deferred acknowledgements to the engine. Returns whether entries may now be committed.
+        """Count the acknowledgements that waited for the leader's sync. Returns whether more may commit.
 
         Each follower's match index is used, since its latest response may be a heartbeat's with a lower
         index.
@@ -197,7 +202,7 @@ class Replication:
         ]
         return any(counted)
 
-    # The end of a step.
+    # Messages sent once per processing step, after all inputs are handled.
 
     def flush(self) -> None:
         """Send further entries to the followers that responded, and announce a new commit index."""

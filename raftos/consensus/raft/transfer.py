@@ -1,4 +1,4 @@
-"""Leadership transfer (thesis section 3.10), without losing or rejecting writes.
+"""Raft leadership transfer (thesis section 3.10), without losing or rejecting writes.
 
     idle --(request)--> catching up --(the target has the whole log)--> TimeoutNow sent --(new leader)--> idle
     catching up | TimeoutNow sent --(deadline)--> idle, the leader is unchanged
@@ -42,7 +42,7 @@ class Transfer:
         return self._current is not None
 
     def request(self, token: Hashable, target: str | None, deadline: float) -> None:
-        """Start a transfer. The call completes with `(token, new leader id)` or an error."""
+        """Start a leadership transfer. The call completes with `(token, new leader id)` or an error."""
         core = self._core
         if target == core.member_id and core.is_leader:
             core.finish(token, target)  # The target is already the leader.
@@ -72,7 +72,11 @@ class Transfer:
         return max(linked, key=lambda voter: (self._replication.matched(voter), voter))
 
     def advance(self, leader: str | None) -> None:
-        """Send `TimeoutNow` once the target has caught up, or finish. `leader` is the known leader."""
+        """Send `TimeoutNow` once the target has caught up, or end the leadership transfer.
+
+        The transfer ends at its deadline, or when this member has stepped down and `leader`, the currently
+        known leader, is set.
+        """
         transfer, core = self._current, self._core
         if transfer is None:
             return

@@ -160,7 +160,7 @@ class Decoder:
         self._position = 0
         self.header, self._seed = self._read_header()
         self.summary: Summary | None = None
-        """Set once `chunks` has read the whole file and verified the trailer."""
+        """The file's header, sizes and digest; None until `chunks` has read and verified the whole file."""
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the decompressed chunks. The file is fully verified only once the iterator is exhausted."""

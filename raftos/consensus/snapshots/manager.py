@@ -159,6 +159,11 @@ class SnapshotManager:
         version: str = "",
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
+        """`world` provides the clock, messaging and background I/O; it is the driver or the simulation.
+
+        `first` is the encoded bootstrap configuration, which snapshots store until the log has a
+        configuration entry. It is None on a member that joined an existing cluster.
+        """
         self.snapshot_transfer = SnapshotTransfer(
             snapshots,
             world.send,
@@ -180,7 +185,10 @@ class SnapshotManager:
         self._creating = False
         self._waiting: list[_SnapshotRequest] = []
         self._deferred_trim_index: int | None = None
-        """The state's durable index, while compaction waits for an installation's log reset to sync."""
+        """The state machine's durable index, saved to retry a postponed log compaction; otherwise None.
+
+        Compaction is postponed until the log reset of a snapshot installation is durable.
+        """
         self._distrust: str | None = None
         self._install_error: tuple[int, str] | None = None
         """(index, error message) of the last snapshot that could not be installed."""
@@ -193,7 +201,7 @@ class SnapshotManager:
         self._machine.space.snapshot_ratio = stored.size_bytes / max(1, header.raw_bytes)
         self._replica.snapshot_made(self._io.now(), header.index, header.term, stored.size_bytes)
 
-    # Inputs.
+    # Handlers for snapshot offers, messages, ticks and requests.
 
     def offered(self, offers: list[Offer]) -> None:
         for offer in offers:
@@ -210,7 +218,7 @@ class SnapshotManager:
         self._distrust = reason
 
     def tick(self) -> None:
-        """Drive transfers, and create a snapshot or compact if due. Call it several times a second."""
+        """Advance snapshot transfers, and snapshot or compact if due. Call it several times a second."""
         now = self._io.now()
         self.snapshot_transfer.tick(now, self._replica.replication.matched)
         if self._deferred_trim_index is not None:
@@ -335,7 +343,7 @@ class SnapshotManager:
             self._remove_copy()
 
     def _pieces(self) -> Iterator[bytes]:
-        """Yield the state's copy in pieces. Raises OSError rather than use up the journal's disk space."""
+        """Yield the copied SQLite file in pieces. Raises OSError if the journal would run out of space."""
         space = self._machine.space
         for piece in pieces_of(self._copy):
             require_room(self._copy.parent, len(piece))
@@ -386,7 +394,7 @@ class SnapshotManager:
         if not self._creating:
             self._create()
 
-    # Compaction.
+    # Compacting the log after a snapshot.
 
     def _compact(self) -> None:
         self._io.work(self._prune_and_sync, self._trim)
@@ -397,7 +405,10 @@ class SnapshotManager:
         return self._machine.sync()
 
     def _trim(self, durable_index: int | RaftosError) -> None:
-        """Compact the entries that are in both the newest snapshot and the durable state, less a tail."""
+        """Compact the log entries that are in both the newest snapshot and the durable state machine.
+
+        The most recent entries are retained for lagging followers.
+        """
         newest, before_first = self._snapshots.newest, self._journal.first_index - 1
         if isinstance(durable_index, RaftosError) or newest is None:
             log.warning("the log is not trimmed for now", reason=str(durable_index))
@@ -412,7 +423,8 @@ class SnapshotManager:
         needed = self.snapshot_transfer.needed_index()
         if needed is not None:
             index = min(index, needed)
-        if index >= before_first:  # Equal just after an installation, when all older segments can be deleted.
+        # The two are equal just after a snapshot was installed, when all older segment files can be deleted.
+        if index >= before_first:
             self._journal.trim(index)
         names = self._journal.take_removals()
         if names:
@@ -457,7 +469,7 @@ class SnapshotManager:
 
     @property
     def trouble(self) -> str | None:
-        """Why the snapshot that this member needs cannot be installed, or None. The state is unaffected."""
+        """Why the snapshot that this member needs cannot be installed, or None. The local state is intact."""
         if self._install_error is None:
             return None
         index, reason = self._install_error

@@ -109,7 +109,7 @@ class SnapshotStore:
                 f"the snapshot {name} has index {header.index} in term {header.term}; use another copy"
             )
 
-    # Listing and deleting.
+    # Listing, pinning and deleting stored snapshots.
 
     @property
     def newest(self) -> Stored | None:
@@ -186,7 +186,7 @@ class SnapshotStore:
         except OSError as error:
             raise SnapshotFailed(f"cannot sync the snapshot directory: {error}; check the disk") from error
 
-    # Reading.
+    # Reading and verifying stored snapshots.
 
     def read(self, name: str, offset: int, size: int) -> bytes:
         """Read up to `size` raw bytes of a snapshot file, to send to a follower. Raises SnapshotFailed."""
@@ -218,7 +218,7 @@ class SnapshotStore:
         for _ in self.pieces(name):
             pass
 
-    # Writing.
+    # Writing a snapshot of this member's own state.
 
     def write(self, header: Header, pieces: Iterable[bytes]) -> Stored:
         """Write a snapshot of the state in `pieces` durably, and add it to the store. Not for concurrent use.
@@ -285,7 +285,7 @@ class SnapshotStore:
             if name in self._storage.names():
                 self._storage.remove(name)
 
-    # Receiving.
+    # Receiving a snapshot from the leader.
 
     def incoming(self, name: str, size_bytes: int) -> Incoming:
         """Start receiving a snapshot, or resume the interrupted one with the same name and size.
@@ -406,6 +406,6 @@ class Incoming:
             raise SnapshotFailed(
                 f"cannot receive the snapshot {self.name}: {error}; free some space"
             ) from error
-        except BaseException:  # Delete the partial file after any other error too.
+        except BaseException:  # An unexpected exception must not leave the partial file behind.
             self.abandon()
             raise

@@ -1,4 +1,4 @@
-"""Resumable transfer of a snapshot from the leader to a follower.
+"""Resumable snapshot transfer from the leader to a follower.
 
 The follower pulls the file piece by piece. An interrupted transfer therefore resumes from what is on its
 disk, and its disk sets the pace, with a few pieces in flight. It requests at most FETCH_BYTES_PER_S, to leave
@@ -40,12 +40,15 @@ PIECE_BYTES = 2**20
 MAX_PIECES_IN_FLIGHT = 4
 FETCH_BYTES_PER_S = 80 * 10**6
 BURST_S = 0.1
-"""The rate limiter's burst allowance, in seconds of transfer. Ticks can be half of this apart."""
+"""The download rate limiter's burst allowance in seconds, enough to cover two timer ticks."""
 STALLED_S = 1.0
 SERVING_S = 60.0
 """How long the leader retains a snapshot and the log after it for a follower that has gone idle."""
 INSTALLED_BYTES_PER_S = 10 * 2**20
-"""The slowest expected rate of verifying and extracting, during which a follower requests nothing."""
+"""The slowest expected rate at which a follower verifies and extracts a downloaded snapshot.
+
+The follower sends no requests meanwhile, so the leader extends its idle timeout accordingly.
+"""
 
 Work = Callable[[Callable[[], Any], Callable[[Any], None]], None]
 """`work(job, done)` runs `job` on a thread, then `done` on the loop with its result or RaftosError."""
@@ -64,7 +67,7 @@ class _Fetch:
     due_at: float = -math.inf
     """The earliest time at which the rate limit allows the next request."""
     writing: int = 0
-    """The number of pieces waiting for the local disk. While there are any, the leader is not stalled."""
+    """The number of received pieces not yet written. While there are any, the download is not stalled."""
     is_whole: bool = False
 
     def should_continue(self, now: float, newer: Offer) -> bool:
@@ -95,7 +98,7 @@ class _Serving:
     pin: Pin
     requested_at: float
     reading: set[tuple[int, int]] = field(default_factory=set)
-    """(link generation, offset) of the pieces being read, so that a repeated request is served only once."""
+    """(connection number, offset) of the pieces being read, so that a repeated request is served once."""
     is_sent: bool = False
     """Whether the last piece served was the end of the file."""
     has_failed: bool = False
@@ -139,7 +142,7 @@ class SnapshotTransfer:
         self._serving: dict[str, _Serving] = {}
         self._now = 0.0
 
-    # The follower's side.
+    # The follower's side: downloading a snapshot.
 
     def offered(self, now: float, offer: Offer) -> None:
         """Start, resume or restart a download in response to the leader's offer."""
@@ -265,7 +268,7 @@ class SnapshotTransfer:
         if self._fetch is fetch:
             self._fetch = None
 
-    # The leader's side.
+    # The leader's side: serving a snapshot to followers.
 
     def serve_piece(self, now: float, peer: str, generation: int, message: SnapshotWanted) -> None:
         """Send the requested piece to a follower, or an empty piece if the snapshot is unavailable."""
@@ -314,7 +317,11 @@ class SnapshotTransfer:
         return serving
 
     def _on_read_error(self, peer: str, serving: _Serving, error: RaftosError, *, again: bool) -> None:
-        """Handle a read error: delete the snapshot if it is corrupt, or fails `again` while being served."""
+        """Handle a read error on the leader: delete the snapshot if it is corrupt or keeps failing.
+
+        `again` means that this is a repeated failure, which counts only if `peer` is still downloading the
+        file.
+        """
         if isinstance(error, CorruptSnapshot) or (again and self._serving.get(peer) is serving):
             self._discard(serving.pin.stored.name, error)
         else:
@@ -354,7 +361,7 @@ class SnapshotTransfer:
         for peer, serving in list(self._serving.items()):
             if serving.reading:
                 serving.requested_at = (
-                    now  # The follower is waiting for this member's disk, so it is not idle.
+                    now  # A read for this follower is still in progress, so the follower is not idle.
                 )
             elif not serving.is_installed and matched(peer) >= serving.pin.stored.header.index:
                 serving.requested_at, serving.is_installed = now, True
@@ -363,5 +370,5 @@ class SnapshotTransfer:
 
 
 def _is_same(one: Offer, other: Offer) -> bool:
-    """Whether two offers are for the same file on the same member, regardless of link generation."""
+    """Whether two offers are for the same file on the same member, even over different connections."""
     return replace(one, generation=0) == replace(other, generation=0)

@@ -18,7 +18,7 @@ from raftos.state.machine import CannotApply
 
 
 class Worker:
-    """Runs jobs sequentially on one thread. `failed` is called for bugs, but not for disk errors."""
+    """Runs jobs in order on one thread. Unexpected exceptions, but not disk errors, go to `failed`."""
 
     def __init__(self, failed: Callable[[Exception], None]) -> None:
         self._loop = asyncio.get_running_loop()
