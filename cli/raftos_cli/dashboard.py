@@ -76,7 +76,7 @@ def _show(run: Invocation, address: str, *, only_print: bool) -> None:
         run.output.say(f"Opened {address.partition('#')[0]} in the browser.")
 
 
-# The local proxy.
+# The loopback proxy between the browser and a TLS cluster.
 
 
 async def _run_proxy(run: Invocation, endpoints: list[str], fragment: str, *, only_print: bool) -> None:
@@ -86,7 +86,8 @@ async def _run_proxy(run: Invocation, endpoints: list[str], fragment: str, *, on
 
     target = resolve(run.endpoints, run.context)
     credential = keys.read(target.token)
-    # Members may advertise addresses that only their own network resolves, as in Kubernetes.
+    # Try the client's own endpoints first: members may advertise addresses that only their own network
+    # resolves, as in Kubernetes.
     reached = list(dict.fromkeys([*target.endpoints, *endpoints]))
     relay = Relay(reached, Trust(target.authority, credential.pin if credential else ""))
     server = await asyncio.start_server(relay.serve, LOOPBACK, 0, limit=MAX_HEAD_BYTES)
@@ -113,7 +114,7 @@ class Relay:
                 writer.write(_FORBIDDEN)
                 return
             responses, upstream = await self._connect()
-            # The member checks that Origin is its own, and its own scheme is https.
+            # Rewrite Origin to https: the member rejects any origin but its own, and serves TLS.
             head = _ORIGIN.sub(b"Origin: https:", _CONNECTION.sub(b"", head))
             upstream.write(head[:-2] + b"Connection: close\r\n\r\n")
             sending = asyncio.create_task(_copy(reader, upstream))

@@ -22,7 +22,8 @@ class FullWriteFile(io.FileIO):
         left = memoryview(data).cast("B")
         while left:
             written = super().write(left)
-            if written is None:  # Another process made the shared descriptor non-blocking.
+            # The write would block, because another process made the shared descriptor non-blocking.
+            if written is None:
                 select.select([], [self], [])
             left = left[written or 0 :]
         return memoryview(data).nbytes
@@ -34,7 +35,8 @@ def main() -> None:
     Stdout is wrapped because, with PYTHONUNBUFFERED as in containers, Python drops the rest of a partial
     write.
     """
-    if sys.platform == "win32":  # Pipes would use the ANSI code page, which cannot encode every name.
+    # Force UTF-8: Windows pipes default to the ANSI code page, which cannot encode every name.
+    if sys.platform == "win32":
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")

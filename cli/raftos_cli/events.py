@@ -74,7 +74,7 @@ def _print(run: Invocation, event: Event) -> None:
 
 
 def _line(event: Event) -> str:
-    """Format an event. Its first field is the subject, shown bare; the others are shown as `name=value`."""
+    """Format an event on one line: its first field as a bare value, and the others as `name=value`."""
     subject, *others = event.fields.items()
     rest = [f"{name}={_shown(value)}" for name, value in others]
     words = [f"{event.revision:>7}", timestamp(event.time_ms), f"{event.type:<18}", _shown(subject[1]), *rest]

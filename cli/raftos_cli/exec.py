@@ -93,7 +93,7 @@ async def _input(run: Invocation) -> AsyncIterator[bytes]:
             yield data
         return
     if run.shell is not None:
-        return  # The pipe carries the shell's next commands.
+        return  # Do not read stdin: inside `raftos shell`, the pipe carries the script's next commands.
     if sys.platform == "win32":  # The Windows event loop cannot wait for an inherited pipe.
         while data := await read_on_thread(READ_BYTES):
             yield data

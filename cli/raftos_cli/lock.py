@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 TTL_S = 15.0
 HELD_SHARE = 5 / 6
-"""The fraction of a --once-per period for which the lock is held. The rest allows for clock skew."""
+"""The fraction of a --once-per period for which the lock is held; below 1 to allow for clock skew."""
 
 lock = Group(
     "lock",

@@ -64,7 +64,7 @@ def hold(
             try:
                 return await _run(lock, words, run)
             finally:
-                with suppress(RaftosError):  # The lease expires anyway.
+                with suppress(RaftosError):  # A failed release is harmless, because the lock's lease expires.
                     await lock.release()
 
     try:
@@ -144,7 +144,8 @@ async def _wait_for_exit_or_loss(command: Process, held: AsyncLock) -> str | Non
     if not held.lost:
         lost.cancel()
         return None
-    # Report the loss even if the command has exited, as it ran unprotected. `lost` completes promptly.
+    # Report a lost lock even if the command has exited too, because it ran unprotected. Waiting for the
+    # `lost` task takes only a moment.
     ended.cancel()
     return await lost
 
@@ -174,7 +175,7 @@ class _Signals:
     def __enter__(self) -> Self:
         loop = asyncio.get_running_loop()
         for number in FORWARDED:
-            if IS_WINDOWS:  # The console sends them to the command too.
+            if IS_WINDOWS:  # Ignore the signal: the Windows console also sends it to the child command.
                 self._handlers.callback(signal.signal, number, signal.signal(number, lambda *_: None))
             else:
                 loop.add_signal_handler(number, self._on_signal, number)

@@ -91,7 +91,8 @@ async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
     try:
         me = await core.ask(WHOAMI, WhoAmI())
         members = await core.ask(MEMBERS, ShowMembers())
-        # The address given comes first: others may not be reachable from here.
+        # List the address that the user gave first: the members' advertised ones may be unreachable from this
+        # host.
         endpoints = dict.fromkeys(
             (*access.endpoints, *(each.endpoint for each in members.items if each.endpoint))
         )

@@ -104,7 +104,7 @@ LINUX_ONLY = {*SECTIONS["Cluster Setup Commands"], "encryption", "gateway", "rec
 
 
 class Root(Group):
-    """The root command. `main` always exits the process, with a code from the module docstring."""
+    """The root command. `main` always exits the process, and maps each error to its exit code."""
 
     def main(self, args: Sequence[str] | None = None, prog_name: str | None = None, **_: Any) -> NoReturn:  # type: ignore[override]
         if instruction := os.environ.get(COMPLETE):
@@ -156,7 +156,7 @@ class Root(Group):
         try:
             return super().invoke(ctx)
         except BrokenPipeError:
-            return _handle_broken_pipe()  # Otherwise click would exit with code 1.
+            return _handle_broken_pipe()  # Handle a closed stdout here, because click would exit with code 1.
 
 
 def wants_json(arguments: Sequence[str], *, otherwise: bool = False) -> bool:

@@ -90,7 +90,7 @@ def init(
 
     Prints a join command for other hosts, valid for one hour. You become the cluster's administrator.
     """
-    read_overrides()  # Reject a malformed variable before anything changes.
+    read_overrides()  # Reject a malformed environment variable before anything changes.
     home = Home(data_dir or default_folder())
     home.unlock()
     with home.exclusively():
@@ -160,7 +160,7 @@ def join(
     credential = given_token(token, token_file)
     found = host or asyncio.run(lan.find(credential.pin))
     endpoint = endpoint_of(found, tls=credential.pin != keys.PLAIN)
-    read_overrides()  # Reject a malformed variable before anything changes.
+    read_overrides()  # Reject a malformed environment variable before anything changes.
     home = Home(data_dir or default_folder())
     home.unlock()
     with home.exclusively():

@@ -103,7 +103,7 @@ def start(
     created by `raftos init` or `raftos join`. With --seeds, running the same command on every host bootstraps
     the cluster.
     """
-    read_overrides()  # Reject a malformed variable before anything changes.
+    read_overrides()  # Reject a malformed environment variable before anything changes.
     home = Home(data_dir or default_folder())
     has_seeds = bool(place["seeds"]) and not (through or agent)
     restore = restore_of(place, has_seeds=has_seeds, paused=paused)
@@ -235,7 +235,7 @@ def _check_name(home: Home, name: str | None) -> None:
 def _begin_rejoin(
     run: Invocation, through: tuple[str, ...], home: Home, role: Role, port: int | None, *, purge: bool
 ) -> None:
-    """Remove the current member from the cluster and plan its rejoin, unless a plan already exists."""
+    """Remove this directory's member from the cluster and prepare its rejoin, unless one is pending."""
     if home.plan() is not None:
         return
     config = home.config()

@@ -242,13 +242,14 @@ def _percent(share: float | None) -> str | None:
     return None if share is None else f"{share:.0f}%"
 
 
-# Watch mode.
+# Refreshing the status continuously, for `--watch`.
 
 
 def _watch(run: Invocation, interval_s: float) -> None:
     """Show the status every `interval_s` seconds until interrupted. Only permanent errors are raised."""
     limit_s = run.chosen_timeout_s or STATUS_TIMEOUT_S
-    run.is_served = True  # An outage is shown in the status, so suppress the wait notice.
+    # The status itself shows an outage, so suppress the "waiting for the cluster" notice.
+    run.is_served = True
     with run.client(timeout_s=limit_s) as client, _drawing(run, interval_s) as draw:
         while True:
             began_s = time.monotonic()

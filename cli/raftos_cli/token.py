@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 JOIN_TOKEN_TTL_S = 3600.0
 """Default lifetime of a join token in seconds. Other tokens last until they are revoked."""
 S3_REGION = "us-east-1"
-"""The region printed for S3 clients. Members accept any, and this one needs no special handling."""
+"""The region printed for S3 clients. Members accept any; this is S3's default, which needs no setup."""
 ROLES = ("viewer", "user", "operator", "admin", "member", "agent")
 
 token = Group(

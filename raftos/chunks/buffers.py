@@ -29,7 +29,7 @@ class Buffers:
         return memoryview(mmap.mmap(-1, CHUNK_BYTES))
 
     def give(self, buffer: memoryview) -> None:
-        """Return a buffer to the pool. It must not be a slice, and no longer be in use."""
+        """Return a buffer to the pool. The buffer must be whole, not a slice, and no longer in use."""
         with self._lock:
             if len(self._free) < self._max_idle:
                 self._free.append(buffer)

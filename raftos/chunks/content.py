@@ -21,7 +21,7 @@ CHUNK_BYTES = 4 * 1024 * 1024
 NAME_BYTES = 32
 
 SAMPLE_BYTES = 64 * 1024
-"""The prefix that is compressed as a trial, because most large files are already compressed."""
+"""How many leading bytes are compressed as a trial, because most large files are already compressed."""
 MIN_SAVING_DIVISOR = 8
 """Compression is used only if it saves at least 1/N of the size."""
 

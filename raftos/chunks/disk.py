@@ -105,7 +105,7 @@ class Disk:
             return self.small.read(name)
 
     def reread_damaged(self, name: bytes, buffer: memoryview) -> int:
-        """Reread a large chunk that was set aside as damaged; return its size if it is intact, else 0."""
+        """Reread a quarantined large chunk into `buffer`; return its size if it now verifies, else 0."""
         return read_aside(self._aside, name, buffer)
 
     def remove(self, names: Collection[bytes]) -> None:

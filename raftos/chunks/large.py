@@ -37,7 +37,7 @@ from raftos.common.durable import sync_folder
 
 PACKED = ".lz4"
 PIECE_BYTES = 1024 * 1024
-"""The size of one write. Smaller ones cost more CPU: 256 KiB twice as much as one write per chunk."""
+"""The size of one disk write. Smaller writes use more CPU: 256 KiB writes twice as much as whole chunks."""
 
 _HEX_NAME = re.compile("[0-9a-f]" * 2 * NAME_BYTES)
 
@@ -64,7 +64,7 @@ class Large:
         self._unsynced: set[bytes] = set()
         """Chunks whose directory entry may not be durable yet."""
         self._synced_parts: set[int] = set()
-        """The subdirectories fsynced since startup; the previous process may have crashed before it did."""
+        """The subdirectories fsynced since startup. A crash may have left any other one unsynced."""
         _make_folders(self._drafts, self._folder)
         for draft in self._drafts.iterdir():
             draft.unlink()
@@ -130,7 +130,7 @@ class Large:
             os.close(descriptor)
 
     def _set_aside(self, path: Path, inode: int) -> None:
-        """Move a damaged replica aside, unless an intact one has replaced it meanwhile."""
+        """Move a damaged chunk file to quarantine, unless an intact file has replaced it meanwhile."""
         with self._naming, suppress(FileNotFoundError):
             if path.stat().st_ino == inode:
                 path.replace(self._aside / path.name)
@@ -154,19 +154,19 @@ class Large:
                 yield ChunkFile(status.st_mtime, name, status.st_size)
 
     def size_of(self, name: bytes) -> int:
-        """The stored size; 0 for a missing chunk."""
+        """The size in bytes of the chunk's file; 0 for a missing chunk."""
         return status.st_size if (status := self._stat(name)) else 0
 
     def read_time_s(self, name: bytes) -> float:
         return status.st_mtime if (status := self._stat(name)) else 0.0
 
     def record_read(self, name: bytes, precision_s: float) -> None:
-        """Set the read time to now, unless it is within `precision_s` of that."""
+        """Set the chunk's last-read time (its mtime) to now, unless that is less than `precision_s` old."""
         if abs(time.time() - self.read_time_s(name)) >= precision_s and (path := self._existing_path(name)):
             os.utime(path)
 
     def is_present(self) -> bool:
-        """False once the disk is unmounted, locked or replaced."""
+        """Whether the chunk directory is there; False once its disk is unmounted, locked or replaced."""
         return self._drafts.is_dir()
 
     def _stat(self, name: bytes) -> os.stat_result | None:
@@ -184,7 +184,7 @@ class Large:
 
 
 def _make_folders(*folders: Path) -> None:
-    """Create directories but not their parents, which would appear beneath the mount of an unmounted disk."""
+    """Create directories but not their parents, to avoid writing at an unmounted disk's mount point."""
     for folder in folders:
         folder.mkdir(0o700, exist_ok=True)
         sync_folder(folder.parent)

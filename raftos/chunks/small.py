@@ -97,7 +97,7 @@ class Small:
         )
 
     def peek(self, name: bytes) -> Content | None:
-        """A chunk's verified content, without waiting for the lock. On None, use `read` to learn why."""
+        """A chunk's verified content; None if the lock is busy or on an error, which `read` raises."""
         if not self._reading.acquire(blocking=False):
             return None
         try:
@@ -137,9 +137,9 @@ class Small:
                 self._thread.submit(self._retire, file, error).result()
 
     def maintain(self, free_bytes: int) -> bool:
-        """Copy some chunks out of a damaged or oversized file, within `free_bytes`; whether to continue.
+        """Copy a batch of chunks out of a damaged or oversized SQLite file, using at most `free_bytes`.
 
-        Raises sqlite3.Error, OSError.
+        Returns whether to call this again. Raises sqlite3.Error, OSError.
         """
         return self._thread.submit(lambda: self._salvage(free_bytes) or self._split(free_bytes)).result()
 
@@ -166,7 +166,7 @@ class Small:
         in_file: Callable[[SmallFile, set[Value]], None],
         in_damaged: Callable[[DamagedFile], Iterable[Value]],
     ) -> set[Value]:
-        """Collect results from all files, and start again if one turns out to be damaged."""
+        """Collect results from all SQLite files, and start again if a file turns out to be damaged."""
         while True:
             with self._reading:
                 found = {value for each in self._damaged for value in in_damaged(each)}
@@ -187,7 +187,7 @@ class Small:
                 self._thread.submit(self._write)
         return change.done
 
-    # The rest runs on the writer's thread.
+    # The methods below run on the writer thread.
 
     def _write(self) -> None:
         with self._lock:
@@ -251,7 +251,7 @@ class Small:
                 self._set_aside(file.folder, error)
 
     def _set_aside(self, folder: Path, error: Damaged) -> None:
-        with suppress(OSError):  # If the rename fails, the file is read in place.
+        with suppress(OSError):  # If the damaged file cannot be renamed, it is read at its old path.
             folder = folder.rename(self._folder / f"{DAMAGED_PREFIX}{time.time_ns()}")
             sync_folder(self._folder)
         _log.error("a file of small chunks is damaged", folder=str(folder), reason=error.message)
@@ -262,7 +262,8 @@ class Small:
             with self._reading:
                 names = list(islice(file.chunks, MOVED_ROWS))
                 contents = [(name, file.read(name)) for name in names if not self._has_good_copy(name)]
-                # A partial copy would free nothing. Pages can be half empty, hence the factor.
+                # Require space for all chunks of the damaged file, since it can be deleted only after a full
+                # copy. Doubled because SQLite pages can be half empty.
                 needed_bytes = 2 * (file.stored_bytes + ROW_OVERHEAD_BYTES * len(file.chunks))
             if not names or (contents and needed_bytes > free_bytes):
                 continue
@@ -277,7 +278,7 @@ class Small:
         return False
 
     def _split(self, free_bytes: int) -> bool:
-        """Move some chunks out of an oversized file, as left by earlier versions; whether to continue."""
+        """Move a batch of chunks out of an old release's oversized file; return whether to call again."""
         file = next((each for each in self._files if each.size_bytes > 2 * self.file_bytes), None)
         if file is None:
             return False
@@ -289,7 +290,8 @@ class Small:
             if 2 * sum(len(row[2]) for row in rows) > free_bytes:
                 return False
             self._put(rows)
-            with self._reading:  # Waits for a lookup that has missed the new copies.
+            # Wait for any lookup in progress: it may have missed the new copies, and still need the old rows.
+            with self._reading:
                 pass
             file.delete(row[0] for row in rows)
             file.shrink()

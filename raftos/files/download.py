@@ -1,4 +1,4 @@
-"""Streams a file's contents, reading each chunk locally, else from its holders, else from any member.
+"""Streams a file's contents, reading each chunk locally, else from its replica nodes, else from any member.
 
 Each chunk is verified before its first byte is sent. If a replica is missing, damaged or unreachable, the
 download fails over to another without the client noticing. A few chunks are read ahead if buffers are free.
@@ -51,7 +51,7 @@ class Downloads:
         self._groups = groups
         self._peers = peers
         self.on_loss: Callable[[int], None] = lambda _group: None
-        """Called with a group that this member holds, when one of its chunks cannot be read locally."""
+        """Called with a chunk's placement group when this member's own replica is unreadable."""
 
     def peek(self, opened: files.Opened) -> bytes | None:
         """The content of a small file if it can be read locally without waiting; on None, use `begin`."""
@@ -89,7 +89,7 @@ class Downloads:
         holders = await self._groups.of(group)
         own_id, tried, last_error = self._peers.own_id, set[str](), ""
         while True:
-            # Try this member and the current and former holders first, then all other members.
+            # Try this member and the chunk's current and former replica nodes first, then all other members.
             known = await self._peers.everyone() if tried else [own_id, *holders.holders, *holders.former]
             members = [each for each in self._peers.ranked(known, name[0]) if each not in tried]
             if not members:
@@ -136,7 +136,7 @@ class Download:
         self._span = span
         self._ahead: deque[_Fetch] = deque()
         self._pending: deque[Place] = deque()
-        """Chunks after `_ahead` that were looked up and have no buffer."""
+        """The next chunks to download, whose reads have not started because no buffer was available."""
 
     async def begin(self) -> None:
         if await self._read_ahead(MAX_READ_AHEAD):

@@ -1,7 +1,8 @@
 """Checks the replicas of files on all members, for `fs fsck` and `fs stat`.
 
-Each member compares its disk with the groups that it holds, and starts fetching what is missing. The member
-that received the request sums the results: a chunk has one replica per live holder that does not miss it.
+Each member compares its disk with the placement groups assigned to it, and starts fetching what is missing.
+The member that received the request sums the results: a chunk has one replica per live replica node that does
+not report it missing.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Fsck:
             verbs.INSPECT.by(self._inspect),
         )
 
-    # Replicas of one file.
+    # Locating the replicas of one file, for `fs stat`.
 
     async def _find_replicas(
         self, request: verbs.FindReplicas, _who: Identity, _deadline: float
@@ -62,7 +63,7 @@ class Fsck:
         except (RaftosError, TimeoutError):
             return set()
 
-    # All files.
+    # Checking the replicas of all files, for `fs fsck`.
 
     async def _inspect(self, _request: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
         lacking: list[verbs.Lack] = []
@@ -85,7 +86,8 @@ class Fsck:
         await self._groups.placed()
         known: list[members.Member] = (await self._groups.ask(members.List())).items
         alive = [member for member in known if member.state == "alive"]
-        # Counted first: a chunk that changes its group during the check must not be missed.
+        # Count the chunks that await a higher replication factor before the scan, so that a chunk that
+        # changes placement group during the scan is not missed.
         pending = await self._groups.pending_chunks(len(alive))
         responses = await asyncio.gather(*(self._inspect_member(each, who, deadline) for each in alive))
         live = {member.id: found for member, found in zip(alive, responses, strict=True)}
@@ -106,10 +108,11 @@ class Fsck:
                     copies = [holders - lacks[group.group][name] for name in page]
                     under_replicated += sum(count < required for count in copies)
                     nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
-        # Check twice: a chunk that is moving can be absent from each member at the moment it responds.
+        # Ask all members twice: a chunk that is moving between members can be absent from each when it
+        # responds.
         absent = await self._missing(list(await self._missing(nowhere, live)), live)
         lost = await self._groups.versions_with(absent)
-        # Chunks that no version uses only await garbage collection.
+        # Count as missing only chunks that a file version uses; the rest just await garbage collection.
         missing = len({name for each in lost for name in each.chunks})
         under_replicated = min(chunks, under_replicated + pending - (len(absent) - missing))
         damaged = sum(inspected.damaged for inspected in live.values())
@@ -128,7 +131,7 @@ class Fsck:
     async def _inspect_member(
         self, member: members.Member, who: Identity, deadline: float
     ) -> verbs.Inspected:
-        """Have a live member inspect its disk. Raises Unavailable: a timeout is not a loss."""
+        """Have a live member check its disk. A timeout raises Unavailable; it is not counted as a loss."""
         try:
             if member.id == self._peers.own_id:
                 return await self._inspect(verbs.Inspect(), who, deadline)

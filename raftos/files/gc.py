@@ -1,12 +1,15 @@
 """Garbage collection of unreferenced and relocated chunks.
 
 Each member collects its own disk. The candidates are chunks that the state has released or purged, the chunks
-of groups that have moved to other members, and whatever an hourly scan of the disk finds. For each batch:
+of placement groups that have moved to other members, and whatever an hourly scan of the disk finds. Chunks
+are identified by hash: every `names` here is a collection of chunk hashes. For each batch:
 
-1. Mark the chunks as leaving (`Store.leaving`): `has` now reports them as absent, and writes of them wait.
-2. Read linearizably which of them a file version or an upload needs, and which members hold their groups.
-3. Delete the unneeded chunks. Delete a needed one only if this member no longer holds its group, and every
-   current holder confirms that it has the chunk.
+1. Mark the chunks as being collected (`Store.leaving`): `has` now reports them as absent, and writes of them
+   wait.
+2. Query, with a linearizable read (`fresh=True`), which of them a file version or an upload needs, and which
+   members are the replica nodes of their groups.
+3. Delete the unneeded chunks. Delete a needed one only if this member is no longer a replica node of its
+   group, the group has its full number of replica nodes, and each of them confirms that it has the chunk.
 4. Clear the mark.
 
 This order makes a concurrent upload safe. An upload commits its claim on a chunk before it checks for the
@@ -56,7 +59,10 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 def spared_until(file: Path, cluster_id: str, member_id: str, *, is_empty: bool) -> float:
-    """Record the disk's owner; return the Unix time until which inherited chunks are kept. Raises OSError."""
+    """Record which member owns the disk; return the Unix time until which a former owner's chunks are kept.
+
+    Raises OSError.
+    """
     try:
         owner = msgspec.json.decode(file.read_bytes(), type=Owner)
     except (FileNotFoundError, *UNDECODABLE):
@@ -83,7 +89,7 @@ class GarbageCollector:
 
     @property
     def former(self) -> list[int]:
-        """The groups that have moved to other members, but still have chunks on this disk."""
+        """The placement groups that have moved to other members, but still have chunks on this disk."""
         return sorted(self._former)
 
     def start(self) -> None:
@@ -94,7 +100,7 @@ class GarbageCollector:
         self.resume_purges()
 
     def resume_purges(self) -> None:
-        """Finish the purges whose events this member missed, because of a crash or a snapshot."""
+        """Delete purged chunks whose events this member missed through a crash or a snapshot install."""
 
         async def resume() -> None:
             try:
@@ -112,22 +118,22 @@ class GarbageCollector:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def release(self, names: Iterable[bytes]) -> None:
-        """Queue chunks that became unreferenced. `collect` checks again before deleting them."""
+        """Queue the hashes of newly unreferenced chunks. `collect` checks again before deleting them."""
         self._released.update(names)
         self._change.set()
 
     def purge(self, names: Iterable[bytes]) -> None:
-        """Queue chunks that an operator purged, for deletion even in the grace period after a restore."""
+        """Queue the hashes of chunks that an operator purged, to delete even in a restore's grace period."""
         self._purged.update(names)
         self._change.set()
 
     def leave(self, groups: Collection[int]) -> None:
-        """Queue the groups that have moved to other members, to delete their chunks from this disk."""
+        """Queue placement groups that have moved to other members, to delete their chunks from this disk."""
         self._former.update(groups)
         self._change.set()
 
     def stay(self, groups: Collection[int]) -> None:
-        """Stop vacating these groups, because this member holds them again."""
+        """Stop deleting the chunks of these placement groups, which are assigned to this member again."""
         self._former.difference_update(groups)
 
     async def _work(self) -> None:
@@ -136,10 +142,11 @@ class GarbageCollector:
                 self._change.clear()
                 await self._change.wait()
             if time.time() < self._spared_until_s:
-                self._released.clear()  # The hourly disk scan finds them again.
+                self._released.clear()  # The hourly disk scan will queue these unreferenced chunks again.
                 self._former.clear()
             try:
-                # Keep them until deleted: during the grace period no scan would requeue them.
+                # Dequeue purged chunks only once deleted: in the grace period after a restore, the disk scan
+                # would not requeue them.
                 while self._purged:
                     names = list(islice(self._purged, BATCH_CHUNKS))
                     await self.collect(names)
@@ -158,7 +165,7 @@ class GarbageCollector:
                 await asyncio.sleep(RETRY_S)
 
     async def _vacate(self, group: int) -> bool:
-        """Delete this disk's chunks of a group that has moved; return whether none remain."""
+        """Delete this disk's chunks of a placement group that has moved away; return whether none remain."""
         left = 0
         async for page in self._groups.chunks(group):
             stored = await self._store.has(page)
@@ -166,7 +173,11 @@ class GarbageCollector:
         return not left
 
     async def collect(self, names: Collection[bytes]) -> set[bytes]:
-        """Delete the chunks that are safe to delete, of up to 400, and return them. Raises RaftosError."""
+        """Of up to 400 chunks, delete those that are unneeded or fully replicated on other members.
+
+        `names` are chunk hashes. Which chunks are needed is decided by a linearizable read (`fresh=True`).
+        Returns the hashes of the deleted chunks. Raises RaftosError.
+        """
         with self._store.leaving(names) as marked:
             if not marked:
                 return set()
@@ -179,14 +190,18 @@ class GarbageCollector:
             return deletable
 
     async def _held_by_others(self, needed: Mapping[bytes, int]) -> set[bytes]:
-        """The chunks of groups held only by other members, if every holder confirms that it has them."""
+        """The hashes of the needed chunks that are fully replicated on other members.
+
+        `needed` maps chunk hashes to placement groups. A group must have its full number of replica nodes,
+        this member not among them, and each must confirm that it has the chunk.
+        """
         by_group: defaultdict[int, set[bytes]] = defaultdict(set)
         for name, group in needed.items():
             by_group[group].add(name)
         if not by_group:
             return set()
         response = await self._groups.ask(files.Groups(), fresh=True)
-        # A group that is short of holders, as after a recovery, still needs the copy on this member.
+        # A placement group with too few replica nodes, as after a recovery, still needs this member's copy.
         holders = {
             group.group: group.holders for group in response.items if len(group.holders) >= group.copies
         }
@@ -196,10 +211,10 @@ class GarbageCollector:
                 continue
             try:
                 for holder in holders[group]:
-                    # Intersect the holders' responses
+                    # Narrow to the chunks that every replica node has.
                     names &= await self._peers.has(holder, names)  # noqa: PLW2901
             except RaftosError:
-                continue  # Keep the chunks: an unresponsive holder has confirmed nothing.
+                continue  # Keep the chunks: an unresponsive replica node has confirmed nothing.
             confirmed |= names
         return confirmed
 

@@ -1,7 +1,7 @@
 """This member's cache of the placement groups, and its access to the state's chunk tables and file events.
 
 The cache is reloaded after each placement change, and may be stale on a lagging member. That is safe for
-reads, because former holders keep chunks until the current ones have them. Writes must use `present`.
+reads, because former replica nodes keep chunks until the current ones have them. Writes must use `present`.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Groups:
         member.machine.on_replaced(self._on_state_replaced)
 
     async def table(self) -> dict[int, files.GroupHolders]:
-        """All groups that have holders, by number. Raises NotReady if the state cannot be read yet."""
+        """The placement groups with replica nodes, by number. Raises NotReady if the state is not ready."""
         async with self._reading:
             if self._table is None:
                 changes = self._changes
@@ -64,20 +64,21 @@ class Groups:
             return self._table
 
     async def of(self, number: int) -> files.GroupHolders:
-        """One group. Raises InvalidInput for an invalid number, and NotReady while it has no holders."""
+        """A cached placement group. Raises InvalidInput, or NotReady while it has no replica nodes."""
         check_number("group", number, 0, files.GROUPS - 1)
         return (await self.placed())[number]
 
     async def present(self, number: int) -> files.GroupHolders:
-        """One group, read linearizably, because a commit rechecks only later placement changes.
+        """A placement group's current replica nodes, read linearizably.
 
-        Raises NoQuorum, and the errors of `of`.
+        Writes must not use a stale list: an upload's commit rechecks replicas only for later placement
+        changes. Raises NoQuorum, and the errors of `of`.
         """
         await self._member.consensus.read_barrier(time.monotonic() + TIMEOUT_S)
         return await self.of(number)
 
     async def placed(self) -> dict[int, files.GroupHolders]:
-        """All groups, waiting briefly until a new cluster has assigned their holders. Raises NotReady."""
+        """All placement groups; waits briefly for a new cluster to assign their nodes. Raises NotReady."""
         until = time.monotonic() + PLACEMENT_WAIT_S
         while len(table := await self.table()) < files.GROUPS:
             if time.monotonic() > until:
@@ -105,11 +106,11 @@ class Groups:
         return result
 
     def only_chunk(self, piece: files.Piece) -> bytes | None:
-        """The name of a segment's chunk, if it has exactly one. Raises NotReady."""
+        """The chunk hash of a piece of a file, if the piece has exactly one chunk. Raises NotReady."""
         return self._member.read_now(lambda db: only_chunk(db, piece))
 
     async def in_use(self) -> set[int]:
-        """The groups that have any chunk, by this member's state. Raises NotReady."""
+        """The placement groups that have any chunk, according to this member's state. Raises NotReady."""
         return (await self._member.read_at_once(groups_in_use))[1]
 
     async def versions_with(self, chunks: set[bytes]) -> list[Affected]:
@@ -119,11 +120,11 @@ class Groups:
         return (await self._member.read_at_once(lambda db: sorted(versions_with(db, chunks.__contains__))))[1]
 
     async def pending_chunks(self, members: int) -> int:
-        """How many chunks still wait for a group with more copies. Raises NotReady."""
+        """How many chunks have yet to move to a placement group with more replicas. Raises NotReady."""
         return (await self._member.read_at_once(lambda db: pending_chunks(db, members)))[1]
 
     async def chunks(self, group: int) -> AsyncIterator[list[bytes]]:
-        """The names of all stored chunks of a group, up to 400 at a time."""
+        """Yield the hashes of all stored chunks of a placement group, up to 400 at a time."""
         revision, name = 0, b""
         while True:
             page = (await self.ask(files.Chunks(group, revision, name, files.MAX_CHUNKS))).items
@@ -170,16 +171,16 @@ def checked(query: Asked) -> Asked:
 
 
 def majority(group: files.GroupHolders) -> int:
-    """How many holders have to have a chunk for it to count as stored."""
+    """The write quorum: how many of the group's replica nodes must have a chunk for it to count as stored."""
     return len(group.holders) // 2 + 1
 
 
 async def choose(groups: Groups, copies: int, own_id: str = "") -> int:
-    """Choose a group with this replication factor for new chunks; raises NotReady before groups are placed.
+    """Choose a placement group with replication factor `copies` for new chunks.
 
-    Prefers groups with the fewest holders that are down or full, then those held by this member, unless its
-    disk is much fuller than another. Ties are broken at random, weighted by the free space of the fullest
-    holder.
+    Prefers groups with the fewest replica nodes that are down or full, then those that include this member,
+    unless its disk is much fuller than another. Ties are broken at random, weighted by the free space of the
+    fullest replica node. Raises NotReady before groups have replica nodes.
     """
     table = await groups.placed()
     known = await groups.ask(members.List())

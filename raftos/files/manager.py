@@ -148,7 +148,7 @@ class Files:
         await self.peers.close()
         await self.store.close()
 
-    # Events.
+    # Handlers of file store events.
 
     def _on_event(self, event: dict[str, Any]) -> None:
         match event["type"]:
@@ -162,13 +162,13 @@ class Files:
                 self._placed.set()
 
     def _on_events_missed(self) -> None:
-        """Recheck everything after a snapshot has replaced the state, as events were skipped."""
+        """Recheck replicas and purges after a snapshot install, which skips the events that it covers."""
         self._placed.set()
         self.gc.resume_purges()
         self.repair.check_all(self.repair.held)
 
     def _recheck(self) -> None:
-        """Recheck all replicas after the cold disk went offline or came back."""
+        """Recheck all replicas after the cold tier's disk went offline or came back."""
         self.repair.check_all(self.repair.held)
         for name in self.store.disk.damaged():
             self._on_damage(name)
@@ -185,7 +185,8 @@ class Files:
     async def _repair_damaged(self, name: bytes) -> None:
         _log.error("a chunk on this disk is damaged", chunk=name.hex())
         with suppress(RaftosError):
-            await self.store.restore_if_intact(name)  # This may be the only replica.
+            # Reread the damaged chunk first: the error may be transient, and no other replica may exist.
+            await self.store.restore_if_intact(name)
         with suppress(RaftosError):
             needed = await self.groups.ask(files.Needed(name))
             ours = {chunk.group for chunk in needed.items}.intersection(self.repair.held)
@@ -194,7 +195,7 @@ class Files:
                 self.gc.release([name])
 
     def _zone(self) -> str:
-        """This member's `zone` label, or empty if it is invalid, so that the disk can still be enrolled."""
+        """This member's `zone` label; empty if it is invalid, so that its chunk store can still register."""
         zone = self._member.config.labels.get("zone", "")
         try:
             files.Enroll(self.peers.own_id, zone, self.store.disk.capacity_bytes).validate()
@@ -211,7 +212,8 @@ class Files:
         while True:
             try:
                 known = await self.groups.ask(files.Stores(), fresh=True)
-                # A restart clears `leaving`; a removal that is still in progress sets it again.
+                # Register again if the store is flagged as being drained (`leaving`), which clears the flag.
+                # A member removal that is still in progress sets it again.
                 if not any(
                     (each.member, each.zone, each.capacity_bytes, each.leaving)
                     == (own_id, zone, capacity_bytes, False)
@@ -240,7 +242,9 @@ class Files:
             except RaftosError:
                 await asyncio.sleep(FOLLOW_RETRY_S)
                 continue
-            # The replaced member may still be a holder, and this one may not be enrolled yet.
+            # The current members with a registered chunk store that is not being drained. After a host is
+            # replaced, placement groups may still list the old member, and the new one may not have
+            # registered yet.
             enrolled = {store.member for store in stores.items if not store.leaving}.intersection(member_ids)
             groups = [group for group in table.items if group.group in used]
             held = {group.group for group in groups if self.peers.own_id in group.holders}
@@ -255,7 +259,7 @@ class Files:
                 await asyncio.sleep(FILL_S)
 
     async def _follow_placement(self) -> None:
-        """Follow placement changes: repair the groups that this member gains, and vacate those it loses."""
+        """Watch placement groups: fetch the chunks of those this member gains, delete those it loses."""
         while True:
             await self._placed.wait()
             self._placed.clear()
@@ -328,7 +332,8 @@ class Files:
                     await asyncio.sleep(0)
                 with suppress(Missing, Damaged):
                     found.append(bytes(self.store.peek(name) or await self.store.read(name, buffer)))
-                # Always send the first chunk: the requester sized the batch by claims, which may be wrong.
+                # Cap the response size, but always send one chunk: the requester sized its batch from the
+                # sizes that uploaders declared, which may be wrong.
                 if sum(map(len, found)) > verbs.MAX_BATCH_BYTES and len(found) > 1:
                     found.pop()
                     break

@@ -26,11 +26,14 @@ from raftos.state.domains import members
 TRANSFER_TIMEOUT_S = 10.0
 """How long a peer may be silent during a chunk transfer before it times out."""
 CLIENT_READ = "raftos-client-read"
-"""Marks a read that counts for tiering. A header, because older members reject unknown parameters."""
+"""The header that flags a chunk read as a client's, which counts as an access for hot/cold tiering.
+
+It is not a query parameter, because older members reject unknown parameters.
+"""
 ASK_S = 1.0
 INSPECT_S = 60.0
 AVOID_S = 3.0
-"""How long a member that was unavailable is tried last."""
+"""How long after a failed request a member is tried last among a chunk's replica nodes."""
 
 Chunk = tuple[bytes, Content]
 """A chunk's hash and its content."""
@@ -64,7 +67,9 @@ class Peers:
         request = verbs.AskStore(list(names), with_leaving=True)
         try:
             return set((await self._ask(member, verbs.HAS, request, TRANSFER_TIMEOUT_S)).hashes)
-        except InvalidInput:  # Version 0.1.0 lacks the field; no version can be dropped while it is a member.
+        # Version 0.1.0 rejects `with_leaving`. The plain check is safe, since lost file versions cannot be
+        # dropped while such a member is in the cluster.
+        except InvalidInput:
             return await self.has(member, names, TRANSFER_TIMEOUT_S)
 
     async def keep(self, member: str, name: bytes, buffer: memoryview, size_bytes: int) -> None:
@@ -118,12 +123,12 @@ class Peers:
         """Have another member move chunks to its hot tier; returns the bytes moved."""
         try:
             response = await self._ask(member, verbs.PROMOTE, verbs.PromoteChunks(names), verbs.WARM_S)
-        except NotFound:  # A version without tiers.
+        except NotFound:  # The peer runs an older release without storage tiers.
             return 0
         return response.moved_bytes
 
     async def inspect(self, member: str) -> verbs.Inspected:
-        """Have another member compare its disk with the groups that it holds."""
+        """Have another member check its disk for missing chunks of its placement groups."""
         return await self._ask(member, verbs.INSPECT, verbs.Inspect(), INSPECT_S)
 
     def ranked(self, candidates: Iterable[str], turn: int = 0) -> list[str]:
@@ -159,7 +164,7 @@ class Peers:
 
     @contextmanager
     def _track_failures(self, member: str) -> Iterator[None]:
-        """Mark a member as avoided if the request raises Unavailable, and clear the mark on success."""
+        """Record a member whose request raises Unavailable, so that it is tried last; success clears it."""
         try:
             yield
         except RaftosError as error:

@@ -37,16 +37,16 @@ from raftos.state.domains import files, members
 PAGE = 400
 WORKERS = 2
 REST_S = 0.1
-"""The pause after a pass over a group, so that a stream of small uploads is fetched in batches."""
+"""The pause after checking a placement group, so that a stream of small uploads is fetched in batches."""
 PREFILTER_ABOVE = 8
-"""When more groups than this are due, the empty ones are first filtered out with a single query."""
+"""When more placement groups than this await a check, one query first filters out the empty ones."""
 FETCHES = 3
 """Chunks that a worker fetches at the same time."""
 REPAIR_BYTES_PER_S = 120 * 1024 * 1024
 RETRY_S = 1.0
-"""The initial delay before a group with missing chunks is checked again."""
+"""The initial delay before a placement group with missing chunks is checked again."""
 MAX_RETRY_S = 60.0
-"""The longest retry delay; the delay doubles while a group makes no progress."""
+"""The longest delay between repair attempts; it doubles while a placement group makes no progress."""
 COMPARE_S = 3600.0
 SCRUB_S = 14 * 24 * 3600.0
 SCRUB_REST_S = 0.05
@@ -56,7 +56,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Position(NamedTuple):
-    """A cursor in a group's chunk list, up to which this disk has every chunk."""
+    """A cursor in a placement group's chunk list, up to which this disk has every chunk."""
 
     revision: int = 0
     name: bytes = b""
@@ -66,7 +66,7 @@ BEGINNING = Position()
 
 
 class _Backoff(NamedTuple):
-    """The chunks of a group that could not be fetched, and when to retry them."""
+    """The chunks of a placement group that could not be fetched, and when to retry them."""
 
     names: frozenset[bytes] = frozenset()
     delay_s: float = 0.0
@@ -80,23 +80,23 @@ class RepairWorker:
         self._peers = peers
         self._downloads = downloads
         self._positions: dict[int, Position] = {}
-        """The cursor of each group that this member holds."""
+        """For each placement group assigned to this member, how far its chunk list has been checked."""
         self._due: dict[int, float] = {}
-        """The groups to check, each with the earliest time for its next pass."""
+        """The placement groups to check for missing chunks, each with the earliest time of its next check."""
         self._backoffs: dict[int, _Backoff] = {}
         self._check_requests = 0
         self._busy: set[int] = set()
         self._unchecked: set[int] = set()
-        """Groups that were due when the placement changed. They count as lacking until their next pass."""
+        """Placement groups awaiting a check at the last placement change; incomplete until checked."""
         self._change = asyncio.Event()
         self.lacking: dict[int, int] = {}
-        """The number of chunks missing from this disk, by group. An unchecked group counts as 1."""
+        """The number of chunks missing from this disk, by placement group; 1 for a group not yet checked."""
         self.sizes: dict[int, int] = {}
-        """The total bytes of each group that this member holds."""
+        """The total bytes of each placement group assigned to this member."""
         self.checked: set[int] = set()
-        """The groups that have had a complete pass since this member became their holder."""
+        """The placement groups that have been fully checked since they were assigned to this member."""
         self.misses_small_chunks = False
-        """Whether a small chunk was missing that this disk probably had; the salvage worker resets it."""
+        """Whether this disk seems to have lost a small chunk. The SQLite salvage worker resets it."""
         self._lacking_since: float | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -121,32 +121,36 @@ class RepairWorker:
 
     @property
     def held(self) -> list[int]:
-        """The groups that this member holds."""
+        """The placement groups assigned to this member."""
         return list(self._positions)
 
     def hold(self, held: Collection[int]) -> None:
-        """Set the groups that this member holds, and schedule a full check of the new ones."""
+        """Set the placement groups assigned to this member, and schedule a full check of the new ones."""
         for group in self._positions.keys() - held:
             for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
                 known.pop(group, None)
             self.checked.discard(group)
-        self.check_all(list(self._backoffs))  # A member that joined may have brought what is missing.
-        for group in self._due:  # Delays `node remove`: that member may have the only copy of a new chunk.
+        # Retry failed fetches now: a newly joined member may have the missing chunks.
+        self.check_all(list(self._backoffs))
+        # Report unchecked placement groups as incomplete, so that `node remove` waits: the member being
+        # removed may have the only copy of a new chunk.
+        for group in self._due:
             self._unchecked.add(group)
             self.lacking.setdefault(group, 1)
         self.check_all([group for group in held if group not in self._positions])
 
     def check_all(self, groups: Collection[int]) -> None:
-        """Schedule a check of these groups from the beginning."""
+        """Schedule a check of every chunk of these placement groups."""
         for group in groups:
-            self._positions[group] = Position()  # A new object, so that a pass in progress sees the reset.
+            # Use a new cursor object, so that a check in progress notices the reset.
+            self._positions[group] = Position()
             self.lacking.setdefault(group, 1)
             if group in self._backoffs:
                 self._backoffs[group] = self._backoffs[group]._replace(retry_s=0.0)
         self.check_new(groups)
 
     def check_new(self, groups: Collection[int]) -> None:
-        """Schedule a check for new chunks in those of these groups that this member holds."""
+        """Schedule a check for new chunks in these placement groups, if they are assigned to this member."""
         self._check_requests += 1
         for group in groups:
             if group in self._positions:
@@ -160,7 +164,7 @@ class RepairWorker:
 
     async def _scrub(self) -> None:
         """Read and verify every chunk periodically, to detect silent corruption."""
-        part = random.randrange(PARTS)  # noqa: S311 - a random start covers all parts despite restarts
+        part = random.randrange(PARTS)  # noqa: S311 - a random start covers the whole disk despite restarts
         while True:
             await asyncio.sleep(SCRUB_S / PARTS)
             part = (part + 1) % PARTS
@@ -198,7 +202,7 @@ class RepairWorker:
             self._due[group] = time.monotonic() + RETRY_S
 
     async def _next(self) -> int:
-        """Wait for a group to be due, and return the one with the fewest live holders."""
+        """Wait until a placement group needs a check; return the one with the fewest live replica nodes."""
         while True:
             now = time.monotonic()
             due = [group for group, from_s in self._due.items() if from_s <= now and group not in self._busy]
@@ -217,10 +221,11 @@ class RepairWorker:
                     await self._change.wait()
 
     async def _with_chunks(self, due: Sequence[int]) -> list[int]:
-        """Return the due groups that have chunks, and mark the empty ones as checked."""
+        """Return the placement groups in `due` that have chunks, and record the empty ones as checked."""
         looks = self._check_requests
         used = await self._groups.in_use()
-        if looks == self._check_requests:  # Otherwise an empty group may have gained a chunk meanwhile.
+        # Trust the query only if no check was requested while it ran: an empty group may have gained a chunk.
+        if looks == self._check_requests:
             for group in due:
                 if group not in used:
                     self._due.pop(group, None)
@@ -240,7 +245,7 @@ class RepairWorker:
         return min(due, key=living)
 
     async def _catch_up(self, group: int) -> None:
-        """Check a group from its cursor on, and fetch the chunks that are missing from this disk."""
+        """Check a placement group from where its last check ended, and fetch chunks missing locally."""
         self._unchecked.discard(group)
         position = begin = self._positions[group]
         backoff = self._backoffs.get(group, _Backoff())
@@ -272,7 +277,7 @@ class RepairWorker:
             self.lacking.pop(group, None)
 
     def _back_off(self, group: int, names: frozenset[bytes], *, was_retried: bool) -> None:
-        """Schedule the next attempt, and log only chunks that are newly missing."""
+        """Schedule a retry of the chunks that could not be fetched, and log only the newly missing ones."""
         known, delay_s, retry_s = self._backoffs.get(group, _Backoff())
         if new := names - known:
             _log.warning("chunks could not be fetched", group=group, count=len(new), first=min(new).hex())
@@ -280,7 +285,8 @@ class RepairWorker:
             delay_s = min(2 * delay_s, MAX_RETRY_S) if names == known else RETRY_S
             retry_s = time.monotonic() + delay_s
         self._backoffs[group] = _Backoff(names, delay_s, retry_s)
-        self._due.setdefault(group, retry_s)  # A pass that was requested meanwhile is not delayed.
+        # `setdefault`, so that the backoff does not delay a check that was requested meanwhile.
+        self._due.setdefault(group, retry_s)
 
     async def _fetch(
         self, group: int, chunks: Sequence[files.StoredChunk], deferred: frozenset[bytes], *, is_repair: bool
@@ -288,12 +294,16 @@ class RepairWorker:
         """Fetch the chunks that are not here, except `deferred` ones; returns those still missing."""
         stored = await self._store.has([chunk.hash for chunk in chunks])
         missing = [chunk for chunk in chunks if chunk.hash not in stored and chunk.hash not in deferred]
-        if missing and group in self._positions:  # Delays `node remove`: that member may have the only copy.
+        # Report the missing chunks before fetching them, so that `node remove` waits: the member being
+        # removed may have the only copy.
+        if missing and group in self._positions:
             self.lacking.setdefault(group, len(missing))
         small = [chunk for chunk in missing if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in missing if chunk.size_bytes >= SMALL_BYTES]
         if small and is_repair and (self.sizes.get(group) or group not in self.checked):
-            self.misses_small_chunks = True  # They are not the first chunks of a group that was empty.
+            # The placement group was not known to be empty, so this disk probably had these chunks and lost
+            # them.
+            self.misses_small_chunks = True
         lacking = await self._fetch_small(group, small)
         self.misses_small_chunks |= bool(lacking)
         lacking |= deferred.intersection(chunk.hash for chunk in chunks) - stored
@@ -335,7 +345,7 @@ class RepairWorker:
         for member in dict.fromkeys([*first, *await self._peers.everyone()]):
             left = missing.copy() if member != self._peers.own_id else {}
             while left:
-                # Request each chunk once per member: one that lacks this batch may have the next.
+                # Request each chunk once per member: a member that lacks this batch may still have the next.
                 batch = _next_batch(left)
                 try:
                     found = await self._peers.read_small(member, batch)

@@ -1,7 +1,7 @@
 """Writes chunks to a majority of their replica nodes, and confirms that before a commit.
 
-A chunk is sent concurrently to just enough holders, starting with this member. The other holders fetch it
-later from any replica, so each member sends each byte about once. If a holder fails or is slow, the chunk is
+A chunk is sent concurrently to just enough replica nodes, starting with this member. The rest fetch it later
+from any replica, so each member sends each byte about once. If a replica node fails or is slow, the chunk is
 sent to another as well.
 """
 
@@ -31,7 +31,7 @@ from raftos.state.domains.files.queries import claimed_chunks, has_second_segmen
 
 SLOW_S = 2.0
 REPLACE_S = 6.0
-"""How long an upload waits for the planner to replace full holders."""
+"""How long an upload waits for the leader to replace replica nodes whose disks are full."""
 REPLACE_POLL_S = 0.3
 
 
@@ -41,7 +41,7 @@ class QuorumWriter:
         self._peers = peers
 
     async def lacking(self, group: int, names: Collection[bytes]) -> set[bytes]:
-        """The chunks that are not confirmed by a majority of the group's current holders."""
+        """The chunks that are not confirmed by a majority of the placement group's current replica nodes."""
         holders = await self._groups.present(group)
         quorum = majority(holders)
         have: Counter[bytes] = Counter()
@@ -66,18 +66,19 @@ class QuorumWriter:
         return {name for name in names if have[name] < quorum}
 
     async def is_new(self, group: int, name: bytes) -> bool:
-        """Whether this member holds the group but lacks the chunk, which is then probably new."""
+        """Whether this member is a replica node for the chunk but lacks it, so that it is probably new."""
         holders = (await self._groups.of(group)).holders
-        with suppress(RaftosError):  # If the local disk fails, the caller checks with the other holders.
+        # If the local disk fails, the caller checks with the other replica nodes.
+        with suppress(RaftosError):
             return self._peers.own_id in holders and not await self._peers.has(self._peers.own_id, [name])
         return False
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> None:
-        """Store a chunk on a majority of its group's holders. Raises NoQuorum, NoSpace."""
+        """Store a chunk on a majority of its placement group's replica nodes. Raises NoQuorum, NoSpace."""
         await self._keep(group, name[0], lambda member: self._peers.keep(member, name, buffer, size_bytes))
 
     async def keep_small(self, group: int, contents: Sequence[bytes]) -> None:
-        """Store a batch of small chunks on a majority of the group's holders. Raises NoQuorum, NoSpace."""
+        """Store small chunks on a majority of their replica nodes. Raises NoQuorum, NoSpace."""
         chunks: list[Chunk] = [(name_of(content), content) for content in contents]
         if chunks:
             await self._keep(group, chunks[0][0][0], lambda member: self._peers.keep_small(member, chunks))
@@ -102,7 +103,9 @@ class QuorumWriter:
         sending: set[asyncio.Future[None]] = set()
         errors: list[RaftosError] = []
         try:
-            while missing > 0:  # Negative if a slow holder and its substitute finish together.
+            # The count of acknowledgements still needed goes negative if a slow replica node and its
+            # substitute finish together.
+            while missing > 0:
                 while others and len(sending) < missing:
                     sending.add(asyncio.ensure_future(send(others.pop(0))))
                 if len(sending) < missing:
@@ -125,7 +128,7 @@ class QuorumWriter:
 
 
 def _failure(group: files.GroupHolders, errors: Sequence[RaftosError]) -> RaftosError:
-    """The error for a chunk that did not reach a majority of its holders."""
+    """The error for a chunk that did not reach a majority of its replica nodes."""
     last = f" (last: {errors[-1].message})" if errors else ""
     needed = f"{majority(group)} of the {len(group.holders)} replicas of this file must store it"
     if any(isinstance(error, NoSpace) for error in errors):
@@ -142,10 +145,11 @@ async def _cancel_and_wait(tasks: Collection[asyncio.Future[Any]]) -> None:
         await asyncio.wait(tasks)
 
 
-# A chunk counts as stored once a majority of its holders at that time have it, and the others fetch it only
-# when its segment is finished. If holders were replaced during the upload, a single replica may be left, so
-# the chunk is copied again before the commit (see `python -m tests.simulation.chunks --without again`). A
-# commit with a chunk that no member has is rejected here, because the replicated state cannot see disks.
+# Repair before an upload commits. A chunk counts as stored once a majority of its replica nodes at that time
+# have it; the rest fetch it only when its segment (a run of up to 400 chunks) is finished. If replica nodes
+# were replaced during the upload, a single replica may be left, so the chunk is copied again before the
+# commit (see `python -m tests.simulation.chunks --without again`). A commit with a chunk that no member has
+# is rejected here, because the replicated state cannot see disks.
 
 MAX_CONCURRENT_COPIES = 3
 MAX_RESUMABLE = 256
@@ -157,14 +161,14 @@ class PreCommitRepair:
     ) -> None:
         self._peers = peers
         self._verified: dict[bytes, int] = {}
-        """By upload, the chunks found before a check timed out. A retried commit continues from there."""
+        """By upload id, how many chunks were verified before a timeout. A retried commit resumes there."""
         self._member = member
         self._store = store
         self._quorum_writer = quorum_writer
         self._downloads = downloads
 
     async def ensure_replicas(self, commit: Command, batch: Sequence[Write], deadline: float) -> None:
-        """Ensure that an upload's chunks have enough replicas. Raises RaftosError; progress is retained."""
+        """Ensure that an upload's chunks have enough replicas. Raises RaftosError; a retry resumes."""
         assert isinstance(commit, files.Commit | files.CommitMany | files.Part)
         upload = commit.upload
         await self._member.consensus.read_barrier(deadline)
@@ -176,7 +180,8 @@ class PreCommitRepair:
             _, (names, moved) = await self._member.read_at_once(read)
         else:
             names, moved = self._member.read_now(read)
-        for _, command in batch:  # These claims are not in the state yet.
+        # Include the chunks that the upload declares in this same batch, which the state does not have yet.
+        for _, command in batch:
             if isinstance(command, files.Claim | files.ClaimMany) and command.upload == upload:
                 names += command.hashes
         if isinstance(commit, files.CommitMany):
@@ -200,9 +205,10 @@ class PreCommitRepair:
         self._verified.pop(upload, None)
 
     async def _require_readable(self, name: bytes) -> None:
-        """Raises Conflict, or NotReady if a member that does not answer may have the chunk.
+        """Check that some member can read the chunk.
 
-        `stores.has` hides a chunk while garbage collection examines it; a read does not.
+        Raises Conflict if none can, or NotReady if an unresponsive member may have it. This reads the chunk,
+        because `stores.has` hides a chunk while garbage collection examines it.
         """
         failure = ""
         async with self._store.from_clients.buffer() as buffer:
@@ -248,7 +254,8 @@ class PreCommitRepair:
         slots = asyncio.Semaphore(MAX_CONCURRENT_COPIES)
 
         async def copy(name: bytes) -> None:
-            # Use the clients' pool, as uploads do; with the members' pool two members could deadlock.
+            # Take the buffer from the pool for client uploads. If it came from the pool for member transfers,
+            # two members could deadlock waiting for each other's buffers.
             async with slots, self._store.from_clients.buffer() as buffer:
                 content = await self._downloads.read(group, name, buffer)
                 if len(content) < SMALL_BYTES:

@@ -85,8 +85,9 @@ class Store:
         self.from_clients, self.from_members = BufferPool(buffers), BufferPool(buffers)
         self.to_readers, self.to_members = BufferPool(buffers), BufferPool(buffers)
         self.small_reads = BufferPool(Buffers(BUFFERS))
-        """A pool for small files, so that they never queue behind large ones. Few of its pages are
-        touched.
+        """Buffers for small-file reads, so that they never queue behind large ones.
+
+        They use little memory, because few of their pages are touched.
         """
         self.pools = {
             "from_clients": self.from_clients,
@@ -105,7 +106,7 @@ class Store:
         self._peek_debt_s = self._peek_from_s = 0.0
         self._leaving: set[bytes] = set()
         self._hidden_by_call: dict[object, set[bytes]] = {}
-        """For each `has` call in flight, the chunks that were leaving at any time since it started."""
+        """For each `has` call in flight, the chunks that garbage collection has examined since it started."""
         self._unmarked = asyncio.Event()
         self.on_damage: Callable[[bytes], None] = lambda _name: None
         """Called with each chunk whose replica was found damaged and set aside."""
@@ -120,7 +121,10 @@ class Store:
         return self.tiered is not None and self.tiered.cold.hides_chunks
 
     def has_room_for_repair(self) -> bool:
-        """Replacements for the chunks of an offline cold disk must leave room for new writes."""
+        """Whether repair may store chunks: there is free space, and enough remains for new writes.
+
+        While the cold tier's disk is offline, replacements for its chunks must not fill the hot tier.
+        """
         return self.disk.free_bytes() > 0 and not (
             self.tiered and self.is_cold_offline and self.tiered.is_above(DEMOTE_ABOVE)
         )
@@ -143,7 +147,8 @@ class Store:
 
     async def has(self, names: Collection[bytes]) -> set[bytes]:
         """The subset of these chunks that is durably stored and not being garbage-collected."""
-        # The disk checks chunks one by one, so the first may be deleted before the last is checked.
+        # Track the chunks that garbage collection examines during this call: the disk checks chunks one by
+        # one, so the first may be deleted before the last is checked.
         call = object()
         hidden = self._hidden_by_call[call] = set(self._leaving)
         try:
@@ -168,7 +173,7 @@ class Store:
         return content
 
     async def read(self, name: bytes, buffer: memoryview, *, for_client: bool = False) -> Content:
-        """Read and verify a chunk, into `buffer` or new memory. Only a read `for_client` makes it hot."""
+        """Read and verify a chunk, into `buffer` or new memory. Only reads `for_client` count for tiering."""
         try:
             content = await _run_to_completion(self.run(self.disk.read, name, buffer))
         except Damaged:
@@ -214,14 +219,17 @@ class Store:
         return await self.run(self.disk.names, part)
 
     async def remove(self, names: Collection[bytes]) -> None:
-        """Delete chunks, which must be marked as `leaving`."""
+        """Delete chunks. Call this only inside `leaving`, which hides them from concurrent uploads."""
         assert self._leaving.issuperset(names)
-        # The mark must last until the thread finishes, even if the caller is cancelled.
+        # The chunks must stay hidden from uploads until the deletion ends, even if the caller is cancelled.
         await _run_to_completion(self.run(self.disk.remove, names))
 
     @contextmanager
     def leaving(self, names: Collection[bytes]) -> Iterator[set[bytes]]:
-        """Mark chunks as leaving during the block, and yield those that were not marked already."""
+        """Flag chunks as being garbage-collected during the block, and yield those not flagged already.
+
+        `has` reports a flagged chunk as absent, and writes of it wait.
+        """
         marked = set(names) - self._leaving
         self._leaving |= marked
         for hidden in self._hidden_by_call.values():

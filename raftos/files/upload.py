@@ -1,4 +1,4 @@
-"""Stores a stream as a file: claims its chunks, writes them to a majority of their holders, and commits.
+"""Stores a stream as a file: claims its chunks, writes them to a quorum of replica nodes, and commits.
 
     read some chunks -> claim them -> store them while reading the next -> ... -> commit
 
@@ -45,9 +45,9 @@ COMMIT_TIMEOUT_S = 30.0
 MAX_CHUNKS_IN_FLIGHT = 6
 """Maximum chunks of one upload that are being stored concurrently."""
 CLAIM_BATCH = 4
-"""Maximum chunks per claim. Claims are batched because each must be committed."""
+"""Maximum chunks per claim, the Raft command that protects uploaded chunks from garbage collection."""
 CLAIM_WAIT_S = 0.1
-"""How long a claim waits for the next chunk to join its batch, if a buffer is free."""
+"""How long an upload with a spare buffer waits for its next chunk, to register both in one Raft command."""
 RETRY_S = 0.1
 MAX_CONCURRENT_SMALL = 512
 """Maximum small files being stored concurrently."""
@@ -93,7 +93,7 @@ class Uploads:
         self._quorum_writer = quorum_writer
         self._abandoning: set[asyncio.Task[None]] = set()
         self._chosen: dict[int, tuple[float, int]] = {}
-        """For each replication factor, the expiry time and number of the group used for small files."""
+        """For each replication factor, the placement group used for small files, as (expiry time, number)."""
         self._bundler = Bundler(self)
         self._short = asyncio.Semaphore(MAX_CONCURRENT_SMALL)
 
@@ -114,7 +114,8 @@ class Uploads:
     async def reading(self, size_bytes: int, fill: Fill) -> AsyncIterator[memoryview]:
         """Read a small file's body and take an upload slot. One extra byte reveals an overlong body."""
         buffer = memoryview(bytearray(size_bytes + 1))
-        content = buffer[: await fill(buffer)]  # Before taking a slot, which a slow client would block.
+        # Read the body before taking a concurrency slot, which a slow client would otherwise block.
+        content = buffer[: await fill(buffer)]
         try:
             async with asyncio.timeout(WAIT_S):
                 await self._short.acquire()
@@ -157,7 +158,7 @@ class Uploads:
         return files.Written(path, version, len(content), sha256), sent_bytes
 
     async def spread(self, chunks: Sequence[Chunk], claimed: files.ClaimedMany) -> list[int]:
-        """Store the claimed chunks that lack a majority, and return the bytes sent for each."""
+        """Store the chunks that a quorum of replica nodes lacks, and return the bytes sent for each."""
         groups: defaultdict[int, dict[bytes, memoryview]] = defaultdict(dict)
         known: defaultdict[int, set[bytes]] = defaultdict(set)
         for chunk, group, stored in zip(chunks, claimed.groups, claimed.stored, strict=True):
@@ -186,7 +187,7 @@ class Uploads:
     ) -> tuple[Value, int]:
         """Store a stream's chunks for a file at `path`, then call `end` to commit them.
 
-        `look` is called with every chunk in order, on a thread. SHA-256 is the largest cost, so it is
+        `look` is called with every chunk in order, on a thread. SHA-256 takes the most CPU time, so it is
         optional. Returns the result of `end` and the bytes newly stored. Any failure abandons the upload.
         Raises RaftosError.
         """
@@ -222,7 +223,9 @@ class Uploads:
     async def submit(self, who: Identity, command: Command, answer: type[Value]) -> Value:
         """Commit a command, retrying under one request id until its outcome is known."""
         if isinstance(command, files.ClaimMany):
-            who = MEMBER  # This member computed the hashes; a restricted caller may not claim any.
+            # Submit as the member, which computed the chunk hashes itself: a client with restricted access
+            # may not reference chunks by hash.
+            who = MEMBER
         until = time.monotonic() + COMMIT_TIMEOUT_S
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
         while True:
@@ -238,7 +241,7 @@ class Uploads:
             await asyncio.sleep(RETRY_S)
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> bool:
-        """Ensure that a majority of its holders have a chunk; return whether it had to be sent."""
+        """Ensure that a majority of a chunk's replica nodes have it; return whether it had to be sent."""
         if not await self._quorum_writer.is_new(group, name) and not await self._quorum_writer.lacking(
             group, [name]
         ):
@@ -254,7 +257,7 @@ class Uploads:
         return self._store
 
     async def _abandon(self, upload: bytes) -> None:
-        """Release an upload's claims. If that fails, they expire later."""
+        """Abort an upload, so that its chunks can be garbage-collected. If that fails, it expires later."""
         deadline = time.monotonic() + COMMIT_TIMEOUT_S
         await self._member.submit(MEMBER, [(None, files.Abandon(upload))], deadline)
 
@@ -283,7 +286,7 @@ class _Chunk(NamedTuple):
 
 
 class _Upload:
-    """One upload in progress: its claimed chunks, and the writes in flight."""
+    """One upload in progress: the chunks that it has registered in the state, and the writes in flight."""
 
     def __init__(
         self, uploads: Uploads, upload: bytes, group: int, look: Callable[[memoryview], None]
@@ -293,10 +296,10 @@ class _Upload:
         self.id = upload
         self._group = group
         self._names: list[bytes] = []
-        """The claimed chunks of the current segment."""
+        """The hashes registered so far for the current segment, a run of up to 400 chunks of the file."""
         self._segment = 0
         self._unclaimed: list[_Chunk] = []
-        """The chunks that have been read but not yet claimed."""
+        """The chunks that have been read from the client, but not yet registered in the replicated state."""
         self._storing: set[asyncio.Task[None]] = set()
         self.size_bytes = self.sent_bytes = 0
 
@@ -325,9 +328,10 @@ class _Upload:
             task.result()
 
     async def _read_chunk(self, receiver: Receiver) -> bool:
-        """Read the next chunk, and return whether another may follow.
+        """Read the next chunk from the client, and return whether another may follow.
 
-        An upload waits for a buffer only while it holds no unclaimed chunks, so uploads cannot deadlock.
+        An upload waits for a buffer only after it has started storing all chunks that it has read, so uploads
+        cannot deadlock.
         """
         loan = Loan(self._uploads.store.from_clients)
         if self._unclaimed and not loan.take_spare():
@@ -344,7 +348,9 @@ class _Upload:
                 loan.close()
         except BaseException:
             loan.close_after(receiving)
-            del receiving  # Its error refers to this frame; the cycle would keep the connection alive.
+            # Break the reference cycle between the task's exception and this frame, which would keep the
+            # connection alive.
+            del receiving
             raise
         return size_bytes == CHUNK_BYTES
 
@@ -353,9 +359,10 @@ class _Upload:
         return name_of(content)
 
     async def _store(self) -> None:
-        """Claim the chunks read so far, and start storing them."""
+        """Register the chunks read so far, so that garbage collection keeps them; start storing them."""
         if len(self._names) == files.MAX_CHUNKS:
-            # Claiming the next segment asserts that this one is durable.
+            # Finish the writes of this segment (run of chunks) first: starting the next segment tells the
+            # state that this one is durable.
             while self._storing:
                 await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
             self._names, self._segment = [], self._segment + 1

@@ -59,7 +59,7 @@ WRAP_S = 0.25
 AUDIT_SUMMARY_S = 60.0
 RENEW_S = 24 * 3600.0
 REPORTS_PER_LEASE = 5
-"""How many times the leader polls each member within `down_after_ms`."""
+"""How many liveness polls the leader sends each member within the failure timeout, `down_after_ms`."""
 
 _log = structlog.get_logger(__name__)
 
@@ -136,7 +136,8 @@ class Background:
             except RaftosError as error:
                 _log.error("this member could not register itself; retrying", reason=error.message)
                 delay_s = REFUSED_RETRY_S
-            except Exception:  # noqa: BLE001 - keep retrying: upgrades wait for this member's level
+            # Keep retrying: cluster upgrades wait until this member registers its feature level
+            except Exception:  # noqa: BLE001
                 _log.exception("background work failed", job="register")
                 delay_s = REFUSED_RETRY_S
             else:
@@ -165,7 +166,8 @@ class Background:
         self._renew()
 
     async def _wrap_store_keys(self) -> None:
-        with suppress(Unavailable, Conflict):  # An alarm shows until a later try succeeds.
+        # On failure, an alarm stays raised until a later run of this job succeeds.
+        with suppress(Unavailable, Conflict):
             await SecretService(self._member).wrap_for_both_secrets(self._deadline())
 
     async def _keep_verdict(self) -> None:
@@ -174,7 +176,7 @@ class Background:
     async def expire_job_files(self) -> None:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
-            with suppress(Unavailable):  # The next round tries again.
+            with suppress(Unavailable):  # If the cluster is unavailable, the next run of this job retries.
                 await consensus.read_barrier(time.monotonic() + self._member.config.request_timeout_ms / 1000)
                 _, in_use = await self._member.read_at_once(job_expiry.pinned_in_use)
                 async for batch in job_expiry.plan(
@@ -186,7 +188,7 @@ class Background:
         if self._member.consensus.status().role == Role.LEADER:
             self._heard.note(await self._member.monitor.receive(), time.monotonic())
 
-    # The control loop's input and output.
+    # Callbacks of the leader's control loop: reading the cluster's state, and submitting commands.
 
     async def _view(self, leading_ms: int) -> View:
         now_s = time.monotonic()

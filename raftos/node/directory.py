@@ -82,11 +82,11 @@ class DataDirectory:
 
     @property
     def min_peer_level(self) -> int:
-        """The lowest feature level accepted from peers, which excludes peers that run the first release.
+        """The lowest feature level accepted from peers, chosen to exclude peers that run the first release.
 
-        The first release cannot read the current log, but announces the same level as the second. The second
-        cannot open the first's data, so in a cluster created by the first release, that level means the
-        first.
+        The first raftos release cannot read the current log, but announces the same level as the second. The
+        second release cannot open the first's data, so in a cluster created by the first release, a peer at
+        that level must be running the first release.
         """
         return FIRST_RELEASE_LEVEL + 1 if self._identity.from_first_release is True else FIRST_LEVEL
 
@@ -96,7 +96,7 @@ class DataDirectory:
             self.record_format()
 
     def record_format(self) -> None:
-        """Record the current format. Call it last, so that the old version starts if a migration fails."""
+        """Record the current data format. Call this last, so the old release starts if a migration fails."""
         if self._read_identity() != self._identity:
             self._write(self.path / "identity.json", msgspec.json.encode(self._identity))
 

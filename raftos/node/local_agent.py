@@ -59,7 +59,7 @@ class LocalAgent:
             timeout_s=HEARTBEAT_TIMEOUT_S,
             attempt_timeout_s=HEARTBEAT_TIMEOUT_S,
         )
-        # The lease renewer tries the other members first, because it runs while this one is down.
+        # The process that renews task leases while this member is down tries the other members first.
         renewer_access = msgspec.structs.replace(access, endpoints=(*others, endpoint))
         settings = settings_of(config, data, endpoint, renewer_access)
         self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))

@@ -75,9 +75,9 @@ if TYPE_CHECKING:
     from raftos.security.certificates import Certificates
 
 HAND_OVER_S = 0.3
-"""The timeout of the leadership transfer at shutdown, which spares the others an election timeout."""
+"""The timeout of the leadership transfer at shutdown, which saves followers an election timeout."""
 SWITCH_INTERVAL_S = 0.0005
-"""The GIL switch interval. The disk thread needs the GIL after each fsync; 5 ms would delay every write."""
+"""The GIL switch interval. Python's default of 5 ms would delay the disk thread after every fsync."""
 
 QUORUM_POLL_S = 0.25
 """How often a starting member checks whether it has reached a quorum of its cluster."""
@@ -180,7 +180,8 @@ async def run(
             try:
                 await _wait_for_stop(stop, driver.failed)
             except Expelled as removed:
-                stop_supervisor(directory.path / "agent")  # Service instances would run forever.
+                # This member was removed, so stop its tasks: service instances would otherwise run forever.
+                stop_supervisor(directory.path / "agent")
                 directory.retire(removed.message)
                 raise
             finally:
@@ -304,7 +305,8 @@ def _addresses(machine: Machine) -> dict[str, str]:
 
 
 async def _record_membership(driver: Driver, belongs: Callable[[], None]) -> None:
-    # A removed member has no leader, so a quorum shows that this one still belongs to the cluster.
+    # Wait for a quorum, which proves that this member is still in the cluster: a removed member has no
+    # leader.
     while not driver.status().has_quorum:  # noqa: ASYNC110 - there is no event for it
         await asyncio.sleep(QUORUM_POLL_S)
     try:

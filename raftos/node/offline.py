@@ -146,7 +146,7 @@ def _config(file: Path) -> Config:
     return config
 
 
-# Snapshots.
+# Inspecting and restoring snapshots.
 
 
 def inspect(file: Path) -> Inspected:
@@ -257,7 +257,7 @@ def _open(file: Path) -> BinaryIO:
         raise InvalidInput(f"cannot read {file}: {error.strerror}") from error
 
 
-# Recovery.
+# Recovery from the loss of a quorum.
 
 
 def recover(
@@ -277,7 +277,8 @@ def recover(
             raise InvalidInput(
                 f"{answer!r} is not the name of this cluster, {config.cluster!r}; nothing was changed"
             )
-        # The state may be older than the chunks, so trigger garbage collection's grace period.
+        # The recovered state may not know newer chunks on disk. Deleting the owner record makes garbage
+        # collection keep them for seven days.
         (directory.path / "files" / "owner.json").unlink(missing_ok=True)
         done = make_sole_voter(directory.path, config)
     return RecoveredMember(config.name, config.cluster, done.index, done.term, list(done.dropped))

@@ -38,9 +38,9 @@ POLL_INTERVAL_S = 0.02
 MAX_CONCURRENT = 64
 """Maximum number of simulated agents that register concurrently."""
 SLOW_HEARTBEAT = replace(SYNC, patience_s=10.0)
-"""The heartbeat RPC with a longer timeout. No member fails here, so a retry would only add load."""
+"""The heartbeat RPC with a longer timeout. No member fails in a benchmark, so a retry would only add load."""
 ACTING = {"acts": "yes"}
-"""The label of simulated nodes. Tasks require it so that they are not placed on the members."""
+"""The label of simulated nodes. Benchmark tasks require the label, so that real members never run them."""
 ARRAY_SIZE = tasks.MAX_BULK
 
 
@@ -155,7 +155,8 @@ async def report(actors: Sequence[Actor]) -> None:
     semaphore = asyncio.Semaphore(MAX_CONCURRENT * 4)
 
     async def end(actor: Actor) -> None:
-        async with semaphore:  # These heartbeats are sent in addition to the agent's pending long poll.
+        # Send an extra heartbeat with the results, alongside the agent's pending long poll.
+        async with semaphore:
             actor.end_all()
             while actor.held:
                 await _heartbeat(actor)

@@ -65,7 +65,7 @@ as_option = click.option(
 )
 
 
-# Rooms.
+# Commands that list, create and archive rooms.
 
 
 @chat.command(
@@ -233,7 +233,8 @@ def _content(text: str) -> str:
     from raftos.state.domains.chat import MAX_TEXT_BYTES
 
     if text == "-":
-        # CRLF and UTF-16 input shrinks when it is decoded; the exact limit is checked on sending.
+        # Read more than the size limit, since CRLF and UTF-16 input shrinks when decoded. The exact limit is
+        # checked on sending.
         return read_text(sys.stdin.buffer, 4 * MAX_TEXT_BYTES).removesuffix("\n")
     try:
         return text.encode(errors="surrogateescape").decode().replace("\r\n", "\n")
@@ -391,7 +392,7 @@ def readers(run: Invocation, room: str) -> None:
     run.output.data(known, table)
 
 
-# Formatting.
+# Formatting messages for display.
 
 
 def _print(messages: Iterable[Any], before: Callable[[Any], str] = lambda _: "") -> None:
@@ -407,7 +408,8 @@ def line_of(message: Message) -> str:
     """Format a message for display, on one or more lines."""
     reply_note = "" if message.reply_to is None else f" (to #{message.reply_to})"
     marks = " (redacted)" if message.redacted else " (edited)" if message.edited_at else ""
-    # Scripts parse piped lines, so those keep their format; `-o json` has the login.
+    # Show the sender's login only on a terminal: scripts rely on the piped format, and `-o json` has the
+    # login.
     sender = message.sender + (message.attribution if sys.stdout.isatty() else "")
     head = f"#{message.sequence} {_time(message.sent_at)} {one_line(sender)}{reply_note}:"
     lines = [one_line(line.expandtabs(4)) for line in f"{head} {message.text}".split("\n")]

@@ -44,11 +44,12 @@ class Invocation:
         self.given: ChainMap[str, Any] = shell.given.new_child() if shell else ChainMap()
         self.command = "raftos"
         self.is_served = False
-        """If true, the notice that the cluster is unavailable is suppressed."""
+        """If true, the command reports outages itself, so no "waiting for the cluster" notice is shown."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        # A context given to this command overrides the endpoints inherited from the shell.
+        # The options of this command alone: its --context overrides an --endpoint inherited from `raftos
+        # shell`.
         here: Mapping[str, Any] = self.given.maps[0]
         given = (here if "context" in here else self.given).get("endpoints", ())
         return tuple(each.strip() for listed in given for each in listed.rstrip(", ").split(","))
@@ -166,7 +167,7 @@ class Moment(click.ParamType[int]):
 
 
 class Pair(Parsed):
-    """`NAME=VALUE`."""
+    """A command-line parameter of the form `NAME=VALUE`."""
 
     name = "pair"
 
@@ -298,7 +299,7 @@ class Command(click.Command):
         _write_section(formatter, "Common options", common)
 
     def format_commands_section(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of subcommands. Does nothing here; `Group` overrides it."""
+        """Write the help's list of subcommands. A plain command has none; `Group` overrides this."""
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if self.examples:
@@ -347,7 +348,7 @@ class Group(Command, click.Group):
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        # The same check as click.Group.invoke
+        # Detect a missing subcommand in the same way as click.Group.invoke.
         if not (ctx._protected_args or ctx.args or ctx.resilient_parsing):  # noqa: SLF001
             click.echo(ctx.get_help(), err=ctx.parent is not None)
             ctx.exit(2 if ctx.parent is not None else 0)

@@ -77,7 +77,7 @@ def offers(root: click.Command, run: Invocation, typed: Typed) -> list[Completio
         return []
 
 
-# External shells.
+# Completion for bash, zsh and fish.
 
 
 class Bash(BashComplete):

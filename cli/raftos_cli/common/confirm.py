@@ -28,7 +28,7 @@ def confirm(question: str, *, yes: bool) -> None:
 
 
 def warn_before_deleting(run: Invocation, warning: str, *, yes: bool) -> None:
-    """Warn, and ask on a terminal. Scripts continue, and their stdin is not read."""
+    """Print a warning, and ask for confirmation on a terminal. A script continues, with stdin unread."""
     run.output.warn(warning)
     if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
         confirm("Delete anyway?", yes=yes)

@@ -64,7 +64,7 @@ def own_address(towards: str = _ROUTE_PROBE) -> str:
 
 
 def ports_from(port: int | None) -> tuple[int, int]:
-    """Return the API and peer ports of a multi-host cluster, which are fixed for the sake of firewalls."""
+    """Return the API and peer ports of a multi-host cluster; never random, so firewalls can allow them."""
     return (port, port + 1) if port else (API_PORT, PEER_PORT)
 
 
@@ -101,7 +101,8 @@ def renew_admin_contexts(home: Home) -> None:
 
     try:
         former = [bytes.fromhex(line) for line in read_text(home.secret_file, MAX_SECRET_BYTES).split()[1:]]
-    except (OSError, ValueError):  # The secret is stored elsewhere, or the daemon will report the error.
+    # Skip the update: the cluster secret is stored elsewhere, or is invalid, which the daemon will report.
+    except (OSError, ValueError):
         return
     outdated = {keys.administrator(secret).secret for secret in former}
     for name, context in contexts.load().contexts.items() if outdated else ():

@@ -23,7 +23,7 @@ Value_co = TypeVar("Value_co", covariant=True)
 
 
 class Follower(Protocol[Value_co]):
-    """A stream whose read blocks until it has events, bookmarks or interruptions to return."""
+    """An event stream whose read blocks until it has events, progress notifications or interruptions."""
 
     def news(self) -> Sequence[Value_co | Bookmark | Interruption]: ...
 
@@ -44,11 +44,12 @@ class Revision(click.ParamType[int]):
 
 
 def read_updates(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co | Bookmark]]:
-    """Yield a stream's batches of events and bookmarks. Interruptions are reported on stderr instead."""
+    """Yield a stream's batches of events and progress notifications; report interruptions on stderr."""
     from raftos.client.following import Bookmark, Interruption
 
     lost = False
-    run.is_served = True  # A connected stream retries indefinitely, so suppress the wait notice.
+    # A connected stream retries indefinitely, so suppress the "waiting for the cluster" notice.
+    run.is_served = True
     while updates := events.news():
         for item in updates:
             if isinstance(item, Interruption):

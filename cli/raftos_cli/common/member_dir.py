@@ -264,7 +264,7 @@ class Home:
         known = self.agent()
         agent_id = known.member_id if known else secrets.token_hex(8)
         own, offered = keys.read(known.token) if known else None, keys.read(access.token)
-        # Send the previous credential only to the cluster that issued it.
+        # Send the agent's previous credential only to the cluster that issued it, identified by its CA pin.
         before = str(own) if own and offered and own.pin == offered.pin else ""
 
         async def ask() -> AgentConfig:
@@ -298,7 +298,7 @@ class Home:
             authority=access.authority,
             task_user=task_user or (known.task_user if known else None),
         )
-        if known is not None:  # The operator's settings survive a new enrolment.
+        if known is not None:  # Keep the operator's settings when an existing agent enrolls again.
             fields = (
                 "cluster",
                 "member_id",
@@ -367,7 +367,7 @@ class Home:
     def begin_rejoin(
         self, known: Config, role: Role, *, port: int | None = None, purge: bool = False
     ) -> Plan:
-        """Persist a plan for the member `known` to rejoin under a new id, on the same host."""
+        """Save the settings with which the member `known` will rejoin under a new id, on the same host."""
         host, _, own_port = known.told_endpoint.partition("://")[2].rpartition(":")
         host = host.strip("[]")
         stays = port is None and not is_loopback(f"[{host}]:1")
@@ -383,7 +383,7 @@ class Home:
         )
 
     def _with_ports(self, plan: Plan, port: int | None = None, peer_port: int | None = None) -> Plan:
-        """Persist and return the plan with free ports, keeping its current ones if they are free.
+        """Assign unused ports to a pending join, preferring its current ones; save and return it.
 
         A member of a multi-host cluster must keep its planned ports, because firewalls depend on them. Raises
         StartupError.
@@ -398,7 +398,7 @@ class Home:
         return settled
 
     def rename(self, name: str) -> None:
-        """Change the name in the join plan durably. The cluster uses the name from the latest request."""
+        """Durably change the node name of the pending join; the cluster uses the last name requested."""
         plan = self.plan()
         if plan is not None and plan.name != name:
             write_json(self.folder / PLAN, msgspec.structs.replace(plan, name=name))
@@ -423,7 +423,7 @@ class Home:
             raise
 
     def discard_plan(self) -> None:
-        """Delete the join plan, once the caller has recorded the new member or the join was rejected."""
+        """Delete `joining.json`, once the caller has recorded the new member or the join was rejected."""
         (self.folder / PLAN).unlink(missing_ok=True)
 
     def _retire_data(self, plan: Plan, old_id: str) -> None:
@@ -501,11 +501,15 @@ class Home:
         if secret_lost and not (self.folder / secret.name).exists():
             raise self._incomplete(secret)
         if data_lost and not whole and (self.folder / data.name).exists():
-            raise self._incomplete(data)  # The configured path may be unmounted, and this data older.
+            # Do not fall back to the data in this directory: it may be outdated, and the configured path only
+            # unmounted.
+            raise self._incomplete(data)
         places: dict[str, str] = {}
         if secret_lost:
             places["secret_file"] = str(self.folder / secret.name)
-        if whole:  # Not checked for existence: there is no data before the first start.
+        # The whole directory has moved. Its data directory need not exist, since only the first start creates
+        # it.
+        if whole:
             places["data_dir"] = str(self.folder / data.name)
         return self._write(msgspec.structs.replace(config, **places)) if places else config
 
@@ -519,7 +523,7 @@ class Home:
         )
 
     def _check_not_a_copy(self, config: Config, places: set[Path]) -> None:
-        """Raise Conflict if the original still exists: two copies of a member would break Raft's safety."""
+        """Raise Conflict if this directory's original still exists: two copies break Raft's safety."""
         for place in places:
             with contextlib.suppress(InvalidInput):
                 there = Home(place)

@@ -67,7 +67,7 @@ class Output:
             echo(line)
 
     def record(self, value: Any, name: str, text: Callable[[], str | None]) -> None:
-        """Like `data`, for a single item that may contain lists."""
+        """Print one item, never split into its lists: as `name`, `text()` or `value`, by output format."""
         self.data({"jsonl": [value], "name": [name]}.get(self.form, value), text)
 
     def line(self, value: Any, text: Callable[[], str]) -> None:
@@ -127,7 +127,8 @@ def echo(text: str) -> None:
 
 def check_reader() -> None:
     """Raise BrokenPipeError if the reader of stdout has closed it, without writing anything."""
-    if sys.platform == "win32":  # Windows can poll only sockets; the next write fails instead.
+    # Skip the check: Windows can poll only sockets. A closed stdout fails at the next write instead.
+    if sys.platform == "win32":
         return
     poll = select.poll()
     try:
@@ -161,7 +162,8 @@ def _styled(text: str, **style: Any) -> str:
 def print_table(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> None:
     """Print a table on stdout. The header is printed even if there are no rows."""
     for line in table_lines(columns, rows):
-        click.echo(line, color=True)  # Keep colour codes: `table_lines` already checked stdout.
+        # Keep colour codes: `table_lines` adds them only if stdout supports colour.
+        click.echo(line, color=True)
 
 
 def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> list[str]:

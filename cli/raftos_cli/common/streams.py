@@ -13,7 +13,7 @@ FAILED = 125
 
 
 def write_piece(piece: Piece) -> None:
-    """Write and flush remote output to the matching local stream. Report a gap on stderr."""
+    """Write and flush remote output to the matching local stream. Report lost output on stderr."""
     if piece.stream == "gap":
         sys.stderr.write(f"\n[{piece.missing_bytes} bytes were not kept]\n")
         sys.stderr.flush()

@@ -24,7 +24,7 @@ from raftos_cli.common.output import Output
 
 
 class Invocation(Protocol):
-    """The part of a command's invocation that the notice needs."""
+    """The part of a CLI invocation that the "waiting for the cluster" notice needs."""
 
     is_served: bool
 

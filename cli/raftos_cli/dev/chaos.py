@@ -211,7 +211,7 @@ def _transfer_leadership(cluster: DevCluster, member: Member, _lasts_s: float) -
     with (
         client_of(cluster, None, RECOVERY_TIMEOUT_S) as client,
         suppress(RaftosError),
-    ):  # It may already be leader.
+    ):  # Ignore a failed transfer: the member may already be the leader.
         client.leader.transfer(member.name)
 
 
@@ -226,7 +226,7 @@ def _wait_back(cluster: DevCluster, member: Member) -> None:
     wait_until_back(cluster, member, RECOVERY_TIMEOUT_S)
 
 
-# Verification.
+# Verifying the acknowledged writes after the run.
 
 
 def _verify(cluster: DevCluster, room: str, writers: Sequence[Writer]) -> Iterator[str]:

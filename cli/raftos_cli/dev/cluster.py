@@ -59,14 +59,14 @@ POLL_S = 0.02
 
 
 class Member(MemberAddress):
-    """A daemon in the record. `pid` and `started_s` (Unix time) are None while it is stopped."""
+    """A daemon's entry in `cluster.json`. `pid` and `started_s` (Unix time) are None while it is stopped."""
 
     pid: int | None = None
     started_s: float | None = None
     joined: bool = False
     """Whether the member joined after bootstrap, and so learns the voters from the cluster."""
     removed: bool = False
-    """Whether `dev recover` removed the member, which its own data may not show."""
+    """Whether `dev recover` removed the member, which the member's own data directory may not record."""
     begun: bool = False
     """Whether the member has ever had data. If so, it must not start with an empty directory."""
 
@@ -192,7 +192,7 @@ class DevCluster:
         return self.home_named(member.name)
 
     def home_named(self, name: str) -> Home:
-        """Return the directory of a member by name, even if it is not in the record yet."""
+        """Return the directory of a member by name, even if it is not in `cluster.json` yet."""
         return Home(self.directory / name, self.secret_file)
 
     def member(self, number: int) -> Member:
@@ -264,13 +264,13 @@ class DevCluster:
             )
 
     def enter(self, member: Member) -> None:
-        """Add a member to the record, replacing the one of the same name after a rejoin."""
+        """Add a member to `cluster.json`, replacing the one of the same name after a rejoin."""
         others = [each for each in self.members if each.name != member.name]
         self.record.members = sorted([*others, member], key=lambda each: each.number)
         self.save()
 
     def leave(self, member: Member, *, purge: bool) -> None:
-        """Drop a removed, stopped member from the record. Its directory is kept unless `purge`."""
+        """Drop a removed, stopped member from `cluster.json`. Its directory is kept unless `purge`."""
         folder = self.home(member).folder
         if folder.exists():
             if purge:
@@ -295,7 +295,7 @@ class DevCluster:
         agent.id = config.member_id
         self.spawn(agent)
 
-    # Addresses.
+    # Assigning ports and writing member configurations.
 
     def assign_ports(self, first_port: int | None) -> None:
         """Assign free ports to every active member, and write all configurations.
@@ -328,7 +328,7 @@ class DevCluster:
             return [each for each in self.active if each is not member]
         return [each for each in self.active if not each.joined]
 
-    # Processes.
+    # Starting, signalling and stopping daemon processes.
 
     def process(self, member: Member) -> psutil.Process | None:
         """Return the member's live daemon, or None. A process that only reuses its pid does not match."""
@@ -350,7 +350,7 @@ class DevCluster:
             child.poll()
 
     def _reap_all(self, members: Sequence[Member]) -> None:
-        """Wait for killed children to exit. `process` misses them early, once their command line is gone."""
+        """Wait for the members' killed processes to exit fully; `process` reports them gone too early."""
         killed = {member.pid for member in members}
         for child in self._children:
             if child.pid in killed:
@@ -397,9 +397,11 @@ class DevCluster:
             member.pid, member.started_s = child.pid, process.create_time()
             self.save()
             while child.poll() is None and not process.cmdline():
-                time.sleep(POLL_S / 10)  # Identification needs the command line, which is empty at first.
+                # Wait for the child's command line, which identifies the process but is empty right after the
+                # spawn.
+                time.sleep(POLL_S / 10)
         except BaseException:
-            child.kill()  # An unrecorded process would never be stopped.
+            child.kill()  # Kill the child: without its pid in `cluster.json`, no command would ever stop it.
             child.wait()
             raise
 
@@ -461,7 +463,7 @@ class DevCluster:
         deadline = time.monotonic() + limit_s
         while True:
             left = [member for member in members if self.process(member) is not None]
-            self._reap()  # A child may have exited during the check above.
+            self._reap()  # Reap again: a child may have exited while the processes were being checked.
             if not left or time.monotonic() > deadline:
                 return left
             time.sleep(POLL_S)
@@ -491,7 +493,7 @@ class DevCluster:
 
 @contextlib.contextmanager
 def defer_signals() -> Iterator[None]:
-    """Defer SIGINT, SIGTERM and SIGHUP until the block ends, so that no process is left unrecorded."""
+    """Defer SIGINT, SIGTERM and SIGHUP during the block, so that a started process's pid is saved."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

@@ -339,7 +339,7 @@ def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> Dev
 
 
 def end(run: Invocation, cluster: DevCluster) -> None:
-    """Stop all nodes and record that. A failure to record is only reported: stale pids are harmless."""
+    """Stop all nodes and clear their saved pids. A failed save is only reported: stale pids are harmless."""
     cluster.stop(cluster.machines)
     try:
         cluster.forget_processes()

@@ -58,7 +58,7 @@ class Place:
         return (chosen or self.folder / "data").resolve()
 
     def current(self, *, half_made: bool = False) -> DevCluster:
-        """Open the cluster registered here. `half_made` also accepts one whose restore is incomplete.
+        """Open the dev cluster of this name. `half_made` also accepts one whose restore is incomplete.
 
         Raises NotFound, Conflict.
         """
@@ -105,7 +105,7 @@ class Place:
             )
 
     def register(self, cluster: DevCluster) -> None:
-        """Register the cluster's directory under this name."""
+        """Save the path of the cluster's directory, so that later commands find the cluster by name."""
         write_file(self.pointer, f"{cluster.directory}\n".encode())
 
     def forget(self) -> None:

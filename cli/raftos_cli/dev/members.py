@@ -273,10 +273,10 @@ def _stopped(cluster: DevCluster, member: Member) -> Iterator[None]:
 
 @contextmanager
 def _others_removed(cluster: DevCluster, member: Member) -> Iterator[None]:
-    """Record the other members as removed before recovery, so that they cannot be started meanwhile.
+    """Mark the other members as removed in `cluster.json`, so that they cannot start during recovery.
 
-    Otherwise they could form a quorum that is unaware of the recovery. A RaftosError restores the record.
-    After any other failure the outcome is unknown, so the record stays and recovery can be repeated.
+    Otherwise they could form a quorum that is unaware of the recovery. A RaftosError undoes the marking.
+    After any other failure the outcome is unknown, so they stay marked and recovery can be repeated.
     """
     before = [other.removed for other in cluster.members]
     for other in cluster.members:
@@ -304,7 +304,7 @@ def _check_recoverable(cluster: DevCluster, member: Member) -> None:
         raise Conflict(f"{member.name} was removed from the cluster; recover from a current member")
 
 
-# Joining.
+# Joining a new member to the dev cluster.
 
 
 def _unfinished(cluster: DevCluster) -> Member | None:
@@ -312,14 +312,14 @@ def _unfinished(cluster: DevCluster) -> Member | None:
 
 
 def _drop_if_rejected(cluster: DevCluster, member: Member) -> None:
-    """Drop a member from the record if the cluster rejected its join."""
+    """Drop a member from `cluster.json` if the cluster rejected its join."""
     home = cluster.home(member)
     if home.plan() is None and not home.config_file.exists():
         cluster.leave(member, purge=True)
 
 
 def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
-    """Plan and record a new member. Raises Conflict if the cluster already has MAX_MEMBERS."""
+    """Choose and save a new member's id, name and ports. Raises Conflict if there are already MAX_MEMBERS."""
     from raftos_cli.dev.cluster import Member
 
     if len(cluster.members) >= MAX_MEMBERS:
@@ -337,7 +337,7 @@ def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
 
 
 def join_member(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
-    """Run the planned join and start the daemon. Return whether it got its role and caught up in time.
+    """Join the member and start its daemon. Return whether it got its role and caught up in time.
 
     Calling this again resumes an interrupted join. Raises RaftosError.
     """

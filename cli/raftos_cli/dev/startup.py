@@ -109,7 +109,10 @@ def refresh_context(cluster: DevCluster) -> None:
 
 
 def _context_to_store(cluster: DevCluster) -> contexts.Context:
-    """Keep a token of the first release while it works: that release's SDK cannot read newer tokens."""
+    """Return the dev cluster's context to save, keeping a still valid token from the first raftos release.
+
+    That release's SDK cannot read newer tokens.
+    """
     context, stored = cluster.context(), contexts.load().contexts.get(cluster.record.cluster)
     if stored is not None and not context.authority and stored.token == cluster.secret().hex():
         return msgspec.structs.replace(context, token=stored.token)
@@ -128,7 +131,8 @@ def bring_up(cluster: DevCluster, first_port: int | None, timeout_s: float) -> l
         return _bring_up(cluster, timeout_s)
     except BaseException:  # Includes Ctrl-C: never leave part of a cluster running.
         cluster.kill(cluster.machines)
-        with contextlib.suppress(OSError):  # The disk may be full; stale pids are harmless.
+        # Ignore a failure to clear the saved pids, as on a full disk; stale pids are harmless.
+        with contextlib.suppress(OSError):
             cluster.forget_processes()
         _restore_context(cluster.record.cluster, before)
         raise
@@ -170,7 +174,10 @@ def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Mem
 
 
 def require_quorum(cluster: DevCluster) -> None:
-    """Raise StartupError if too many members have exited for a quorum, whichever later joiners vote."""
+    """Raise StartupError if so many members have exited that no quorum is possible.
+
+    An exited member that joined after bootstrap may be a learner, so it is not counted as a voter.
+    """
     ended = exited_members(cluster)
     voters = [each for each in cluster.active if not (each.joined and each in ended)]
     if ended and 2 * (len(cluster.active) - len(ended)) <= len(voters):
@@ -232,7 +239,8 @@ def wait_until_back(cluster: DevCluster, member: Member, timeout_s: float) -> bo
         time.sleep(POLL_S)
     caught_up = _catches_up(cluster, member)
     cluster.note_begun()
-    require_alive(cluster, member)  # It exits if it learns that it was removed.
+    # The member's daemon exits if it learns that it was removed from the cluster.
+    require_alive(cluster, member)
     return caught_up
 
 
@@ -282,7 +290,7 @@ class Watch:
             time.sleep(WATCH_S)
 
     def _refresh(self) -> bool:
-        """Reload the record, which other commands may change. Return False once the cluster is stopped."""
+        """Reload `cluster.json`, which other commands may change; return False if the cluster stopped."""
         try:
             self.cluster.record = DevCluster.open(self.cluster.directory).record
         except NotFound:

@@ -156,7 +156,8 @@ def rm(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
     `raftos fs restore` can restore them during the retention period.
     """
     with run.client() as client:
-        # Repeating `rm 'a[1]'` must not turn the name into a pattern that deletes `a1`.
+        # Treat the names of deleted files as literal too, so that repeating `rm 'a[1]'` does not expand it as
+        # a glob and delete `a1`.
         paths = matching(client, path, with_deleted=True)
         removed = [client.files.rm(each, recursive=recursive) for each in paths]
     run.output.data({"items": removed}, lambda: None)
@@ -233,7 +234,8 @@ def _description(known: FileStatus) -> str:
     facts: dict[str, object] = {
         "path": known.path,
         "size": exact if known.size_bytes < 1024 else f"{readable_size(known.size_bytes)} ({exact})",
-        "modified": timestamp(known.modified_ms) if known.modified_ms else None,  # The root has no such time.
+        # The root folder has no modification time.
+        "modified": timestamp(known.modified_ms) if known.modified_ms else None,
         "copies": known.copies,
     }
     if known.kind == "file":
@@ -312,7 +314,8 @@ def du(run: Invocation, path: str) -> None:
         usage = client.files.du(remote(path))
         try:
             retained_bytes = client.files.retained_bytes(remote(path))
-        except RaftosError as error:  # An older member, or a tree too large for the timeout.
+        # The member is too old for this query, or the tree is too large for the timeout.
+        except RaftosError as error:
             retained_bytes = None
             if not isinstance(error, NotEnabled):
                 run.output.warn(f"the retained size is unknown: {error.message}")

@@ -47,7 +47,8 @@ def matching(client: Client, texts: tuple[str, ...], *, with_deleted: bool = Fal
 def _exists(client: Client, path: str, with_deleted: bool = False) -> bool:
     for lookup in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
         with suppress(NotFound, InvalidInput):
-            with suppress(Conflict):  # `log` found a deleted folder.
+            # The version history lookup raises Conflict for a deleted folder, which counts as existing.
+            with suppress(Conflict):
                 lookup(path)
             return True
     return False

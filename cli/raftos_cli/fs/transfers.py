@@ -95,7 +95,8 @@ def _put_all(
             raise InvalidInput(f"{source} is a directory; add -r to upload it recursively")
         root = target.rstrip("/") + (f"/{source.resolve().name}" if into else "")
         (folders if source.is_dir() else files).append((root, source))
-    if len(dict(files + folders)) < len(sources):  # Directories of the same name are merged.
+    # Several sources have the same destination, which is allowed for directories: they are merged.
+    if len(dict(files + folders)) < len(sources):
         inner = [
             root + name
             for root, source in folders

@@ -138,7 +138,7 @@ def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: boo
 
 
 def _values(folder: Path, prefix: str) -> Iterator[tuple[str, TxnPut]]:
-    """Yield the path and the put of each file under `folder`. Raises InvalidInput."""
+    """Yield the path of each file under `folder`, with the put that imports it. Raises InvalidInput."""
     from raftos.state.domains.kv import MAX_VALUE_BYTES, TxnPut
 
     if folder.is_file():

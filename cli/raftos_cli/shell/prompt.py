@@ -58,9 +58,7 @@ class Prompt:
         return [("class:cluster", self._cluster()), *ended, ("", "> ")]
 
     def _cluster(self) -> str:
-        """Return the cluster's label. It is reloaded each time, as `dev start` and `context use` change
-        it.
-        """
+        """Return the prompt's cluster name, reloaded each time: `dev start` or `context use` change it."""
         if self._run.endpoints:
             return self._run.endpoints[0]
         if self._run.context:

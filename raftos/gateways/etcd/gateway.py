@@ -91,7 +91,7 @@ class Gateway:
         self._url = url
         self._is_open = is_open
         self._has_caught_up = False
-        """Whether a linearizable read has succeeded since startup. Like etcd, serve no stale reads before."""
+        """Whether a linearizable read has succeeded since startup. Until then, as in etcd, no stale reads."""
         self._watches = Watches(member, self._header)
         self._cluster = _etcd_id(member.config.cluster_id)
         self._routes: dict[str, tuple[type[msgspec.Struct], Handler]] = {
@@ -120,7 +120,7 @@ class Gateway:
     def close(self) -> None:
         self._watches.close()
 
-    # Requests
+    # Request handling.
 
     async def answer(self, request: Request) -> Response:
         try:
@@ -183,8 +183,8 @@ class Gateway:
             if not isinstance(outcome, RaftosError):
                 return msgspec.convert(msgspec.msgpack.decode(outcome)["ok"], kind)
             if isinstance(outcome, Expired) and is_first:
-                # This member's cluster time has been stale since startup; applying the rejected entry updates
-                # it.
+                # This member's replicated clock has been stale since startup. Wait until it has applied the
+                # rejected entry, which updates that clock.
                 await consensus.read_barrier(deadline)
                 request_id = new_request_id(consensus.cluster_time_ms())
             elif not isinstance(outcome, Unavailable) or time.monotonic() + RETRY_S >= deadline:
@@ -212,7 +212,7 @@ class Gateway:
             }
         )
 
-    # Keys
+    # Handlers of etcd's key-value API.
 
     async def _range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Json:
         found = await self._query(
@@ -243,7 +243,7 @@ class Gateway:
         done = await self._commit(who, etcd.Compact(request.revision), etcd.Reached, deadline)
         return {"header": self._header(done.revision)}
 
-    # Leases
+    # Handlers of etcd's lease API.
 
     async def _grant(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
         lease = request.ID or secrets.randbelow(2**62) + 1
@@ -278,7 +278,7 @@ class Gateway:
         leases = [wire.encode_fields({"ID": each}) for each in found.ids]
         return wire.encode_fields({"header": self._header(found.revision), "leases": leases})
 
-    # The cluster
+    # Handlers of etcd's health, status and membership APIs.
 
     async def _health(self) -> Json:
         """Serve `/health`, which reports only whether this member can complete a read barrier."""

@@ -27,7 +27,7 @@ from raftos.state.domains import etcd
 MAX_BACKLOG_BYTES = 4 * 1024 * 1024
 """A client with this much unread data is disconnected, and resumes from its last revision."""
 RANGE = "etcd.range"
-"""The query that a login must have permission for throughout a watch."""
+"""The query whose permission a client must retain for as long as its watch runs."""
 LOST_S = 2.0
 PROGRESS_S = 10.0
 _FILTERS = {"NOPUT": 0, "NODELETE": 1}
@@ -84,7 +84,8 @@ class Watches:
                 for watch in self._register(outlet, requests, now.revision)
             ]
             try:
-                with suppress(Unauthorized, Denied):  # The login has ended; the next request reports it.
+                # End the stream if the client loses its access; its next request gets the error.
+                with suppress(Unauthorized, Denied):
                     for ended in asyncio.as_completed(tasks):
                         if not await ended:
                             return

@@ -168,7 +168,7 @@ class Call:
     def reject_unsupported_headers(self) -> None:
         """Raise S3Error if a header requests an unsupported feature, rather than ignoring it silently."""
         for name in (header.decode("latin-1") for header in self.request.headers):
-            # Harmless: there are no tags to copy.
+            # `x-amz-tagging-directive` is allowed, because objects have no tags to copy.
             if name.startswith(_UNSUPPORTED_HEADERS) and name != "x-amz-tagging-directive":
                 raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
         if self.header("x-amz-storage-class") not in {None, "STANDARD"}:

@@ -119,7 +119,7 @@ async def _select_range(
 
 
 async def _part_headers(call: Call, opened: files.Opened, place: int) -> Mapping[str, str] | None:
-    """Return the headers of the part at position `place`, from 1. Gaps may make its part number higher."""
+    """Return the headers of the object's `place`-th part, counting from 1; S3 part numbers may have gaps."""
     content = [*dict.fromkeys(each.content for each in opened.segments)][place - 1]
     stored = await call.files.groups.ask(files.Parts(opened.content, limit=MAX_ROWS, after=place - 1))
     return next((each.headers for each in stored.items if each.content == content), None)

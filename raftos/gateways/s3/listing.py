@@ -193,7 +193,7 @@ def _token(call: Call, name: str) -> str:
 
 
 def _read_token(call: Call, token: str) -> str:
-    """Decode a continuation token into the key to resume after. Raises S3Error if it is not this bucket's."""
+    """Decode a continuation token into the key to resume after. Raises S3Error for another bucket's token."""
     try:
         bucket, _, name = urlsafe_b64decode(token).decode().partition("/")
     except ValueError:

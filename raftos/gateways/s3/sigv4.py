@@ -36,7 +36,7 @@ _HEADER = re.compile(
 _SPACES = re.compile("[ \t]+")
 _TIMESTAMP_FORMAT = "%Y%m%dT%H%M%SZ"
 _MAY_BE_UNSIGNED = {"x-amz-content-sha256"}
-"""Headers that may be unsigned. Some clients add this one to presigned URLs, where it has no effect."""
+"""Headers that may be unsigned. Some clients add the payload hash to presigned URLs, to no effect."""
 
 
 class Claim(msgspec.Struct, frozen=True):

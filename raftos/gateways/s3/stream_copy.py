@@ -31,7 +31,8 @@ async def copy_range(
     download = await call.files.downloads.begin(source, start, stop)
     pipe = _Pipe()
     reading = asyncio.create_task(pipe.feed(download))
-    # A callback, because a task that is cancelled before it starts runs none of its own cleanup.
+    # Close the download in a callback: a task that is cancelled before it starts runs none of its own
+    # cleanup.
     reading.add_done_callback(lambda _task: download.close())
     try:
         result, _ = await call.files.uploads.take_in(

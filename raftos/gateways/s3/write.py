@@ -119,7 +119,7 @@ async def expected_version(call: Call) -> int | None:
     return opened.version
 
 
-# Copies
+# Copying objects.
 
 
 async def source_of(call: Call) -> files.Opened:
@@ -162,7 +162,7 @@ async def copy(call: Call) -> Response:
         except NotFound:
             if attempt + 1 == COPY_ATTEMPTS:
                 raise
-            continue  # The source was replaced meanwhile.
+            continue  # Retry: the source object was replaced during the copy.
         except Conflict as error:
             raise conflict_error(error, with_condition=expected is not None) from None
         break
@@ -180,7 +180,7 @@ def _is_derived(header: str) -> bool:
 async def _copy(
     call: Call, source: files.Opened, expected: int | None, headers: dict[str, str], algorithm: str
 ) -> dict[str, str]:
-    """Copy an object and return its headers. Bytes move only for more replicas or a new checksum."""
+    """Copy an object and return its headers. Data is rewritten only for more replicas or a new checksum."""
     if call.key.endswith("/"):
         await _make_folder(call, source.size_bytes)
         return {"etag": EMPTY_MD5}
@@ -221,7 +221,7 @@ async def _rewrite(
     return await copy_range(call, source, 0, source.size_bytes, end, update_hashes)
 
 
-# Deletions
+# Deleting objects.
 
 
 async def delete(call: Call) -> Response:
@@ -256,7 +256,7 @@ async def _keep_bucket(call: Call) -> None:
     try:
         await call.query(files.Stat(folder))
     except NotFound:
-        # The caller's grant may cover only a part of the bucket.
+        # Create the bucket as the member, because the client's permissions may cover only a part of it.
         await call.files.uploads.submit(MEMBER, files.Mkdir(folder), files.Status)
 
 

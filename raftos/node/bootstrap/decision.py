@@ -90,7 +90,8 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
     """The next step when no responding host belongs to a cluster."""
     missing = {host: each for host, each in answers.items() if not isinstance(each, Seed)}
     if missing:
-        # Prefer the seeds' names to the service's IP addresses, which are the same hosts.
+        # Report unresponsive hosts by seed name if possible; the DNS service's IP addresses are the same
+        # hosts.
         named = [host for host in own.seeds if host in missing] or list(missing)
         why = missing[named[0]]
         assert isinstance(why, RaftosError)
@@ -116,6 +117,8 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
     assert isinstance(first, Seed)
     if first.id != own.id:
         return Wait(f"{first.name} is about to bootstrap the cluster")
-    if own.restores:  # Only this seed has the state, and empty voters could outvote it. The others join.
+    # On a restore, the first seed is the only initial voter: it alone has the state, and empty voters could
+    # outvote it. The other seeds join later.
+    if own.restores:
         seeds = [first]
     return Begin(tuple(Founder(each.id, each.name, each.peer_address, each.endpoint) for each in seeds))

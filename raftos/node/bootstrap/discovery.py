@@ -58,9 +58,9 @@ ROUND_S = 0.2
 CALL_S = 10.0
 """The timeout of a join request, which may wait for another membership change."""
 SILENT_S = 5.0
-"""A member that never ran is never marked down, so it counts as gone after this long without a response."""
+"""How long a member that never ran may be unresponsive before it counts as gone; it is never marked down."""
 SECRET_MISMATCH_S = 3.0
-"""How long all seeds may reject this member's secret before startup fails; it may be in mid-rotation."""
+"""How long all seeds may reject this member's secret before startup fails; a rotation may be in progress."""
 
 _log = structlog.get_logger(__name__)
 
@@ -157,7 +157,7 @@ class Bootstrapper:
         self._seeds = SeedClient(start, access)
         self._own_id = ""
         self._silent_since: dict[str, float] = {}
-        """When each member with this member's name was first found unresponsive, by id."""
+        """By id, when each existing member with the same name as this one was first found unresponsive."""
         self._mismatch_since: float | None = None
 
     def seed(self) -> Seed:
@@ -177,7 +177,7 @@ class Bootstrapper:
         await self._seeds.close()
 
     async def wait_if_removed(self) -> None:
-        """Reset a removed member if this is a new incarnation of its host; otherwise wait forever."""
+        """Reset a removed member if its host has since been replaced, so it can rejoin; else wait forever."""
         if self._start.incarnation and not self._folder.belonged_in_this_incarnation():
             self._folder.forget()
             return
@@ -271,7 +271,7 @@ class Bootstrapper:
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:
-        """Whether the member with this member's name has the same address and is gone, so may be replaced."""
+        """Whether `other`, a member with the same name, has this address and is gone, so may be replaced."""
         name = self._start.name
         if other.peer_address not in {"", self._start.peer_address}:
             self._wait(
@@ -301,6 +301,7 @@ class Bootstrapper:
             if not isinstance(error, Busy | NotEnabled):
                 known = (await core.ask(MEMBERS, ShowMembers())).items
                 if not any(each.id == self._own_id and each.role != "none" for each in known):
-                    # This id was removed before it ever ran. Ids are never reused, and it has no data.
+                    # The cluster removed this member's id before it ever ran. Ids are never reused, so
+                    # generate another; no data is lost.
                     self._own_id = self._folder.generate_id()
             raise

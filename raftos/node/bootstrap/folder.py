@@ -35,7 +35,9 @@ from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
 
 MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
-"""The parts of `data/` that belong to one member id, in deletion order: `identity.json` after its data."""
+"""The entries of `data/` tied to one member id, in deletion order: `identity.json` after the member's
+data.
+"""
 NO_INCARNATION = "-"
 
 
@@ -67,7 +69,7 @@ class Folder:
         finally:
             os.close(lock)
 
-    # The existing member.
+    # Inspecting the member that the directory already contains.
 
     def config(self) -> Config | None:
         """The saved configuration of this directory's member; None if it has no usable membership."""
@@ -93,13 +95,13 @@ class Folder:
         return (self._path / rejoin.REQUEST_FILE).exists()
 
     def record_incarnation(self) -> None:
-        """Record that the member belongs to its cluster in the host's current incarnation."""
+        """Save the host's incarnation id, which changes if it is replaced, once it is in the cluster."""
         if not self.belonged_in_this_incarnation():
             with self._writing():
                 write_file(self._path / "incarnation", self._incarnation)
 
     def belonged_in_this_incarnation(self) -> bool:
-        """Whether the member was in the cluster in this incarnation. If so, a removal stays in force."""
+        """Whether the member was in the cluster since its host was last replaced. If so, a removal stands."""
         try:
             return (self._path / "incarnation").read_bytes() == self._incarnation
         except OSError:
@@ -143,7 +145,7 @@ class Folder:
         )
 
     def effective(self, config: Config) -> Config:
-        """Add what is never saved: the environment and the service's name. Raises StartupError."""
+        """Return `config` plus unsaved settings: the environment and service name. Raises StartupError."""
         config, service = apply_overrides(config), self._start.service
         names = (*config.names, split_address(service)[0]) if service else config.names
         return msgspec.structs.replace(config, names=names)
@@ -189,14 +191,14 @@ class Folder:
             tasks=config.tasks if start.tasks is None else start.tasks,
         )
 
-    # Restoring.
+    # Restoring from a backup.
 
     def begin_restore(self, restore: Restore) -> None:
         with self._writing():
             write_json(self._restore_file, restore)
 
     def pending_restore(self) -> Restore | None:
-        """The restore that is not finished. The options of this start replace the recorded ones."""
+        """The settings of an unfinished restore, or None. Current start options override the saved ones."""
         try:
             recorded = msgspec.json.decode(self._restore_file.read_bytes(), type=Restore)
         except FileNotFoundError:
@@ -233,7 +235,10 @@ class Folder:
             sync_folder(self.data)
 
     def set_aside(self) -> None:
-        """Carry out a request to rejoin. No cluster has confirmed it, so nothing is deleted."""
+        """Prepare a requested rejoin: move the member's data aside, and generate a new id.
+
+        The data is not deleted, because no cluster has confirmed the rejoin.
+        """
         with self._writing():
             make_folder(self.data)
             self._drop_config()

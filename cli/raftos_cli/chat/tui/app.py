@@ -37,8 +37,8 @@ FAILOVER_NOTICE_S = 8.0
 HINTS = "F1 help  Ctrl-Q quit"
 _PARTS = "#name, Rooms, People, #title, Messages, #context, Composer, #footer"
 
-# Terminals without the newer keyboard protocol send this sequence for Alt-Enter. Textual would read it as
-# Enter and send an unfinished message.
+# Make Alt-Enter insert a newline (Ctrl-J). Terminals without the newer keyboard protocol send it as ESC CR,
+# which Textual would read as Enter, sending an unfinished message.
 cast("dict[str, Any]", ANSI_SEQUENCES_KEYS).setdefault("\x1b\r", (Keys.ControlJ,))
 
 THEME = Theme(
@@ -84,11 +84,11 @@ class Chat(App[Exception]):
         self._reply_to: Message | None = None
         self._editing: Message | None = None
         self._draft_room = ""
-        """The room that the composer's text belongs to."""
+        """The room for which the text in the input field was typed."""
         self._drafts: dict[str, str] = {}
-        """Unsent composer text of the other rooms, by room name."""
+        """Unsent input text of the rooms that are not open, by room name."""
         self._saved_draft = ""
-        """The draft that was in the composer when the user started to edit a message."""
+        """The unsent text that was in the input field when the user started to edit a message."""
         self._notice = Text()
 
     def compose(self) -> ComposeResult:
@@ -117,7 +117,8 @@ class Chat(App[Exception]):
     async def run_session(self) -> None:
         try:
             await self.session.run(self._begin)
-        except Exception as error:  # noqa: BLE001 - the caller reports it; Textual's traceback shows secrets
+        # The caller reports the error, because Textual's own traceback would show secrets
+        except Exception as error:  # noqa: BLE001
             self.exit(error)
 
     async def _begin(self) -> None:
@@ -136,7 +137,7 @@ class Chat(App[Exception]):
     def on_app_blur(self) -> None:
         self.model.looking = False
 
-    # Rendering.
+    # Redrawing the widgets from the chat's state.
 
     @property
     def _has_widgets(self) -> bool:
@@ -224,11 +225,11 @@ class Chat(App[Exception]):
         return Text.assemble(("\u25cb ", looks.DANGER), (words, looks.DIM))
 
     def notice(self, words: str) -> None:
-        """Show an error above the composer until the user types again."""
+        """Show an error above the input field until the user types again."""
         self._notice = Text(words, style=looks.DANGER)
         self._tick()
 
-    # Background work.
+    # Running cluster requests without blocking the UI.
 
     def attempt(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine in a worker, and show a RaftosError from it as a notice."""
@@ -271,7 +272,7 @@ class Chat(App[Exception]):
         finally:
             self._paging.discard(side)
 
-    # Composing.
+    # Handlers of the message input field.
 
     @on(TextArea.Changed)
     def typed(self) -> None:
@@ -352,7 +353,7 @@ class Chat(App[Exception]):
             self._resume_draft(outgoing)
 
     def _resume_draft(self, outgoing: Outgoing) -> None:
-        """Move an unsent message back into the composer."""
+        """Move an unsent message back into the input field."""
         edited = self.model.window.message(outgoing.edits) if self.model.window and outgoing.edits else None
         if self.composer.text:
             self.notice("send or clear your draft first")
@@ -385,7 +386,7 @@ class Chat(App[Exception]):
             Question(f"Permanently redact message {message.sequence} for everyone?"), answered
         )
 
-    # Rooms, search, help.
+    # Handlers for switching rooms, and for the search and help dialogs.
 
     @on(OptionList.OptionSelected, "#rooms")
     def choose_room(self, selected: OptionList.OptionSelected) -> None:
@@ -430,7 +431,7 @@ class Chat(App[Exception]):
 
 
 def _placeholder(room: Room | None) -> str:
-    """Return the placeholder text of the empty composer."""
+    """Return the placeholder text of the empty input field."""
     if room is None:
         return "Ctrl-N creates a room"
     return "archived" if room.archived else f"send a message to {looks.one_line(room.name)}"

@@ -86,7 +86,7 @@ def _quoted(window: Window, message: Message) -> tuple[str, str] | None:
     return (original.sender, "(redacted)" if original.redacted else original.text[:400])
 
 
-# Blocks.
+# Laying out individual messages and separators.
 
 
 @lru_cache(maxsize=4096)
@@ -102,7 +102,7 @@ def _message(message: Message, quoted: tuple[str, str] | None, setting: Setting)
 
 def _head(message: Message, width: int) -> Text:
     time = looks.local(message.sent_at).strftime("  %H:%M")
-    # The sender is clipped first, so that a long name cannot hide the login.
+    # Give the login name its space first, so that a long sender name cannot hide it.
     login = looks.clipped(Text(looks.clean(message.attribution), looks.FAINT), (width - len(time)) * 2 // 3)
     name = looks.clipped(looks.sender_text(message.sender), width - len(time) - login.cell_len)
     return Text.assemble(name, login, (time, looks.FAINT))
@@ -171,7 +171,7 @@ def _rule(title: str, width: int, colour: str) -> Block:
     return Block(None, (Text(), looks.clipped(line, width)))
 
 
-# Lines.
+# Wrapping text into lines.
 
 
 def wrapped(text: Text, width: int) -> list[Text]:

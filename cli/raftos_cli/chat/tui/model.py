@@ -34,7 +34,7 @@ HERE = "here"
 
 
 class Room(msgspec.Struct):
-    """A room with messages `first` to `last`. `read` is this user's read marker, or None until loaded."""
+    """A chat room with messages `first` to `last`. `read` is the user's last read one; None if unknown."""
 
     name: str
     first: int = 1
@@ -48,10 +48,10 @@ class Room(msgspec.Struct):
 
 
 class Outgoing(msgspec.Struct, eq=False):
-    """A new message, or an edit of message `edits`, that is not in the window yet.
+    """A message typed by this user, or an edit of message `edits`, that is not in the loaded history yet.
 
-    `after` is the room's last sequence number at the time of writing, so only later messages can match this
-    one. `key` is a negative number that identifies it in place of a sequence number.
+    `after` is the room's last sequence number when the user submitted the text, so the delivered message must
+    have a higher one. `key` is a negative number that serves as its id until it has a sequence number.
     """
 
     key: int
@@ -81,7 +81,7 @@ class Window(msgspec.Struct):
     unread_from: int | None = None
     """The sequence number of the first message that was unread when the room was opened."""
     quoted: dict[int, Message | None] = msgspec.field(default_factory=dict)
-    """Messages outside the window that are quoted by replies; None for one that is no longer retained."""
+    """Messages that replies quote but that are outside the loaded range; None if no longer retained."""
 
     def message(self, sequence: int) -> Message | None:
         if self.low <= sequence <= self.high:
@@ -90,7 +90,7 @@ class Window(msgspec.Struct):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """The connection status: the current member, and the last one lost with the reason.
+    """The connection status: the connected member, and the last disconnected one with the reason.
 
     `since_s` is the monotonic time of the last change.
     """
@@ -102,7 +102,7 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Model:
-    """All displayed state except the text in the composer."""
+    """All state that the chat displays, except the text in the input field."""
 
     def __init__(self, user: str) -> None:
         self.user = user
@@ -112,16 +112,16 @@ class Model:
         self.people: list[Beacon] = []
         self.link = Link()
         self.at_bottom = True
-        """Whether the view is scrolled to the end of the window."""
+        """Whether the view is scrolled to the last loaded message."""
         self.looking = True
         """Whether the terminal has focus; true if the terminal does not report focus."""
         self.stale: set[int] = set()
         """Sequence numbers of cached messages that have changed and must be fetched again."""
         self._numbers = count(1)
         self._own: set[tuple[str, int]] = set()
-        """(room, sequence) of messages that this client sent, so no other outgoing message matches them."""
+        """(room, sequence) of this client's delivered messages, so that none is taken for a pending one."""
 
-    # Rooms.
+    # The list of rooms.
 
     @property
     def room(self) -> Room | None:
@@ -158,7 +158,7 @@ class Model:
         ranked = sorted(self.listed(), key=lambda room: (room.archived, not room.unread))
         return ranked[0].name if ranked else None
 
-    # Events.
+    # Applying chat events from the cluster.
 
     def apply_event(self, event: Event) -> None:
         """Apply a chat event. Idempotent."""
@@ -194,10 +194,10 @@ class Model:
             window.low = first
             window.high = max(window.high, first - 1)
 
-    # The window.
+    # The window: the contiguous range of the open room's messages that is loaded.
 
     def show(self, room: str, messages: Sequence[Message], first: int, last: int) -> None:
-        """Replace the window with `messages` of `room`, which retains messages `first` to `last`."""
+        """Replace the loaded messages with `messages` of `room`, which retains `first` to `last`."""
         known = self.rooms.setdefault(room, Room(room))
         known.first, known.last = first, max(known.last, last)
         low = messages[0].sequence if messages else last + 1
@@ -210,7 +210,7 @@ class Model:
         self._remove_delivered()
 
     def append(self, messages: Sequence[Message], last: int) -> None:
-        """Add messages to the end of the window; ignore them unless they directly follow it."""
+        """Append to the loaded messages; ignore `messages` if they would leave a gap or overlap."""
         window = self.window
         if window is None or not messages or messages[0].sequence != window.high + 1:
             return
@@ -227,7 +227,7 @@ class Model:
         self._remove_delivered()
 
     def prepend(self, messages: Sequence[Message]) -> None:
-        """Add messages to the start of the window; ignore them unless they directly precede it."""
+        """Prepend to the loaded messages; ignore `messages` unless they directly precede them."""
         window = self.window
         if window is None or not messages or messages[-1].sequence != window.low - 1:
             return
@@ -239,7 +239,7 @@ class Model:
             window.follows = False
 
     def replace(self, message: Message) -> None:
-        """Store the current version of a message, in the window or as a quotation."""
+        """Update the cached copy of a message, whether it is loaded or only quoted by a reply."""
         window = self.window
         if window is None:
             return
@@ -258,7 +258,7 @@ class Model:
 
     @property
     def misses_newer(self) -> bool:
-        """Whether the window follows the room and is missing its newest messages."""
+        """Whether the view tracks the end of the room, but has not loaded its newest messages."""
         room = self.room
         return bool(self.window and room and self.window.follows and self.window.high < room.last)
 
@@ -271,7 +271,7 @@ class Model:
         return bool(self.window and self.room and self.window.high < self.room.last)
 
     def unknown_quotes(self) -> list[int]:
-        """Return the sequence numbers of messages that are quoted in the window but not fetched yet."""
+        """Return the sequence numbers of messages that loaded replies quote, but that are not fetched yet."""
         if self.window is None:
             return []
         quoted = {message.reply_to for message in self.window.messages if message.reply_to is not None}
@@ -310,7 +310,7 @@ class Model:
             self._remove(outgoing)
 
     def mark_failed(self, outgoing: Outgoing, reason: str) -> None:
-        """Mark a message as failed. If it was matched to one in the window, that was another client's."""
+        """Mark a message as failed. An identical message in the history must then be another client's."""
         outgoing.state, outgoing.reason, outgoing.sequence = "failed", reason, None
         if outgoing not in self.outgoing:
             self.outgoing.append(outgoing)
@@ -328,27 +328,27 @@ class Model:
         return next((each for each in self.outgoing if each.state == "waiting"), None)
 
     def outgoing_here(self) -> list[Outgoing]:
-        """Return the outgoing messages to display below the window."""
+        """Return this user's pending messages for the open room, to display below the history."""
         window = self.window
         return [each for each in self.outgoing if window and window.follows and each.room == window.room]
 
     def outgoing_of(self, key: int) -> Outgoing | None:
         return next((each for each in self.outgoing if each.key == key), None)
 
-    # Presence.
+    # Presence: which other users are active in the room.
 
     def typing(self) -> list[str]:
         """Return the names of the other users who are typing in the open room."""
         return [each.name for each in self.people if each.state == TYPING and each.name != self.user]
 
-    # Helpers.
+    # Keeping the room's last sequence number and the pending messages up to date.
 
     def _learn_last(self, last: int) -> None:
         if self.room is not None:
             self.room.last = max(self.room.last, last)
 
     def _remove_delivered(self) -> None:
-        """Remove the outgoing messages that now appear in the window."""
+        """Remove this user's pending messages that now appear in the loaded history."""
         window = self.window
         if window is None:
             return
@@ -359,7 +359,7 @@ class Model:
                 self._remove(outgoing)
 
     def _find_match(self, outgoing: Outgoing, window: Window) -> int | None:
-        """Return the sequence number of the window's message that matches an unacknowledged one, or None."""
+        """Return the sequence number of the delivered copy of `outgoing`; None if it is not loaded."""
         for message in window.messages:
             if message.sender != self.user or message.text != outgoing.text:
                 continue

@@ -46,11 +46,11 @@ TYPING_FOR_S = 4.0
 GONE_TTL_S = 0.001
 LEAVE_TIMEOUT_S = 0.5
 QUIET_S = 3.0
-"""Seconds without a bookmark after which the stream counts as stalled. Members send one every 2 s."""
+"""Seconds without a progress notification (sent every 2 s) after which the event stream counts as stalled."""
 
 
 class _Presence(NamedTuple):
-    """The user's announced state in a room."""
+    """The presence status that this user has announced in a room."""
 
     room: str
     state: str
@@ -69,7 +69,7 @@ class Session:
         self._stream: AsyncFollowing[Event] | None = None
         self._age_ms: int | None = None
         self._opening: object = None
-        """A marker of the latest `open` call. Of concurrent calls, only the latest takes effect."""
+        """Identifies the latest `open` call, so that of concurrent calls only the latest takes effect."""
         self._typed_at = float("-inf")
         self._announced: _Presence | None = None
         self._announced_at = 0.0
@@ -117,7 +117,7 @@ class Session:
         await self._client.chat.redact(self.model.window.room, sequence, sender=self.model.user)
 
     async def older(self) -> None:
-        """Fetch the page of messages before the window."""
+        """Fetch the page of messages before the oldest loaded one."""
         window = self.model.window
         if window is None or not self.model.has_older:
             return
@@ -127,7 +127,7 @@ class Session:
             self._fetch_soon()
 
     async def newer(self) -> None:
-        """Fetch the page of messages after the window."""
+        """Fetch the page of messages after the newest loaded one."""
         window = self.model.window
         if window is None or not self.model.has_newer:
             return
@@ -148,35 +148,35 @@ class Session:
         self._send_soon()
 
     def typed(self) -> None:
-        """Record a keystroke in the composer, for the typing indicator."""
+        """Record a keystroke in the input field, for the typing indicator."""
         self._typed_at = time.monotonic()
 
-    # Stream status.
+    # The status of the event stream.
 
     @property
     def behind_s(self) -> float | None:
-        """How many seconds the display may lag behind the cluster, by the last bookmark; None if unknown."""
+        """Seconds that the display may lag, by the stream's last progress notification; None if unknown."""
         stream = self._stream
         if stream is None or stream.age_ms is None or self._age_ms is None:
             return None
         quiet = stream.age_ms - self._age_ms > QUIET_S * 1000
         return (stream.age_ms if quiet else self._age_ms) / 1000
 
-    # Following.
+    # Following the cluster's chat events.
 
     async def _follow(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
         await self._follow_once(ready)
         while True:
-            # The next events were compacted, so reload the current state and follow from there.
+            # The events to resume from were compacted, so reload the current state and follow from there.
             with suppress(Unavailable):
                 await self._follow_once(self._reload_room)
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _follow_once(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Load the rooms and follow events. Return if the next events have been compacted."""
+        """Load the rooms and follow events. Return if the events to resume from have been compacted."""
         with suppress(Compacted):
             async with self._client.events(["chat"]) as self._stream:
-                # The stream is open first, so no change made after these reads is missed.
+                # Load the rooms only after the event stream is open, so that no change in between is missed.
                 await self._list_rooms()
                 await ready()
                 while updates := await self._stream.news():
@@ -219,7 +219,7 @@ class Session:
         if before.member != bookmark.member:
             self.model.link = Link(bookmark.member, before.lost, before.reason, time.monotonic())
 
-    # Fetching.
+    # Fetching new, changed and quoted messages.
 
     def _fetch_soon(self) -> None:
         self._to_fetch.set()
@@ -256,7 +256,7 @@ class Session:
         else:
             self.model.mark_deleted(sequence)
 
-    # Sending.
+    # Sending the queued messages.
 
     def _send_soon(self) -> None:
         self._to_send.set()
@@ -299,7 +299,8 @@ class Session:
             except Unauthorized:
                 raise
             except RaftosError:
-                # For example, the state is full. The chat still works without presence.
+                # Retry later, for example if the cluster's storage is full. The chat works without presence
+                # updates.
                 await asyncio.sleep(POLL_INTERVAL_S)
             await asyncio.sleep(PRESENCE_INTERVAL_S)
 
@@ -322,7 +323,8 @@ class Session:
         return self._send_leave(presence, room, sequence)
 
     async def _send_leave(self, presence: _Presence | None, room: Room | None, sequence: int | None) -> None:
-        with suppress(RaftosError):  # Harmless: the beacon expires, and the messages stay unread.
+        # A failure is harmless: the user's presence expires, and the messages just stay unread.
+        with suppress(RaftosError):
             if presence is not None:
                 await self._client.beacons.announce(_topic(presence.room), self.model.user, ttl_s=GONE_TTL_S)
             if room is not None and sequence is not None:

@@ -29,7 +29,7 @@ from raftos_cli.chat.tui.model import TYPING, Model, Room
 GUTTER = 2
 NEW_LINE = {"ctrl+j", "alt+enter", "shift+enter"}
 NEAR_LINES = 3
-"""Scrolling to within this many lines of either end of the window fetches another page."""
+"""Scrolling to within this many lines of either end of the loaded messages fetches another page."""
 
 
 class Messages(ScrollView, can_focus=True):
@@ -48,7 +48,7 @@ class Messages(ScrollView, can_focus=True):
     ]
 
     class Edge(Signal):
-        """Posted when the view nears an end of the window. `side` is -1 for the start, 1 for the end."""
+        """Posted when the view nears the start (`side` -1) or the end (1) of the loaded messages."""
 
         def __init__(self, side: int) -> None:
             super().__init__()
@@ -74,7 +74,7 @@ class Messages(ScrollView, can_focus=True):
         self._tops: Sequence[int] = ()
         self._height = 0
 
-    # Rendering.
+    # Drawing the message list.
 
     def update(self, *, jump_to: int | None = None) -> None:
         """Redraw from the model. Stay at the bottom if already there; otherwise keep the top line in
@@ -130,12 +130,12 @@ class Messages(ScrollView, can_focus=True):
             base += _RAISED
         style = base + self.app.console.get_style(
             text.style
-        )  # Rich omits the base style of a text that has no spans.
+        )  # Apply the text's base style here: Rich omits it if the text has no spans.
         segments = [_GUTTERS[chosen], *text.render(self.app.console)]
         strip = Strip(Segment.apply_style(segments, style), GUTTER + text.cell_len)
         return strip.adjust_cell_length(width, base)
 
-    # Scrolling.
+    # Scrolling the message list.
 
     def on_resize(self, _event: events.Resize) -> None:
         self.update()
@@ -155,7 +155,7 @@ class Messages(ScrollView, can_focus=True):
         if self.scroll_offset.y <= NEAR_LINES and step < 0:
             self.post_message(self.Edge(-1))
 
-    # Selecting.
+    # Selecting a message with the keyboard.
 
     def on_focus(self) -> None:
         if self.selected not in self._keys():
@@ -327,7 +327,8 @@ class Composer(TextArea):
         super().__init__(id="composer", compact=True, highlight_cursor_line=False)
 
     async def _on_key(self, event: events.Key) -> None:
-        # Bindings are handled later, possibly after the following keys were inserted as text.
+        # Handle Enter here: a Textual key binding would run later, possibly after further keystrokes were
+        # inserted as text.
         if event.key == "enter":
             self._send()
         elif event.key in NEW_LINE:
