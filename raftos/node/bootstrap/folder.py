@@ -35,9 +35,7 @@ from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
 
 MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
-"""The entries of `data/` tied to one member id, in deletion order: `identity.json` after the member's
-data.
-"""
+"""The entries of `data/` tied to one member id, in deletion order: the data, then `identity.json`."""
 NO_INCARNATION = "-"
 
 
