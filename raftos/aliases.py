@@ -97,6 +97,7 @@ NAMES: dict[str, str] = {
     "raftos.rpc.chunks:MAX_TOGETHER_BYTES": "raftos.rpc.chunks:MAX_BATCH_BYTES",
     "raftos.state.domains.cluster:MOST_NAMED": "raftos.state.domains.cluster.types:MAX_NAMED",
     "raftos.state.domains.cluster.types:MOST_NAMED": "raftos.state.domains.cluster.types:MAX_NAMED",
+    "raftos.state.limits:MOST_COLUMN": "raftos.state.limits:MAX_COLUMN",
     "raftos.state.domain:MAX_ROWS": "raftos.state.command:MAX_ROWS",
     "raftos.state.domain:described": "raftos.state.command:described",
     "raftos.state.domains:COMMANDS": "raftos.state.domains.table:COMMANDS",

@@ -102,11 +102,11 @@ class Reader:
             raise self._unreadable(error) from error
 
     def events(
-        self, after_revision: int, max_bytes: int, wants: Callable[[dict[str, Any]], bool] | None = None
+        self, after_revision: int, most_bytes: int, wants: Callable[[dict[str, Any]], bool] | None = None
     ) -> events.Page:
-        """Return about `max_bytes` of the stored events after a revision. Raises NotReady.
+        """Return about `most_bytes` of the stored events after a revision. Raises NotReady.
 
-        Events that `wants` accepts come with their contents, which are limited to about `max_bytes` too.
+        Events that `wants` accepts come with their contents, which are limited to about `most_bytes` too.
         """
 
         def content(revision: int, event: dict[str, Any]) -> bytes | None:
@@ -116,8 +116,8 @@ class Reader:
         self._ticks = 0
         try:
             self._reopen_if_replaced()
-            page = events.page(self._db, after_revision, max_bytes)
-            return events.with_contents(page, content, max_bytes) if wants else page
+            page = events.page(self._db, after_revision, most_bytes)
+            return events.with_contents(page, content, most_bytes) if wants else page
         except sqlite3.Error as error:
             raise self._unreadable(error) from error
 

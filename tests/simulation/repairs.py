@@ -71,7 +71,7 @@ REPAIRS = (
         "the journal is rewritten in place, in mapped memory: a full disk ends the process",
         None,
         (
-            _UNIT + "test_journal_trim.py::TestRemovals::test_a_power_cut_leaves_one_run_of_segments",
+            _UNIT + "test_journal_trim.py::TestRemovals::test_power_cut_leaves_consecutive_segments",
             _UNIT + "test_journal.py::TestFailingDisks::test_a_really_full_disk_is_waited_out",
         ),
     ),

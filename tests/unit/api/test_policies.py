@@ -16,6 +16,7 @@ from raftos.state.command import tag_of
 from raftos.state.domains.access import Origin, SetDefaultPolicy, SetPolicy
 from raftos.state.domains.access.grants import Grants, compile_grants, parse_resource
 from raftos.state.domains.tasks import Spec, Submit
+from tests.unit.api.harness import Api
 from tests.unit.api.policy_cases import base64
 from tests.unit.api.restricted import Etcd, client_of, restricted_token, run, s3_request
 from tests.unit.api.watcher import Watcher
@@ -336,8 +337,9 @@ def test_simple_commands_need_none_of_the_checks_they_skip():
         assert not {"origin", "spec"}.intersection(kind.__struct_fields__)
 
 
-def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):
-    async def scenario(api, admin):
+async def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):
+    """Without the file store, whose background reads would save the state too."""
+    async with Api(tmp_path) as api, client_of(api) as admin:
         machine, token = api.member.machine, await admin.access.create_token("user")
         machine.write_behind = True
         await admin.kv.put("a", "1")
@@ -345,5 +347,3 @@ def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):
         assert machine.saved_index < before
         await admin.access.revoke_token(token.id)
         assert machine.saved_index > before
-
-    run(tmp_path, scenario)
