@@ -18,7 +18,7 @@ from bench.figures import HEAD, Load, Row, line, median_load, parse_when_idle
 from bench.raftos_cluster import Raftos
 
 IN_FLIGHT = 64
-MEMORY_S = 20.0
+MEMORY_S = 15.0
 
 
 def restart(cluster: Raftos, scan_interval_ms: int) -> None:
@@ -41,7 +41,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=8.0)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=3, help="0 measures only memory")
     arguments = parse_when_idle(parser)
     print(HEAD)
     with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name) / "home")) as cluster:
@@ -55,6 +55,8 @@ def main() -> None:
             for interval_ms, found in loads.items():
                 restart(cluster, interval_ms)
                 found.append(cluster.load("put", IN_FLIGHT, arguments.seconds).check())
+    if not arguments.rounds:
+        return
     plain, checked = map(median_load, loads.values())
     print(line(Row("writes during a check", checked.ops_per_s, "/s", plain.ops_per_s, 0.9)))
     print(line(Row("p99 during a check", checked.p99_ms, "ms", plain.p99_ms, 1.5, at_most=True)))

@@ -21,7 +21,7 @@ from raftos.consensus.replay import replayed_digest, scratch_folder
 from raftos.consensus.snapshots import CorruptSnapshot
 from raftos.consensus.startup import Opened
 from raftos.errors import RaftosError
-from raftos.member.health.low_priority import run_in_background
+from raftos.member.health.low_priority import Pacer, run_in_background
 from raftos.member.member import Member
 from raftos.state.machine import CannotApply
 
@@ -58,7 +58,8 @@ class Scanner:
         if member.lost:
             return True
         first, *others = await run_in_background(member.machine.tables)
-        if damage := await run_in_background(lambda: member.machine.damage(first, *others)):
+        pacer = Pacer(lambda: member.machine.applied_index)
+        if damage := await run_in_background(lambda: member.machine.damage(first, *others, pace=pacer)):
             member.distrust(damage)
             return True
         status = member.consensus.status()

@@ -464,9 +464,9 @@ class Machine:
         """Return the names of the tables that `damage` can check. Call both methods on a worker thread."""
         return self._inspect_file(storage.tables)
 
-    def damage(self, table: str, *others: str) -> str | None:
+    def damage(self, table: str, *others: str, pace: Callable[[], None] | None = None) -> str | None:
         """Describe the on-disk corruption of tables, or return None. Raises sqlite3.Error if unreadable."""
-        return self._inspect_file(lambda path: storage.damage(path, table, *others))
+        return self._inspect_file(lambda path: storage.damage(path, table, *others, pace=pace))
 
     def _inspect_file(self, inspect: Callable[[Path], Seen]) -> Seen:
         """Call `inspect` with the current state file, and retry if the file was replaced meanwhile."""

@@ -35,6 +35,10 @@ from raftos.state.tally import enabled_level
 
 FILE_NAME = db_files.FIRST_NAME
 CACHE_KIB = 8_192
+PACE_STEPS = 50_000
+"""A scan calls its `pace` function after this many SQLite instructions: a few milliseconds of work."""
+SCAN_CACHE_KIB = 256
+"""The page cache of a connection that reads each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
 CHECKPOINT_ROUNDS = 8
@@ -137,13 +141,13 @@ def wal_limit_bytes(path: Path) -> int:
     return min(WAL_KEEP_BYTES, shutil.disk_usage(path.parent).total // 32 or WAL_KEEP_BYTES)
 
 
-def connect_reader(path: Path) -> sqlite3.Connection:
+def connect_reader(path: Path, cache_kib: int = CACHE_KIB) -> sqlite3.Connection:
     """A connection that can only read."""
     uri = f"{path.resolve().as_uri()}?mode=ro"
     db = sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
     try:
         db.execute("PRAGMA query_only = ON")
-        db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
+        db.execute(f"PRAGMA cache_size = -{cache_kib}")
     # The first statement reads the database header and fails if it is damaged; close the connection.
     except BaseException:
         db.close()
@@ -271,7 +275,7 @@ def tables(path: Path) -> list[str]:
         return [LIST_OF_TABLES]
 
 
-def damage(path: Path, *names: str) -> str | None:
+def damage(path: Path, *names: str, pace: Callable[[], None] | None = None) -> str | None:
     """Describe the first corruption in the pages of some tables, read on a new connection; None if intact.
 
     Finds broken pages, trees and indexes. A value that merely changed is found by comparing digests
@@ -279,7 +283,8 @@ def damage(path: Path, *names: str) -> str | None:
     """
     table, found = names[0], []
     try:
-        with closing(connect_reader(path)) as db:
+        with closing(connect_reader(path, SCAN_CACHE_KIB)) as db:
+            db.set_progress_handler(pace, PACE_STEPS)
             for table in names:
                 quoted = table.replace("'", "''")
                 if found := [

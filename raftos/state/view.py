@@ -38,7 +38,7 @@ class StateView:
         self._folder = path.parent
         with ExitStack() as stack:
             stack.enter_context(long_reads.running())
-            self._db = stack.enter_context(closing(storage.connect_reader(path)))
+            self._db = stack.enter_context(closing(storage.connect_reader(path, storage.SCAN_CACHE_KIB)))
             self._db.execute("BEGIN")
             self._db.execute("SELECT 1 FROM machine").fetchone()
             self.close = stack.pop_all().close

@@ -72,7 +72,7 @@ REPAIRS = (
         None,
         (
             _UNIT + "test_journal_trim.py::TestRemovals::test_power_cut_leaves_consecutive_segments",
-            _UNIT + "test_journal.py::TestFailingDisks::test_a_really_full_disk_is_waited_out",
+            _UNIT + "test_journal.py::TestFailingDisks::test_write_is_retried_on_a_real_full_file_system",
         ),
     ),
     Repair(

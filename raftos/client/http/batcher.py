@@ -25,7 +25,7 @@ import msgspec
 from raftos.client.http.connection import Answer, Broken, Connection
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
-from raftos.errors import ErrorBody, Expired, Fault, NotReady, OutcomeUnknown, RaftosError, TooLarge
+from raftos.errors import ErrorBody, Expired, Fault, NoSpace, NotReady, OutcomeUnknown, RaftosError, TooLarge
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
 FLIGHTS = 2
@@ -304,7 +304,8 @@ class Batcher:
 
     def _handle_error(self, call: Call, error: RaftosError) -> None:
         """Fail the call with `error`, or record the error if the call can be retried."""
-        if isinstance(error, Expired) and call.maybe_applied:
+        # Neither error rules out an earlier attempt: a full disk rejects a retry before the log.
+        if isinstance(error, Expired | NoSpace) and call.maybe_applied:
             call.fail(OutcomeUnknown(f"{error.message}; an earlier attempt may have been applied"))
         elif isinstance(error, Expired) and not call.has_expired:
             call.needs_id = call.has_expired = True

@@ -13,7 +13,9 @@ from typing import TypeVar, TypeVarTuple
 
 NICENESS = 10
 """Not the lowest priority: on a busy host, the thread would be descheduled for long with the GIL held."""
-REST_SHARE = 19
+PACED_S = 120.0
+"""A read rests only during this time, because the write-ahead log grows until the read ends."""
+REST_SHARE = 29
 """While the member serves writes, a paced thread rests this many times as long as it has worked."""
 
 Arguments = TypeVarTuple("Arguments")
@@ -47,11 +49,13 @@ class Pacer:
         self._position = position
         self._seen = position()
         self._worked_s = 0.0
+        self._paced_until_s = time.monotonic() + PACED_S
 
     def __call__(self) -> None:
         """Raises InterruptedError once cancelled."""
         position, self._seen = self._seen, self._position()
-        rest_s = REST_SHARE * (time.thread_time() - self._worked_s) if position != self._seen else 0.0
-        if self.cancelled.wait(rest_s):
+        should_rest = position != self._seen and time.monotonic() < self._paced_until_s
+        rest_s = REST_SHARE * (time.thread_time() - self._worked_s) if should_rest else 0.0
+        if self.cancelled.wait(min(rest_s, PACED_S)):
             raise InterruptedError("the read was cancelled")
         self._worked_s = time.thread_time()

@@ -25,7 +25,7 @@ from typing import Self
 
 from raftos.client import AsyncClient
 from raftos.errors import Conflict as ConflictError
-from raftos.errors import Expired, NoQuorum, NotReady, OutcomeUnknown, Unreachable
+from raftos.errors import Expired, NoQuorum, NoSpace, NotReady, OutcomeUnknown, Unreachable
 from raftos.errors import NotFound as NotFoundError
 from raftos.state.domains.kv import Compare, TxnDelete, TxnDeleted, TxnPut, TxnWritten
 from raftos_cli.dev.cluster import Member
@@ -58,7 +58,7 @@ REST_S = 0.004
 """The pause between a client's operations: the test is about faults, not load."""
 OUTAGE_REST_S = 0.05
 """The pause after a failed operation, so that a disconnected client does not flood the history."""
-NOT_APPLIED = (NoQuorum, NotReady, Unreachable)
+NOT_APPLIED = (NoQuorum, NoSpace, NotReady, Unreachable)
 ACTIONS = {
     "read": 5,
     "swap": 4,

@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.client import AsyncClient
 from raftos.client.kv import Item
-from raftos.errors import Conflict, NoQuorum, NotFound, NotReady, OutcomeUnknown, Unreachable
+from raftos.errors import Conflict, NoQuorum, NoSpace, NotFound, NotReady, OutcomeUnknown, Unreachable
 from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.load import Load
 
@@ -36,7 +36,7 @@ COUNTERS = 3
 PATIENT_S, IMPATIENT_S = 20.0, 0.6
 REST_S = 0.004
 """The pause between a writer's writes: the test is about faults, not load."""
-NOT_APPLIED = (NoQuorum, NotReady, Unreachable, Conflict)
+NOT_APPLIED = (NoQuorum, NoSpace, NotReady, Unreachable, Conflict)
 
 
 class Written(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from raftos.client.http.pool import Request
 from raftos.errors import (
     Conflict,
     NoQuorum,
+    NoSpace,
     NotFound,
     NotReady,
     OutcomeUnknown,
@@ -214,6 +215,15 @@ async def test_expired_id_is_not_replaced_after_an_uncertain_attempt() -> None:
         with pytest.raises(OutcomeUnknown, match="earlier attempt"):
             await client.kv.put("a", "1")
         assert "a" not in listed[0].cluster.values
+
+
+async def test_no_space_after_an_uncertain_attempt_leaves_the_outcome_unknown() -> None:
+    async with members(1) as listed, client_of(listed) as client:
+        await client.kv.put("before", "1")
+        listed[0].item_errors = {"a": NoSpace("the disks are nearly full")}
+        listed[0].faults = [RESET]
+        with pytest.raises(OutcomeUnknown, match="earlier attempt"):
+            await client.kv.put("a", "1")
 
 
 async def test_stale_reads_are_not_blocked_by_pending_writes() -> None:

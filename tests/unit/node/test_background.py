@@ -49,7 +49,7 @@ def test_running_scan_does_not_delay_shutdown(tmp_path: Path, monkeypatch: pytes
     looking, enough = threading.Event(), threading.Event()
 
     async def scenario(api: Api) -> None:
-        def slow(*_tables: str) -> None:
+        def slow(*_tables: str, pace: object) -> None:
             looking.set()
             enough.wait(10)
 
