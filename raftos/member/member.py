@@ -122,7 +122,8 @@ class Member:
         consensus.on_applied(self._check_access_changes)
         machine.on_replaced(self._check_access_changes)
         self._check_access_changes()
-        self.credentials.on_change(machine.try_save)  # Persist revocations, so they survive a restart.
+        # Save the state when credentials change, so that a revoked token stays revoked after a restart.
+        self.credentials.on_change(machine.try_save)
 
     def _connect_credentials(self) -> None:
         self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
@@ -155,7 +156,8 @@ class Member:
         rejected: dict[int, RaftosError] = {}
         for index, original in enumerate(queries):
             query = original
-            if type(original) is usage.GetUsage:  # Pass the time, to count tasks that are still running.
+            # Give the usage query the current time, so that it can count the run time of unfinished tasks.
+            if type(original) is usage.GetUsage:
                 query = msgspec.structs.replace(original, now_ms=self.consensus.cluster_time_ms())
             try:
                 rule = self.allow(who, tag_of(type(query)), query)

@@ -111,7 +111,8 @@ class StateReads:
     async def _scan(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         """Run `read` on the reader thread, which sees only saved entries, or on the loop if saving fails."""
         if self._machine.is_save_failing or self._machine.try_save():
-            await asyncio.sleep(0)  # Yield, so that a paginating caller cannot starve Raft.
+            # Yield to the event loop, so that a caller that reads page after page cannot starve Raft.
+            await asyncio.sleep(0)
             return read(self._loop_reader, *args)
         return await asyncio.get_running_loop().run_in_executor(
             self._thread, read, self._thread_reader, *args

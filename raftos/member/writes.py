@@ -82,7 +82,8 @@ class WritePath:
         if others:
             rejected |= await self._authorizer.look_up(who, self._secret_lookups(who, others), deadline)
             rejected |= await ownership.refusals(who, others, self._consensus, self._reads.read_now, deadline)
-        if batch.lookups:  # Denials override ownership errors, which would reveal user names.
+        # Report a permission denial in preference to an ownership error, which would reveal a user's name.
+        if batch.lookups:
             rejected |= await self._authorizer.look_up(who, batch.lookups, deadline)
         if self._disk_guard.is_rejecting and who is not MEMBER:
             rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected

@@ -38,7 +38,10 @@ _log = structlog.get_logger(__name__)
 
 
 async def serve_tasks(config: AgentConfig, file: Path) -> None:
-    """Run the agent until SIGTERM or SIGINT; tasks outlive it by their leases. Raises StartupError."""
+    """Run the agent until SIGTERM or SIGINT. Raises StartupError.
+
+    After the agent exits, its tasks keep running until their leases expire.
+    """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

@@ -96,7 +96,10 @@ class DataDirectory:
             self.record_format()
 
     def record_format(self) -> None:
-        """Record the current data format. Call this last, so the old release starts if a migration fails."""
+        """Record the current data format in `identity.json`.
+
+        Call this after all migrations, so that the previous release can still start if one of them fails.
+        """
         if self._read_identity() != self._identity:
             self._write(self.path / "identity.json", msgspec.json.encode(self._identity))
 

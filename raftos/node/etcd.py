@@ -66,7 +66,9 @@ async def served(
 
 async def _maintain(member: Member, gateway: Gateway) -> None:
     past: deque[tuple[float, int]] = deque()
-    """Samples of (time, revision), oldest first."""
+    """Samples of (time, revision), oldest first, used to find the revisions that are old enough to
+    compact.
+    """
     while True:
         try:
             gateway.announce()

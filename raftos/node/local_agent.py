@@ -43,9 +43,10 @@ HEARTBEAT_TIMEOUT_S = 3.5
 
 
 class LocalAgent:
-    """A member's agent, and its router for requests about nodes. Raises StartupError.
+    """Runs tasks inside a member, and routes RPCs addressed to a node to that node's agent.
 
-    `access` points to this member's own API. `relay_call` calls agents that have no API listener.
+    `access` points to this member's own API. `relay_call` calls agents that have no API listener. Raises
+    StartupError.
     """
 
     def __init__(

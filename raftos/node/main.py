@@ -284,7 +284,7 @@ async def _announce(config: Config, endpoint: str, pin: str) -> None:
     try:
         async with lan.announced(config.member_id, endpoint, pin):
             await asyncio.Event().wait()
-    except Exception as error:  # noqa: BLE001 - the announcement is optional
+    except Exception as error:  # noqa: BLE001 - a member works without LAN discovery
         _log.info("not announced on the local network", reason=str(error) or type(error).__name__)
 
 
@@ -305,8 +305,8 @@ def _addresses(machine: Machine) -> dict[str, str]:
 
 
 async def _record_membership(driver: Driver, belongs: Callable[[], None]) -> None:
-    # Wait for a quorum, which proves that this member is still in the cluster: a removed member has no
-    # leader.
+    # Wait for a quorum, which proves that this member is still in the cluster: no leader contacts a removed
+    # member.
     while not driver.status().has_quorum:  # noqa: ASYNC110 - there is no event for it
         await asyncio.sleep(QUORUM_POLL_S)
     try:

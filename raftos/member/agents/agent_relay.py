@@ -37,7 +37,8 @@ BATCH_DELAY_S = 0.05
 BUSY_BATCH_DELAY_S = 0.005
 """How long the heartbeat of an agent with tasks may wait to be batched.
 
-It is shorter than for idle agents, because the agent receives no updates during the wait.
+The delay is shorter than for idle agents, because an agent receives no task updates while its heartbeat
+waits.
 """
 RETRY_S = 0.05
 LEADER_TIMEOUT_S = 2.0

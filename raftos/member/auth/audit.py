@@ -63,7 +63,8 @@ class Audit:
             if not isinstance(outcome, Unavailable):
                 break
             await asyncio.sleep(RETRY_S)
-        if isinstance(outcome, RaftosError):  # A permanent error; transient ones were retried.
+        # Retrying cannot fix this error: the transient ones have already been retried.
+        if isinstance(outcome, RaftosError):
             _log.warning(
                 "audit entries were rejected and are lost", count=len(note.entries), reason=outcome.message
             )

@@ -172,7 +172,7 @@ class Credentials:
             return HOLDER if matches else None
         for secret in self.secrets:
             if (until_s := keys.invited_until_s(credential, secret)) is not None:
-                # Invitation tokens are stored only when they are revoked.
+                # An invitation (join) token has a stored record only if it was revoked.
                 if self.find(credential.id) is not None:
                     return None
                 return Identity("invitation", "member", expires_ms=until_s * 1000 - self.ahead_ms())

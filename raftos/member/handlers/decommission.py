@@ -50,7 +50,8 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
     """
     stores: files.Keepers = await _query(member, files.Stores(), deadline)
     store = next((each for each in stores.items if each.member == member_id), None)
-    _, has_chunks = await member.read_at_once(any_chunk)  # Includes chunks of unfinished uploads.
+    # Check whether the cluster has any file chunks, including those of unfinished uploads.
+    _, has_chunks = await member.read_at_once(any_chunk)
     if store is None or len(stores.items) == 1 or not has_chunks:
         return
     if not store.leaving:

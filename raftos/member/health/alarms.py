@@ -326,7 +326,7 @@ class LagTracker:
             self.lagging[member_id] = behind
 
     def forget(self) -> None:
-        """Reset the tracker, so that a new term as leader starts without old observations."""
+        """Reset the tracker, so that this member has no stale lag data if it becomes leader again."""
         self._behind_since_s.clear()
         self.lagging.clear()
         self.readings = {}

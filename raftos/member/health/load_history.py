@@ -50,7 +50,10 @@ _decode = msgspec.msgpack.Decoder(list[Row]).decode
 
 
 class LoadHistory:
-    """One member's copy of the load history. `status()` polls all members."""
+    """One member's in-memory copy of the recent load of all nodes.
+
+    The `status` callback polls all members for their current load, which becomes a new row of the history.
+    """
 
     def __init__(self, member_id: str, consensus: Consensus, status: Callable[[], Awaitable[Status]]) -> None:
         self._member_id = member_id

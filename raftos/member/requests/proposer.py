@@ -3,10 +3,11 @@
 **Batching.** A lone write is proposed immediately. While it is in flight, the writes of each event loop
 iteration are combined into one proposal.
 
-**Request ids.** A command without an id gets one here, based on this member's cluster time. That time may be
-stale, because a restarted member has the time of its last applied entry. If the log was idle for ten minutes,
-the member's ids are too old until the first entry that contains one updates its clock. Such a command is
-retried once under a new id:
+**Request ids.** A request id contains its creation time. The state machine deduplicates requests for a
+limited period, so it rejects ids older than ten minutes as `expired`. A command without an id gets one here,
+stamped with this member's copy of the cluster clock. After a restart, that clock shows the time of the last
+applied entry until the member applies a new one. If the log was idle for ten minutes, the member therefore
+generates ids that have already expired. Such a command is retried once under a new id:
 
 | an id rejected as `expired`      | result                                                              |
 |----------------------------------|---------------------------------------------------------------------|

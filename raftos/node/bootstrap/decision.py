@@ -90,8 +90,8 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
     """The next step when no responding host belongs to a cluster."""
     missing = {host: each for host, each in answers.items() if not isinstance(each, Seed)}
     if missing:
-        # Report unresponsive hosts by seed name if possible; the DNS service's IP addresses are the same
-        # hosts.
+        # Report unresponsive hosts by their seed names if possible, because the IP addresses found through
+        # DNS would list the same hosts again.
         named = [host for host in own.seeds if host in missing] or list(missing)
         why = missing[named[0]]
         assert isinstance(why, RaftosError)

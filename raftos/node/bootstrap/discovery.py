@@ -58,7 +58,10 @@ ROUND_S = 0.2
 CALL_S = 10.0
 """The timeout of a join request, which may wait for another membership change."""
 SILENT_S = 5.0
-"""How long a member that never ran may be unresponsive before it counts as gone; it is never marked down."""
+"""How long a member that joined but never ran must be unresponsive before its id may be replaced.
+
+A timeout is needed because the leader never marks such a member as down.
+"""
 SECRET_MISMATCH_S = 3.0
 """How long all seeds may reject this member's secret before startup fails; a rotation may be in progress."""
 
@@ -157,7 +160,7 @@ class Bootstrapper:
         self._seeds = SeedClient(start, access)
         self._own_id = ""
         self._silent_since: dict[str, float] = {}
-        """By id, when each existing member with the same name as this one was first found unresponsive."""
+        """Member id -> monotonic time since which it has been unresponsive, for members with our name."""
         self._mismatch_since: float | None = None
 
     def seed(self) -> Seed:
@@ -271,7 +274,11 @@ class Bootstrapper:
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:
-        """Whether `other`, a member with the same name, has this address and is gone, so may be replaced."""
+        """Whether the joining member may replace `other`, an existing member with the same name.
+
+        `other` must have the joining member's peer address, or none. It must also be marked down or, if it is
+        not recorded as alive, have been unresponsive for `SILENT_S` seconds.
+        """
         name = self._start.name
         if other.peer_address not in {"", self._start.peer_address}:
             self._wait(

@@ -93,13 +93,16 @@ class Folder:
         return (self._path / rejoin.REQUEST_FILE).exists()
 
     def record_incarnation(self) -> None:
-        """Save the host's incarnation id, which changes if it is replaced, once it is in the cluster."""
+        """Record that the member is in the cluster, by saving the id that changes if its host is replaced."""
         if not self.belonged_in_this_incarnation():
             with self._writing():
                 write_file(self._path / "incarnation", self._incarnation)
 
     def belonged_in_this_incarnation(self) -> bool:
-        """Whether the member was in the cluster since its host was last replaced. If so, a removal stands."""
+        """Whether the member has been in the cluster since its host was last replaced.
+
+        If so, a removed member must not rejoin automatically.
+        """
         try:
             return (self._path / "incarnation").read_bytes() == self._incarnation
         except OSError:
