@@ -70,11 +70,11 @@ _decode_entry = msgspec.msgpack.Decoder(tuple[int, int, int, list[tuple[bytes, m
 _log = structlog.get_logger(__name__)
 
 Requests = list[tuple[bytes, msgspec.Raw]]
-"""Request ids with their commands, still encoded."""
+"""A list of requests: each is a request id and its command, still encoded."""
 
 
 Stamp = tuple[int, bytes]
-"""A log index, and the `state_hash` after it."""
+"""A log index, and the hash of the state after the entry at that index was applied."""
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -196,7 +196,7 @@ class ApplyBatch:
         return encoded_results
 
     def _execute_requests(self, requests: Requests) -> tuple[list[bytes], bytes]:
-        """Execute the requests. Returns each one's result, and the ids and checksums of the new ones."""
+        """Execute a log entry's requests. Returns every result, and the ids and checksums of non-retries."""
         time_ms, known = self._context.time_ms, self._dedup.known
         execute, decode = self._execute_guarded if self._is_guarded else self._execute, self._decode
         lowest, highest = self._dedup.window(time_ms)
@@ -270,7 +270,8 @@ class ApplyBatch:
     def _reject(self, rejected: Rejected) -> bytes:
         """Encode a rejection.
 
-        Below ERROR_CODES_SINCE the state hash covers the message, so the wording of older releases is used.
+        Below the feature level ERROR_CODES_SINCE, the state hash includes the error message. The wording of
+        older releases is used there, so that members of all versions compute the same hash.
         """
         if self._context.counts[CLUSTER_LEVEL] < ERROR_CODES_SINCE:
             rejected = Rejected(rejected.code, released_text(rejected.message))

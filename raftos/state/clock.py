@@ -26,7 +26,9 @@ INSERT OR IGNORE INTO clock VALUES (0, 0);
 """
 
 DIFFERENCE_MS = 200
-"""The smallest change of the clock offset that is recorded; less is treated as drift."""
+"""The smallest change of the offset between wall-clock time and cluster time that is recorded; a smaller
+change is ignored as drift.
+"""
 LAST_DATE_MS = 253_402_300_799_999
 """The latest wall-clock time that is accepted: the end of the year 9999."""
 MAX_OFFSETS = 1_000

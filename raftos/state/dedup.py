@@ -166,7 +166,10 @@ class DedupTable:
         return ids
 
     def sweep(self, index: int, time_ms: int) -> None:
-        """Evict a bounded number of requests: expired ones every 64th index, excess ones immediately."""
+        """Evict a bounded number of stored request results.
+
+        Eviction runs at every 64th log index, and immediately when the table exceeds its size limit.
+        """
         if self._count > self._max_requests or index % SWEEP_INDEXES == 0:
             self._evict(time_ms)
 

@@ -139,10 +139,12 @@ class Domain:
     name: str
     """The prefix of the domain's tags, and the name of its package."""
     schema: str
-    """SQL statements that create what is missing (`IF NOT EXISTS`). Frozen: changes are migrations."""
+    """SQL that creates the domain's missing tables (`IF NOT EXISTS`). Never edit it; add a migration
+    instead.
+    """
     since: int = levels.FIRST_LEVEL
-    """The feature level that creates the domain's tables; below it `due`, `check` and `kept_bytes` are
-    skipped.
+    """The feature level that creates the domain's tables. Below it, the domain's functions `due`, `check` and
+    `kept_bytes` are not called.
     """
     commands: Mapping[type[Command], Apply]
     queries: Mapping[type[Query], Ask]
@@ -179,12 +181,12 @@ class Domain:
     check: Callable[[sqlite3.Connection], Iterable[str]]
     """Checks the domain's tables, and yields a message for each violated invariant."""
     validate: Mapping[type[Command | Query], Callable[[Any], None]] = field(default_factory=dict)
-    """Validators by command or query type, kept for compatibility with the first release; each becomes the
+    """An older way to declare validators, by command or query type, that is still supported; each becomes the
     `validate` method of its class.
     """
 
     def __post_init__(self) -> None:
-        """Convert first-release declarations: separate validators, and counters given as a plain limit."""
+        """Install each validator as its class's `validate` method; wrap plain counter limits in `Tally`."""
         for kind, validator in self.validate.items():
             kind.validate = lambda request, run=validator: run(request)  # type: ignore[method-assign]
         declared: Mapping[str, Tally | int] = self.tallies
@@ -198,7 +200,7 @@ class Domain:
 
 
 def limits_of(domains: Iterable[Domain]) -> dict[type, Callable[[Any], None]]:
-    """The validator of each command and query, by type; kept for the first release's API."""
+    """Return the `validate` method of each command and query class; kept for backward compatibility."""
     kinds: list[type[Command | Query]] = []
     for domain in domains:
         kinds += [*domain.commands, *domain.queries]

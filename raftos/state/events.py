@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS events (
 KEEP_REVISIONS = 100_000
 KEEP_MS = 24 * 3_600_000
 SWEEP_INDEXES = 64
-"""Old events are dropped at multiples of this log index."""
+"""Expired events are deleted whenever the applied log index is a multiple of this number."""
 SWEEP_ROWS = 1_000
 
 _INSERT = "INSERT INTO events VALUES (?, ?, ?)"
@@ -116,7 +116,8 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
         batch = EventBatch(*row)
         entries.append(batch if entries else _following(batch, after_revision))
         size_bytes += len(batch.body)
-    # Read this last, so that events dropped while the page was read are noticed.
+    # # Read the revision up to which events were deleted after reading the page, so that a deletion during
+    # the read is noticed.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     return Page(entries, more, dropped)
 

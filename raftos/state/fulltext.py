@@ -26,9 +26,9 @@ from raftos.state.search_query import SearchQuery, parse_search
 
 STEP_TEXTS = 500
 STEP_BYTES = 256 * 1024
-"""An indexing step ends once its texts reach this size: about 25 ms of work."""
+"""A batch of texts to index ends once it reaches this size, which takes about 25 ms to index."""
 MAX_STEPS = 10
-"""The maximum number of indexing steps proposed together."""
+"""The maximum number of indexing commands, one batch of texts each, that are proposed together."""
 NEWEST_TEXTS = 2_000
 """The number of newest texts that a prefix search scans before it uses the index."""
 MAX_TAIL = 10_000
@@ -152,7 +152,7 @@ class FullText:
         return found | _matching(batch, query.expression)
 
     def _step(self, db: sqlite3.Connection, after: int, through: int) -> int | None:
-        """Return the last id of the indexing step that starts after `after`; None if no text is left."""
+        """Return the last text id of the next batch to index after the id `after`; None if none is left."""
         rows = until(STEP_BYTES, db.execute(self._sizes, (after, through, STEP_TEXTS)))
         return rows[-1][0] if rows else None
 

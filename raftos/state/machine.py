@@ -106,9 +106,13 @@ class Machine:
         self._listeners: list[Callable[[Sequence[EventBatch]], None]] = []
         self._replaced_listeners: list[Callable[[], None]] = []
         self.tells_contents = False
-        """Whether listeners also receive the events' contents; set while any watcher wants them."""
+        """Whether event listeners also receive each event's content, such as a key's new value; set while any
+        watcher requests contents.
+        """
         self.write_behind = False
-        """Whether `apply` leaves the commit to `save`, which the owner then calls regularly."""
+        """Whether `apply` leaves its SQLite transaction open; the caller must then commit regularly with
+        `save`.
+        """
         self.faults = 0
         """The number of commands that hit a bug (`Failed`) since this process opened the state; any makes the
         health status red.
@@ -143,17 +147,17 @@ class Machine:
 
     @property
     def saved_index(self) -> int:
-        """The log index of the last entry that is committed to the file."""
+        """The log index of the last entry that is committed to the SQLite database."""
         return self._writer.saved.applied_index
 
     @property
     def is_save_urgent(self) -> bool:
-        """Whether a checkpoint is waiting for the lock that the open transaction holds."""
+        """Whether a WAL checkpoint is waiting for the write lock of the open SQLite transaction."""
         return self._lock_wanted.is_set()
 
     @property
     def is_save_failing(self) -> bool:
-        """Whether applied entries could not be committed. Each retry applies them again."""
+        """Whether the SQLite commit of applied entries failed. Each retry applies those entries again."""
         return self._writer.has_failed and self.saved_index < self.applied_index
 
     @property
@@ -227,7 +231,9 @@ class Machine:
         self._listeners.append(listener)
 
     def on_replaced(self, listener: Callable[[], None]) -> None:
-        """Register a listener that is called after `replace`, which skips events without reporting them."""
+        """Register a listener for replacements of the whole state, such as by a snapshot, which emit no
+        events.
+        """
         self._replaced_listeners.append(listener)
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> list[list[bytes]]:
@@ -338,7 +344,8 @@ class Machine:
                 )
             except (sqlite3.Error, OSError) as error:
                 if path != self._place.path:
-                    return  # The file was replaced meanwhile, and needs no checkpoint.
+                    # The database file was replaced during the checkpoint, so the error no longer matters.
+                    return
                 self._note_error(error)
                 raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
             finally:

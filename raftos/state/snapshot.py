@@ -31,11 +31,13 @@ from raftos.state.tally import enabled_level
 
 _STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
 _SYNC_BYTES = 8 * 2**20
-"""Bytes written between syncs during a restore; one large sync would stall the journal's syncs."""
+"""The number of bytes written between fsyncs during a restore; one large fsync would stall those of the Raft
+log.
+"""
 
 
 class Copied(NamedTuple):
-    """The position, format and cluster recorded in a state file, with the file's size."""
+    """The applied log index, format and cluster id recorded in a state file, with the file's size."""
 
     applied_index: int
     time_ms: int
@@ -48,9 +50,9 @@ class Copied(NamedTuple):
 
 
 def copied(path: Path) -> Copied:
-    """Read the position of a state file that no process has open. Raises sqlite3.Error, OSError."""
+    """Read the applied log index and other metadata of a closed state file. Raises sqlite3.Error, OSError."""
     with closing(_connect_closed(path)) as db:
-        # The first release has no table `clock`.
+        # # State files written by older versions may lack the table `clock`.
         has_clock = db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'clock'").fetchone()
         row = db.execute(_STAMP.format(wall_of("time_ms") if has_clock else "time_ms")).fetchone()
     if row is None:

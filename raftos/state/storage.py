@@ -36,7 +36,9 @@ from raftos.state.tally import enabled_level
 FILE_NAME = db_files.FIRST_NAME
 CACHE_KIB = 8_192
 PACE_STEPS = 50_000
-"""A scan calls its `pace` function after this many SQLite instructions: a few milliseconds of work."""
+"""An integrity scan calls its throttling callback after this many SQLite instructions: a few milliseconds of
+work.
+"""
 SCAN_CACHE_KIB = 256
 """The page cache of a connection that reads each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
@@ -44,7 +46,9 @@ LOCK_TIMEOUT_S = 2.0
 CHECKPOINT_ROUNDS = 8
 SHORT_REST_FRAMES = 500
 READER_WAITS, READER_WAIT_S = 100, 0.005
-"""How long a checkpoint that blocks the writer waits for readers of older transactions."""
+"""The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
+read transactions to end.
+"""
 LIST_OF_TABLES = "sqlite_schema"
 """SQLite's catalog table, which lists all other tables."""
 
@@ -205,9 +209,9 @@ def stored_format(directory: Path, cluster_id: str) -> int:
 def open_file(
     path: Path, cluster_id: str, schema: str, upgrades: Mapping[int, str], found: int
 ) -> sqlite3.Connection:
-    """Open a state file whose format is `found`. Raises StartupError.
+    """Open a state file whose format version is `found`. Raises StartupError.
 
-    A file of the first release is migrated in one transaction, so a crash leaves the old format intact.
+    A file in an older format is migrated in one transaction, so a crash leaves the old format intact.
     """
     migration = migrations.FROM_FIRST_RELEASE if found == levels.OLDEST_FORMAT else ""
     external = " ".join(upgrades.get(number, "") for number in range(found, levels.BASE_FORMAT))

@@ -47,7 +47,9 @@ CLUSTER_LEVEL = "cluster.level"
 CLOCK_AHEAD = "clock.ahead"
 LEADING_TERM = "cluster.term"
 SCHEDULING = "tasks.scheduling"
-"""A quota that only a state restored from a backup has. While its limit is 0, the leader assigns no task."""
+"""The name of the quota that pauses scheduling: while its limit is 0, the leader assigns no task. It exists
+only in a state restored from a backup.
+"""
 MAX_STATE_BYTES = 8 * 2**30
 ROW_BYTES = 64
 """The approximate overhead of one row, in addition to the user's data."""

@@ -140,7 +140,7 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
 
 
 def _post_rejection(db: sqlite3.Connection, command: Post) -> Rejected:
-    """Return the reason why a post's room rejected it."""
+    """Return the reason why a message could not be posted to its room."""
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)

@@ -1,4 +1,4 @@
-"""The schema and invariants of chat rooms, messages and read markers, and `DOMAIN`."""
+"""The chat domain's definition: the schema and invariants of rooms, messages and read markers."""
 
 from __future__ import annotations
 

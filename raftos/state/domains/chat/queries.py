@@ -1,4 +1,4 @@
-"""The chat queries (rooms, history, markers, search), and the trimming and indexing that is due."""
+"""The chat queries (rooms, history, read markers, search); also finds messages to delete or to index."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The apply function that enables a feature level, its query, and `DOMAIN`."""
+"""The cluster domain's definition: enables a feature level, and reports the enabled one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The schema and invariants of the etcd key space, and `DOMAIN`."""
+"""The etcd domain's definition: the schema and invariants of the etcd key space."""
 
 from __future__ import annotations
 

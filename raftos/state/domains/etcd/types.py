@@ -26,7 +26,7 @@ from raftos.state.limits import check_count, check_integers, check_number
 
 REVISION, COMPACTED, LEASES = "etcd.revision", "etcd.compacted", "etcd.leases"
 NEWEST = 2**63 - 1
-"""The `until` revision of a row that is still current."""
+"""The sentinel stored as a key version's end revision (`until`) while that version is still current."""
 MAX_STEPS = 128
 MAX_DELETED = 450
 """The maximum number of keys that one command deletes; each deletion touches two rows."""

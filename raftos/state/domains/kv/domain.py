@@ -1,4 +1,4 @@
-"""The schema and invariants of the key-value store, and `DOMAIN`."""
+"""The kv domain's definition: the schema and invariants of the key-value store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kv queries (get, list), and the expiries that are due."""
+"""The kv queries (get, list); also finds the keys whose TTL has passed."""
 
 from __future__ import annotations
 

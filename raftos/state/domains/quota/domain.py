@@ -1,4 +1,4 @@
-"""The apply function that sets a quota, its query, and `DOMAIN`."""
+"""The quota domain's definition: sets and lists the limits on the replicated state."""
 
 from __future__ import annotations
 
