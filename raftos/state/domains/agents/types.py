@@ -46,8 +46,9 @@ ENFORCES = "enforces"
 """The node label that lists the resource limits which its kernel enforces, out of `ALL_LIMITS`."""
 ALL_LIMITS = "cpu,memory,pids"
 ISOLATED = "isolated"
-"""The node label that is `yes` if the node's tasks run as a different user than its daemon. On other nodes a
-task could read the daemon's files, including the cluster secret, so only an admin's tasks run there.
+"""The node label that is `yes` if the node's tasks run as a different user than its daemon. Without that
+separation a task could read the daemon's files, including the cluster secret, so such a node runs only an
+admin's tasks.
 """
 
 State = Literal["alive", "down"]

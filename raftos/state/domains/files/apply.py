@@ -404,8 +404,8 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
         trash_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
         last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
-    # Continue above the versions of the path's previous file, so that a conditional write meant for that file
-    # fails.
+    # # Number the file's versions above those of the previous file at this path, so that a conditional write
+    # # meant for the previous file fails.
     if last_version:
         db.execute(_RENUMBER, (max(version, last_version + 1), source.file, version))
     unlink(db, source.chain[-1].number, source.name, context)
@@ -478,7 +478,9 @@ class Removal(NamedTuple):
 
     number: int
     spot: Spot
-    """The item's location; relative to the deleted folder, if it was deleted with one."""
+    """The location of the deleted file or folder. If an ancestor folder was deleted, the location is relative
+    to that ancestor.
+    """
 
     @property
     def is_within(self) -> bool:

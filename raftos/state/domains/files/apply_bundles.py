@@ -1,8 +1,8 @@
-"""Applies the commands that claim and commit many small files together.
+"""Applies the commands of batched uploads, which reserve chunks for many small files and create them.
 
-The cost per file is dominated by SQL statements. So consecutive files in one folder share the path lookup,
-the folder's totals are written once for all of them, and rows that are not read before the end are inserted
-in one batch.
+Most of the time per file is spent in SQL statements. So consecutive files in one folder share the path
+lookup, the folder's totals are written once for all of them, and rows that are not read before the end are
+inserted in one batch.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
     writer = _BundleWriter(db, hashes, group, command.author, context)
     made = [writer.make(each) for each in command.files]
     writer.end()
-    # Claimed chunks that no committed file uses are released, as when an upload is aborted.
+    # # Release the chunks that the upload reserved but no created file uses, as when an upload is aborted.
     left = b"".join(name for place, name in enumerate(hashes) if place not in writer.taken)
     db.execute(_LEFT_OVER, (left, bundle << SEGMENT_BITS))
     context.counts[STATE_BYTES] -= len(blob) - len(left)
@@ -127,9 +127,11 @@ class _BundleWriter:
         self._chain: list[Folder] = []
         """The folder of the previous file, with its ancestors from the root down."""
         self._files = self._bytes = 0
-        """The files and bytes not yet added to the totals of the folders in `_chain`."""
+        """The file count and byte count not yet written to the stored totals of the current folder and its
+        ancestors.
+        """
         self.taken: set[int] = set()
-        """The indexes of the chunks that now belong to a file."""
+        """The indexes, in the upload's chunk list, of the chunks that a created file uses."""
 
     def make(self, file: Bundled) -> Made:
         db, name, size_bytes = self._db, self._hashes[file.chunk], file.size_bytes

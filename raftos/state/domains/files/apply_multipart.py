@@ -22,7 +22,9 @@ from raftos.state.domains.files.tree import ID_BITS, find
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 MAX_UNUSED_PARTS = 200
-"""The maximum number of uploaded parts that a join may leave unused; dropping one touches four rows."""
+"""The maximum number of uploaded parts that may be left out when a multipart upload is completed. The limit
+bounds the command's work: deleting each unused part touches four rows.
+"""
 
 _TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
 _NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, 0, ?)"
@@ -58,13 +60,13 @@ def begun(db: sqlite3.Connection, upload: bytes) -> BegunFile | None:
 
 
 def begun_in(rows: Iterable[Any]) -> Iterator[BegunFile]:
-    """Convert rows of the statement `BEGUN` to multipart uploads."""
+    """Convert the result rows of the SQL query `BEGUN` to incomplete multipart uploads."""
     for upload, path, content, began_ms, headers in rows:
         yield BegunFile(upload, path, content, began_ms, decode_headers(headers))
 
 
 def parts_in(rows: Iterable[Any]) -> Iterator[FilePart]:
-    """Convert rows of the statement `PARTS` to parts."""
+    """Convert the result rows of the SQL query `PARTS` to the parts of a multipart upload."""
     for number, content, size_bytes, modified_ms, headers in rows:
         yield FilePart(number, content, size_bytes, modified_ms, decode_headers(headers))
 
@@ -87,7 +89,8 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
     content, headers = context.revision << ID_BITS, encode_headers(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
-    # The content's row requires a placement group; this placeholder is later replaced by that of the parts.
+    # # A content row must name a placement group. `_FIRST_GROUP` is a placeholder, later replaced by the
+    # # placement group of the uploaded parts.
     db.execute(_NEW_CONTENT, (content, _FIRST_GROUP))
     db.execute(_NEW_JOIN, (content, command.path, headers, context.time_ms))
     context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(command.path.encode()) + len(headers)

@@ -43,7 +43,9 @@ from raftos.state.limits import check_count, check_name, check_number, check_tex
 
 UPLOAD_BYTES = 16
 MAX_CONTENT = (1 << 52) - 1
-"""The largest content id; combined with a segment number, it still fits a SQLite integer."""
+"""The largest id of a file's content. The limit keeps `id << 10 | segment number` within SQLite's 64-bit
+integers.
+"""
 MAX_PLACED = 100
 """The maximum number of placement groups in one `files.place`."""
 MAX_EXPIRING = 500
@@ -205,7 +207,7 @@ class Place(Command, frozen=True, tag="files.place"):
 class Expire(Command, frozen=True, tag="files.expire"):
     """Delete expired versions, trash, abandoned uploads and unreferenced contents.
 
-    A bounded step; the leader proposes the remainder again.
+    One command deletes a limited number of rows; the leader proposes further commands for the rest.
     """
 
     since: ClassVar[int] = FILES_SINCE

@@ -55,7 +55,9 @@ VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT = range(5)
 TAKES_PARTS, BUNDLE = 0, -1
 """Special values of an upload's `segments` column, for a multipart upload and a batch of small files."""
 SEGMENT_BITS = 10
-"""The bits of the segment number in a segment id, which is `content << SEGMENT_BITS | number`."""
+"""The number of low bits that hold the segment number in the id of a segment (a batch of a file's chunks).
+The id is `content << SEGMENT_BITS | number`.
+"""
 
 _LEAVE = "INSERT INTO file_leaving (due_ms, kind, subject, part) VALUES (?, ?, ?, ?)"
 
@@ -199,7 +201,7 @@ def _groups(db: sqlite3.Connection, hashes: Iterable[bytes]) -> list[int]:
 
 
 def finish(db: sqlite3.Connection, content: int, number: int, context: Context) -> None:
-    """Mark the chunks of a segment as stored."""
+    """Mark the chunks of segment (chunk batch) `number` of a file's content as stored."""
     _, blob = db.execute(_SEGMENT, (content << SEGMENT_BITS | number,)).fetchone()
     count_stored(db, hashes_in(blob), context)
 
@@ -271,7 +273,7 @@ def drop_part(
     schedule_expiry(db, context.time_ms, kind, content)
 
 
-# References from versions to contents
+# # Reference counting of file contents: each file version that uses a content holds one reference
 
 
 def add_content_reference(db: sqlite3.Connection, content: int) -> None:
@@ -281,8 +283,9 @@ def add_content_reference(db: sqlite3.Connection, content: int) -> None:
 def release_content(
     db: sqlite3.Connection, content: int, context: Context, *, is_purged: bool = False
 ) -> None:
-    """Drop a reference to a content. The last one schedules its deletion, after a grace period for
-    readers.
+    """Drop a reference to a file's content.
+
+    Dropping the last reference schedules the content's deletion, after a grace period for reads in progress.
     """
     db.execute(_REFER_CONTENT, (-1, content))
     if db.execute(_REFS, (content,)).fetchone() == (0,):

@@ -1,4 +1,4 @@
-"""The schema and invariants of the file namespace, and `DOMAIN`."""
+"""The SQL schema and invariants of the file namespace, and its registration with the state machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The file queries (tree, versions, chunks of a content or placement group), and due expiries."""
+"""Read-only access to the directory tree, file versions and chunks, and to pending cleanup work."""
 
 from __future__ import annotations
 
@@ -64,11 +64,12 @@ from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 
 MAX_EXPIRED = 100
-"""The maximum number of items that `due` puts in one `files.expire`."""
+"""The maximum number of expired items that the leader puts in one `files.expire` command."""
 MAX_EXPIRED_AT_ONCE = 2_000
 
 _TIME = wall_of("time_ms")
-# One statement reads the whole page: a thousand small ones would take three times as long.
+# # Read a whole page of a folder listing in one SQL statement: one statement per entry would take three times
+# # as long.
 _LIST = f"""
 SELECT e.name, f.files IS NOT NULL, ifnull(f.bytes, c.bytes), ifnull(v.version, 0),
     {wall_of("ifnull(v.time_ms, f.made_ms)")}
@@ -362,7 +363,10 @@ def groups(db: sqlite3.Connection, query: Groups) -> AllGroups:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the commands for the oldest due expiries, and for queued replication."""
+    """Return the maintenance commands that the leader should propose now.
+
+    They delete the oldest expired items, and raise the replication factor of the chunks queued for that.
+    """
     rows = (
         row for query in (_EXPIRED_UPLOADS, _DUE) for row in db.execute(query, (now_ms, MAX_EXPIRED_AT_ONCE))
     )

@@ -142,7 +142,9 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
 
 
 _MAX_STEP_ITEMS = 100
-"""The maximum number of versions, entries or parts in one expiry step; each touches up to four rows."""
+"""The maximum number of file versions, folder entries or upload parts that one expiry step deletes. Deleting
+each touches up to four rows.
+"""
 
 
 def _expire_upload(db: sqlite3.Connection, content: int, context: Context) -> int:

@@ -23,8 +23,8 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 ROOT = 0
 ID_BITS = 8
-"""An id is `revision << ID_BITS` plus a counter, so one command can create up to 255 entries and 255
-contents.
+"""The number of low bits of an id that hold a per-command counter; the high bits hold the revision. One
+command can therefore create up to 255 files or folders, and 255 file contents.
 """
 
 _ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? AND name = ?"
@@ -74,7 +74,7 @@ class Spot(NamedTuple):
     file: int | None = None
     folder: Folder | None = None
     obstacle: str = ""
-    """The path of a file that is where this path needs a folder; empty if there is none."""
+    """The path of an ancestor that is a file instead of a folder; empty if there is none."""
 
     @property
     def exists(self) -> bool:

@@ -86,8 +86,9 @@ class _Walker:
         more.
         """
         first, slash, rest = after.partition("/")
-        # `passed` is this folder's entry on the cursor's path. An earlier page listed it, but perhaps not all
-        # of its contents.
+        # # `passed` is the subfolder or file in which the previous page ended. That page listed the entry
+        # itself,
+        # # but perhaps not all of its contents.
         passed = first + slash
         for name, number, lasting, made_ms, *described, headers in self._db.execute(
             _ENTRIES, (folder, max(prefix, passed))

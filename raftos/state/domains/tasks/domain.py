@@ -1,4 +1,4 @@
-"""The schema and invariants of tasks, submissions and attempts, and `DOMAIN`."""
+"""The SQL schema and invariants of tasks, and their registration with the state machine."""
 
 from __future__ import annotations
 

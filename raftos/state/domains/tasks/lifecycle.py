@@ -75,7 +75,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 KEPT = "tasks.kept"
 
 CANCELLING, DOOMED, SETTLED = 1, 2, 3
-"""Values of `submissions.ending`: being cancelled, failing because a dependency failed, and done."""
+"""Values of the column `submissions.ending`: the submission is being cancelled, is failing because a
+dependency failed, or needs no further `tasks.settle` command.
+"""
 
 FIRST_PAUSE_MS = 1_000
 MAX_PAUSE_MS = 5 * 60_000
@@ -140,7 +142,7 @@ def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Sp
 
 
 def take_noted(noted: list[int]) -> list[int]:
-    """Empty the list that the SQL function `noted` has filled, and return its values."""
+    """Return the task ids that SQL statements collected in `noted`, and empty that list."""
     values = noted.copy()
     noted.clear()
     return values
@@ -265,8 +267,9 @@ class Ended:
     def _end_group(self, task: int, first: int, last: int) -> None:
         """Cancel the tasks `first` to `last`, which were gang-scheduled with the unsuccessful `task`."""
         why = f"{name_of(task)}, with which it was placed together, did not succeed"
-        # Once this command has reached its row limit, the gang's other tasks are not cancelled, but left to
-        # fail on their own.
+        # # One command may cancel only about `MAX_BULK` tasks. Beyond that, the remaining tasks of a failed
+        # gang
+        # # (tasks scheduled together) are left to fail on their own.
         if self._others < MAX_BULK:
             self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 

@@ -1,4 +1,4 @@
-"""The task queries, the commands that are due, and the open tasks that a new leader loads."""
+"""Read-only access to tasks: client queries, pending cleanup work, and the state a new leader loads."""
 
 from __future__ import annotations
 
@@ -280,7 +280,10 @@ TRIMMED_TOGETHER = 400
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the commands that continue cancellations, release dependents and delete old submissions."""
+    """Return the maintenance commands that the leader should propose now.
+
+    They continue cancellations, unblock dependent submissions and delete old submissions.
+    """
     settle: list[Command] = [Settle(number) for (number,) in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,))]
     if enabled_level(db) >= PRINCIPALS_SINCE:
         settle += owners.due(db) + groups.due(db)

@@ -35,7 +35,7 @@ MAX_NAMES = 64
 """The maximum number of resource requests, of labels, and of ports of one task."""
 MAX_AFTER = 100
 MAX_COUNT = MAX_ROWS
-"""The maximum number of tasks in one submit; larger arrays are sent in parts (`more`)."""
+"""The maximum number of tasks in one submit command; a larger task array takes several commands."""
 MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
 MAX_RESULT_BYTES = 64 * 1024
@@ -49,7 +49,7 @@ MAX_PRIORITY = 100
 MAX_RETRIES = 1_000
 MAX_TIME_MS = 10 * 365 * 24 * 3_600_000
 MAX_BULK = 1_000
-"""The maximum number of tasks in one internal command."""
+"""The maximum number of tasks that one scheduler command, such as `tasks.assign`, may name."""
 CORE = 1_000
 """One core in units of the resource `cpu`; also a task's default CPU requirement."""
 
@@ -199,9 +199,9 @@ def port_variable(name: str, kind: str = "PORT") -> str:
 
 
 def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
-    """Return the spec without `large_output` if feature level `level` does not support it.
+    """Return the spec, with `large_output` cleared if feature level `level` predates that option.
 
-    That option is only a hint, so the task may run without it.
+    `large_output` is only a hint, so the task may run without it.
     """
     if spec.large_output and level < TASK_OUTPUT_SINCE:
         return msgspec.structs.replace(spec, large_output=False)

@@ -138,10 +138,10 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
 
 
 class Extend(Command, frozen=True, tag="tasks.extend"):
-    """Add tasks to an array that was submitted with `more`; without any, mark it complete.
+    """Add tasks to an array that was submitted with `more`; adding no tasks marks the array complete.
 
-    Rejected with `not_found` when it does not exist, `conflict` when it is complete or was cancelled, or does
-    not have `at` tasks: another client extended it.
+    Rejected with `not_found` if the array does not exist, and with `conflict` if the array is complete, was
+    cancelled, or does not have `at` tasks because another client extended it.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -164,7 +164,7 @@ class Extend(Command, frozen=True, tag="tasks.extend"):
 class Cancel(Command, frozen=True, tag="tasks.cancel"):
     """Cancel a submission or one task: pending tasks do not start, and running tasks are stopped.
 
-    Rejected with `not_found` when it does not exist, `conflict` when all of it has ended.
+    Rejected with `not_found` if the id is unknown, and with `conflict` if all its tasks have already ended.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -177,8 +177,9 @@ class Cancel(Command, frozen=True, tag="tasks.cancel"):
 class Retry(Command, frozen=True, tag="tasks.retry"):
     """Retry the failed or cancelled tasks of a submission, or one task.
 
-    A bounded step: while the response has `more`, send the next one under a new request id. Rejected with
-    `not_found` when it does not exist, `conflict` when nothing of it failed or was cancelled.
+    One command retries a limited number of tasks. While the response has `more` set, send the command again
+    with a new request id. Rejected with `not_found` if the submission or task does not exist, and with
+    `conflict` if there is no failed or cancelled task to retry.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -193,12 +194,14 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
 
 Term = Annotated[int, described("The term of the leader that proposes the command.", minimum=1)]
 Attempt = tuple[int, int]
-"""A task and the number of one of its attempts, from 1."""
+"""A pair of a task id and an attempt number, counted from 1."""
 Node = Annotated[str, described("The name of the node.")]
 
 
 class Assignment(msgspec.Struct, frozen=True, array_like=True):
-    """Tasks for one node; with `start` it may run them immediately, without `tasks.start`."""
+    """Tasks assigned to one node. If `start` is set, the node may run them without waiting for a separate
+    `tasks.start` command.
+    """
 
     node: str
     tasks: tuple[int, ...]
@@ -324,7 +327,8 @@ class Explain(Command, frozen=True, tag="tasks.explain"):
 class Settle(Command, frozen=True, tag="tasks.settle"):
     """Continue a cancellation or dependency update that was too large for one command.
 
-    For a cancelled submission, cancel more tasks. For a finished one, release or fail its dependents.
+    For a cancelled submission, cancel more tasks. For a finished submission, unblock or fail the submissions
+    that depend on it.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -334,7 +338,7 @@ class Settle(Command, frozen=True, tag="tasks.settle"):
 
 
 class Trim(Command, frozen=True, tag="tasks.trim"):
-    """Delete old finished submissions, in bounded steps.
+    """Delete old finished submissions, a limited number of rows per command.
 
     A submission is skipped if its end time has changed since this command was proposed.
     """
@@ -378,7 +382,9 @@ class Retried(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The tasks that an internal command changed; tasks already in another state were skipped."""
+    """The tasks that a scheduler command changed, without those it skipped because their state had
+    changed.
+    """
 
     tasks: list[int]
 
@@ -483,7 +489,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The requirements of a submission, for the scheduler."""
+    """What a submission's tasks require of a node; the scheduler uses this to choose nodes."""
 
     priority: int = 50
     needs: dict[str, int] = {}
@@ -493,7 +499,7 @@ class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
     lost_after_ms: int | None = None
     ports: bool = False
     level: int = TASKS_SINCE
-    """The feature level that a node needs."""
+    """The lowest feature level (protocol version) that a node must support to run these tasks."""
     secrets: bool = False
     session: bool = False
 
@@ -551,7 +557,9 @@ class TasksReturned(Event, frozen=True, tag="tasks.returned"):
     not_before_ms: int
     why: Literal["lost", "failed", "not_started", "recalled", "retried"]
     demand: Demand | None = None
-    """The requirements, set on a manual retry: the scheduler may have dropped the finished submission."""
+    """What the tasks require of a node. Set only when a user retries them, because the scheduler keeps these
+    requirements in memory only while a submission is unfinished.
+    """
 
 
 class TasksEnded(Event, frozen=True, tag="tasks.ended"):
