@@ -404,8 +404,8 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
         trash_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
         last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
-    # # Number the file's versions above those of the previous file at this path, so that a conditional write
-    # # meant for the previous file fails.
+    # Number the file's versions above those of the previous file at this path, so that a conditional write
+    # meant for the previous file fails.
     if last_version:
         db.execute(_RENUMBER, (max(version, last_version + 1), source.file, version))
     unlink(db, source.chain[-1].number, source.name, context)

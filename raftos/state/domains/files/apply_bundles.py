@@ -97,7 +97,7 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
     writer = _BundleWriter(db, hashes, group, command.author, context)
     made = [writer.make(each) for each in command.files]
     writer.end()
-    # # Release the chunks that the upload reserved but no created file uses, as when an upload is aborted.
+    # Release the chunks that the upload reserved but no created file uses, as when an upload is aborted.
     left = b"".join(name for place, name in enumerate(hashes) if place not in writer.taken)
     db.execute(_LEFT_OVER, (left, bundle << SEGMENT_BITS))
     context.counts[STATE_BYTES] -= len(blob) - len(left)

@@ -89,8 +89,8 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
     content, headers = context.revision << ID_BITS, encode_headers(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
-    # # A content row must name a placement group. `_FIRST_GROUP` is a placeholder, later replaced by the
-    # # placement group of the uploaded parts.
+    # A content row must name a placement group. `_FIRST_GROUP` is a placeholder, later replaced by the
+    # placement group of the uploaded parts.
     db.execute(_NEW_CONTENT, (content, _FIRST_GROUP))
     db.execute(_NEW_JOIN, (content, command.path, headers, context.time_ms))
     context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(command.path.encode()) + len(headers)

@@ -273,7 +273,7 @@ def drop_part(
     schedule_expiry(db, context.time_ms, kind, content)
 
 
-# # Reference counting of file contents: each file version that uses a content holds one reference
+# Reference counting of file contents: each file version that uses a content holds one reference
 
 
 def add_content_reference(db: sqlite3.Connection, content: int) -> None:

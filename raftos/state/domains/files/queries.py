@@ -68,8 +68,8 @@ MAX_EXPIRED = 100
 MAX_EXPIRED_AT_ONCE = 2_000
 
 _TIME = wall_of("time_ms")
-# # Read a whole page of a folder listing in one SQL statement: one statement per entry would take three times
-# # as long.
+# Read a whole page of a folder listing in one SQL statement: one statement per entry would take three times
+# as long.
 _LIST = f"""
 SELECT e.name, f.files IS NOT NULL, ifnull(f.bytes, c.bytes), ifnull(v.version, 0),
     {wall_of("ifnull(v.time_ms, f.made_ms)")}

@@ -86,9 +86,8 @@ class _Walker:
         more.
         """
         first, slash, rest = after.partition("/")
-        # # `passed` is the subfolder or file in which the previous page ended. That page listed the entry
-        # itself,
-        # # but perhaps not all of its contents.
+        # `passed` is the subfolder or file in which the previous page ended. That page listed the entry
+        # itself, but perhaps not all of its contents.
         passed = first + slash
         for name, number, lasting, made_ms, *described, headers in self._db.execute(
             _ENTRIES, (folder, max(prefix, passed))

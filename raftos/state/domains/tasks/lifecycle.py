@@ -267,9 +267,8 @@ class Ended:
     def _end_group(self, task: int, first: int, last: int) -> None:
         """Cancel the tasks `first` to `last`, which were gang-scheduled with the unsuccessful `task`."""
         why = f"{name_of(task)}, with which it was placed together, did not succeed"
-        # # One command may cancel only about `MAX_BULK` tasks. Beyond that, the remaining tasks of a failed
-        # gang
-        # # (tasks scheduled together) are left to fail on their own.
+        # One command may cancel only about `MAX_BULK` tasks. Beyond that, the remaining tasks of a failed
+        # gang (tasks scheduled together) are left to fail on their own.
         if self._others < MAX_BULK:
             self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 
