@@ -152,7 +152,7 @@ class Agent:
             with suppress(OSError):  # The directory is not empty if a task is still running.
                 self._settings.work.rmdir()
 
-    # The `Executor` protocol, called by `Attempts`.
+    # Starting and stopping task attempts: the `Executor` protocol, which `Attempts` calls.
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None:
         spec, needs = assigned.spec, allocation.needs

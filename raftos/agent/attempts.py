@@ -173,8 +173,9 @@ class Attempts:
                 _take(free, each.taken.needs)
                 each.wanted = True
                 each.taken = msgspec.structs.replace(each.taken, ports=self._ports_for(each.assigned))
-        # Short tasks arrive with permission to start, and would starve older attempts that lack it. So also
-        # request permission for each attempt that is queued before such a task with the same needs.
+        # Short tasks arrive with the leader's permission to start, and could starve older attempts that
+        # lack it. So also request permission for each attempt queued ahead of a short task that needs the
+        # same resources.
         later: list[dict[str, int]] = []
         for each in reversed(self._held.values()):
             if each.state != "waiting" or each.assigned is None:

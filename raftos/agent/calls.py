@@ -16,7 +16,7 @@ from raftos.rpc.agents import RETURN, Errand, Return
 from raftos.rpc.base import MEMBER, Served
 
 CALL_TIMEOUT_S = 2.0
-"""The timeout of a call, which matches that of the calling member."""
+"""The timeout of an RPC from a cluster member to this agent; the member uses the same timeout."""
 
 _log = structlog.get_logger(__name__)
 

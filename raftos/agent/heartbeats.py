@@ -41,8 +41,10 @@ BUSY_BATCH_DELAY_S = 0.1
 HOLDING_WAIT_MS = 1_000
 """The longest time that a member may hold a heartbeat (long poll) whose response renews leases."""
 WAIT_SHARE = 1 / 8
-"""The longest long poll of a heartbeat, as a fraction of the lease. A lease is two polls old when its renewal
-arrives, and tasks get SIGTERM in its last quarter, which leaves half of the lease for a leader election.
+"""The longest time that a member may hold a heartbeat open (long poll), as a fraction of the task lease.
+
+Up to two polls pass between renewals, which is a quarter of the lease, and tasks get SIGTERM in its last
+quarter. That leaves half of the lease for a leader election.
 """
 URGENT_SHARE = 1 / 3
 URGENT_CHECK_S = 0.25

@@ -69,7 +69,7 @@ class Writer:
 
     def write(self, stream: int, data: bytes, time_ms: int) -> None:
         """Append a piece, or drop it if the disk write fails."""
-        # The second test resumes writing if the wall clock was set back during the pause after an error.
+        # After a write error, writing pauses until `_retry_ms`. Also resume if the wall clock was set back.
         if time_ms >= self._retry_ms or time_ms < self._retry_ms - RETRY_MS:
             try:
                 self._write(stream, data, time_ms)

@@ -201,8 +201,9 @@ class NodeRouter:
     # Serving `raftos exec` requests.
 
     async def _execute(self, request: verbs.Execute, who: Identity, _deadline: float) -> verbs.Session:
-        # A relayed request carries the relaying node's admin rights, so the first node records in `by_admin`
-        # whether the client is an admin. The flag is trusted only from an admin.
+        # A request relayed between nodes is authenticated as an admin, whichever client sent it. So the
+        # node that the client contacted sets `by_admin` if the client is an admin, and the flag is trusted
+        # only if the sender is an admin.
         by_admin = who.may_learn_secret and (request.by_admin or not request.relayed)
         request = msgspec.structs.replace(request, by_admin=by_admin)
         if request.node != self._name:

@@ -116,9 +116,9 @@ class SupervisorClient:
         self._orders: dict[str, Order] = {}
         """The requests to start a command that no supervisor has acknowledged yet, by run id."""
         self._unsent: set[str] = set()
-        """The runs in `_orders` that were never sent to a supervisor."""
+        """The ids of the commands whose start request has not been sent to any supervisor yet."""
         self._in_use: set[str] = set()
-        """The ids of the commands that the current supervisor was sent or has reported, until `forget`."""
+        """The ids of the commands that the current supervisor knows of and has not been told to delete."""
         self._to_forget: set[str] = set()
         """The ids of ended commands to drop from the supervisor's record once it is connected again."""
         self._exec_count = 0
@@ -127,7 +127,7 @@ class SupervisorClient:
         self._connected = asyncio.Event()
         self._needed = asyncio.Event()
         self.caught_up = asyncio.Event()
-        """Set once all runs left by a previous daemon have been reported."""
+        """Set once the supervisor has reported all commands left over from before the daemon restarted."""
 
     @property
     def level(self) -> int:
@@ -193,7 +193,7 @@ class SupervisorClient:
         self._replace_if_outdated()
 
     def set_exec_count(self, count: int) -> None:
-        """Record how many `exec` commands use the supervisor through connections of their own."""
+        """Record how many `raftos exec` commands are running, each on its own supervisor connection."""
         self._exec_count = count
         self._replace_if_outdated()
 
@@ -297,7 +297,7 @@ class SupervisorClient:
                 await writer.wait_closed()
 
     def _on_caught_up(self, writer: asyncio.StreamWriter) -> None:
-        """Send the pending messages and orders, now that the supervisor has reported all its runs."""
+        """Send queued messages and start requests, now that the supervisor has reported all its commands."""
         self._writer = writer
         while self._to_forget:
             run = self._to_forget.pop()

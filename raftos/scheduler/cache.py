@@ -106,7 +106,9 @@ class Queue(msgspec.Struct):
     line: DemandKey
     since_ms: int
     waits: bool
-    """Whether placement is paused, because the submission waits for others or is being cancelled."""
+    """Whether placing this submission's tasks is paused, as it depends on other submissions or is being
+    cancelled.
+    """
     waiting: dict[int, None] = {}
     under_way: int = 0
     explained: str = ""
@@ -124,13 +126,16 @@ class Queue(msgspec.Struct):
 
 
 class DemandQueue(msgspec.Struct):
-    """Submissions with equal scheduling requirements. `order` is a heap of their ids, with lazy removal."""
+    """Submissions whose tasks have equal requirements, such as CPU and memory.
+
+    `order` is a heap of submission ids, oldest first. A removed id stays in the heap and is skipped.
+    """
 
     key: DemandKey
     members: set[int] = set()
     order: list[int] = []
     known: set[int] = set()
-    """The ids in `order`, as a set."""
+    """The submission ids in the heap `order`, as a set for fast membership tests."""
 
     def add(self, number: int) -> None:
         self.members.add(number)
@@ -147,7 +152,7 @@ class DemandQueue(msgspec.Struct):
             self.known.discard(heapq.heappop(self.order))
 
     def oldest_first(self) -> Iterator[int]:
-        """Walk the heap in order without copying it, so that the cost depends on how many are taken."""
+        """Yield submission ids, oldest first, reading the heap lazily instead of copying or sorting it."""
         order = self.order
         frontier = [(order[0], 0)] if order else []
         while frontier:
@@ -173,7 +178,9 @@ class SchedulerCache:
         self.avoid: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.resting: list[tuple[int, int]] = []
-        """A heap of (earliest start time, task) for delayed tasks. Entries not in `asleep` are stale."""
+        """A heap of (earliest start time, task id) for delayed tasks. An entry is ignored if its task is no
+        longer delayed, that is, not in the set `asleep`.
+        """
         self.asleep: set[int] = set()
         """Pending tasks that are delayed, for example by a retry backoff, and may not be placed yet."""
         self.ranking: list[Ranked] = []
@@ -194,9 +201,13 @@ class SchedulerCache:
         self.has_blocked = False
         """Whether any submission was blocked in this term because its secrets could not be delivered."""
         self.has_ended = False
-        """Whether a submission has ended or begun to be cancelled since the scheduler last reset this."""
+        """Whether a submission has ended or begun to be cancelled since the scheduler last cleared this
+        flag.
+        """
         self.cancelled: set[int] = set()
-        """Submissions with cancelled tasks. The scheduler stops placing those that are wholly cancelled."""
+        """The ids of submissions with cancelled tasks. The scheduler stops placing a submission that is
+        cancelled as a whole.
+        """
 
     # Loading from the tables
 
@@ -230,7 +241,8 @@ class SchedulerCache:
         node.capacity, node.free = agent.capacity, agent.capacity.copy()
         node.level = agent.supported_level
         node.too_large.clear()
-        for task in node.tasks:  # Recompute usage, as the node's resources may have changed.
+        # Recompute the node's free resources from its tasks, because its capacity may have changed.
+        for task in node.tasks:
             demand = self.queues[task >> NUMBER_BITS].demand
             self._use(node, demand, 1)
             if any(agent.capacity.get(name, 0) < amount for name, amount in demand.needs.items()):
@@ -304,7 +316,8 @@ class SchedulerCache:
             started.append((task, self.places[task].attempt))
             self._observe_wait(task, now_ms)
             together = self.queues[task >> NUMBER_BITS].demand.together or 1
-            # Of tasks that run together, the others need the first one's ports, so notify their nodes.
+            # When tasks run as a group, every task needs the ports of the group's first task. Once that
+            # task starts, notify the nodes of the remaining tasks.
             if rank_of(task, together) == 0:
                 for place in filter(None, map(self.places.get, range(task + 1, task + together))):
                     self._updates.setdefault(place.node, [])
@@ -386,7 +399,7 @@ class SchedulerCache:
         return queue
 
     def _sync_demand_queue(self, queue: Queue) -> None:
-        """List a submission in the scheduling queue for its requirements only while it has tasks to place."""
+        """Add a submission to the scheduling queue if it has tasks ready to place; otherwise remove it."""
         demand_queue = self.demand_queues.get(queue.line)
         if queue.placeable() > 0:
             if demand_queue is None:

@@ -91,7 +91,9 @@ class LastHeartbeat(msgspec.Struct):
     held: set[Key]
     sync: Sync
     waits: bool = False
-    """Whether the agent is long-polling. If not, it gets its updates with its next heartbeat."""
+    """Whether the agent is long-polling, so that new assignments can be pushed to it. Otherwise it gets them
+    in the response to its next heartbeat.
+    """
 
 
 class HeartbeatTracker:
@@ -135,7 +137,7 @@ class HeartbeatTracker:
         for sync in heartbeats:
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
-            # Track agents by id, because a different agent may have had the same name.
+            # Heartbeats are tracked by agent id, not node name, because a new agent can reuse a node name.
             held = {Key(task_of(each.task), each.attempt) for each in sync.held}
             last = self._last_heartbeats.get(sync.agent)
             if last is not None and _health(sync) != _health(last.sync):
@@ -310,7 +312,10 @@ class HeartbeatTracker:
         return {Key(task, self.cache.places[task].attempt) for task in node.tasks} - self._given_up
 
     def _updates_for(self, node: Node, held: set[Key], ended: set[Key]) -> Told:
-        """The assignments and stop orders for an agent that reports these `held` and `ended` attempts."""
+        """Build the heartbeat response that tells an agent which task attempts to run and which to stop.
+
+        `held` and `ended` are the attempts that the agent reported as still on its node and as finished.
+        """
         places, own = self.cache.places, self._own(node)
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
@@ -357,7 +362,7 @@ class HeartbeatTracker:
             )
 
     def _head(self, task: int, together: int) -> str | None:
-        """The node of the first of the tasks that run together with `task`; None if alone or unplaced."""
+        """The node of the first task in `task`'s co-scheduled group; None if ungrouped or unassigned."""
         if together == 1:
             return None
         place = self.cache.places.get(task - rank_of(task, together))
@@ -384,7 +389,7 @@ class HeartbeatTracker:
         return commands + self._lose_commands()
 
     def _give_up_withheld(self, listened_s: float) -> None:
-        """Give up attempts that can no longer be sent to their agent, once any lease on them has expired."""
+        """Mark as lost the attempts that cannot be sent to their agent, once any lease has expired."""
         self._withheld = {
             key: self._withheld.get(key, listened_s)
             for node in self.cache.nodes.values()

@@ -94,7 +94,9 @@ class SchedulerTerm:
         """The placement rounds whose `tasks.Assign` command is in flight."""
         self._explained_s = self._ticked_s = 0.0
         self._planned = -1
-        """The cache's `changes` counter at the last completed planning round, to detect new work."""
+        """The cache's change counter at the last completed planning round. A different value means that there
+        is new work to plan.
+        """
 
     async def run(self) -> None:
         """Fence off earlier leaders, load the cache, then run planning rounds until cancelled."""
@@ -233,7 +235,8 @@ class SchedulerTerm:
 
     def _on_placed(self, task: asyncio.Task[bool]) -> None:
         del self._placing[task]
-        if not task.cancelled() and self._cache.demand_queues:  # Back off briefly after a failure.
+        # Plan again, after a delay if placement failed.
+        if not task.cancelled() and self._cache.demand_queues:
             asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)
 
     def _forget_commands(self) -> list[Command]:
@@ -296,7 +299,8 @@ class SchedulerTerm:
         return Machines(tracker.loads(), failing, alarms, forecasts)
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
-        if self._agents is None:  # The cache is not built yet, and zeros would mislead an autoscaler.
+        # The scheduler cache is still loading, and reporting zero demand would mislead an autoscaler.
+        if self._agents is None:
             yield from metrics.load_metrics(own_load)
             return
         yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
@@ -416,7 +420,9 @@ class Scheduler:
         return await self._current.answer(syncs, via)
 
     def _metrics(self) -> Iterator[Metric]:
-        """Each member exports its own load, because one that runs no tasks sends no heartbeats."""
+        """Yield metrics, including this member's own load: a member that runs no tasks sends no
+        heartbeats.
+        """
         load = self._member.load()
         own = {
             self._member.config.name: Load(

@@ -41,7 +41,9 @@ AHEAD_MS = 300
 MAX_AHEAD = 64
 """The limit on tasks queued in advance, as a multiple of the node's capacity."""
 MAX_TASKS_PER_NODE = 4_000
-"""Maximum tasks per node, however small, because every heartbeat lists them all (`MAX_HELD`)."""
+"""Maximum tasks assigned to one node, however few resources they need, because each of the node's heartbeats
+lists them all (`MAX_HELD`).
+"""
 WAITS = ""
 """Returned instead of a node name when the task fits only on the node of its last failed attempt."""
 EXPLAIN_AFTER_MS = 1_000
@@ -77,7 +79,7 @@ def plan(
 
 
 def _times_ahead(queue: Queue) -> int:
-    """How many times its capacity a full node is assigned in advance; more for shorter tasks.
+    """How many times its capacity in tasks may wait on a busy node; higher for shorter tasks.
 
     Above 1, the node may start the queued tasks without asking the leader.
     """
@@ -110,7 +112,7 @@ def room_of(node: Node, demand: Demand) -> int:
 
 
 class _Round:
-    """One planning round: its tentative assignments, as an overlay on the unmodified cache."""
+    """One planning round of the scheduler: tentative task assignments, kept apart from the cache."""
 
     def __init__(self, cache: SchedulerCache, now_ms: int, under_way: Iterable[Assignment]) -> None:
         self._cache = cache
@@ -129,7 +131,9 @@ class _Round:
         numbers = chain.from_iterable(demand_queue.members for demand_queue in cache.demand_queues.values())
         waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MAX_PLACED))
         self._even_share = (waiting + len(cache.places)) // takers
-        """The number of tasks per node if all were spread evenly."""
+        """The number of tasks per node if all pending and assigned tasks were spread evenly over usable
+        nodes.
+        """
         self._in_flight: defaultdict[int, set[int]] = defaultdict(set)
         """For each submission, the tasks that are pending in the cache but have an assignment in flight."""
         for given in under_way:
@@ -143,7 +147,7 @@ class _Round:
     # Choosing the next submission
 
     def advance_queue(self, key: DemandKey) -> None:
-        """Make the next submission with these requirements a candidate for placement.
+        """Make the next-oldest submission with the resource requirements `key` a candidate for placement.
 
         Not called if the previous such submission did not fit, since the next would not fit either.
         """
@@ -206,7 +210,11 @@ class _Round:
         return placed, is_short
 
     def _place_shares(self, queue: Queue, count: int, aside: list[Ranked]) -> tuple[int, bool]:
-        """Place up to `count` tasks, giving each node its even share in one step to save messages."""
+        """Assign up to `count` tasks to nodes; return how many were assigned, and whether capacity ran out.
+
+        Each chosen node is filled up to the cluster's average number of tasks per node, as far as they fit.
+        Assigning a batch to one node needs fewer messages to agents than spreading tasks one by one.
+        """
         demand, avoid, placed = queue.demand, self._cache.avoid, 0
         tasks = list(islice(self._waiting(queue), count))
         while placed < count:
@@ -234,7 +242,10 @@ class _Round:
         return MAX_TASKS_PER_NODE - len(self._cache.nodes[name].tasks) - self._given[name]
 
     def place_ahead(self, queue: Queue, placed: int, count: int) -> int:
-        """Queue up to `count` tasks on full nodes, skipping the first `placed`; return how many."""
+        """Assign up to `count` tasks to wait on busy nodes until capacity frees up; return how many.
+
+        The first `placed` pending tasks of the submission are skipped, as they already have a node.
+        """
         demand, given, times = queue.demand, 0, _times_ahead(queue)
         candidates = self._with_room_ahead(demand, times)
         for task in islice(self._waiting(queue), placed, placed + count):
@@ -339,7 +350,7 @@ class _Round:
             if resource in free:
                 free[resource] -= amount * times
         self._given[name] += times
-        # Bump the node's version, so that its previous heap entry is skipped.
+        # Increment the node's version number, so that its outdated entry in the heap of nodes is skipped.
         rank = self._ranks[name] = self._ranks.get(name, node.rank) + 1
         heapq.heappush(self._ranking, Ranked(node.used(free), node.load, name, rank))
 

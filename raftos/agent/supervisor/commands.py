@@ -283,7 +283,7 @@ def is_own_folder(path: str) -> bool:
 
 
 def starting(order: Order, account: User, mark: str, kind: str) -> dict[str, Any]:
-    """The line saved before a command starts, with which a later agent or supervisor can find it."""
+    """Build the record saved before a command starts, by which a restarted supervisor finds its processes."""
     return {
         "run": order.run, "note": order.note,
         "boot": procfs.boot_id(), "uid": account.uid, "mark": mark, "kind": kind,

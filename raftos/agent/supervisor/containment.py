@@ -66,10 +66,16 @@ class Group(Protocol):
         """Move the supervisor into the command's cgroup, so that children start in it. Raises OSError."""
 
     def limit(self, limits: Limits) -> frozenset[str]:
-        """Set the cgroup's limits, after `entered` ends; return the controllers in effect. Raises OSError."""
+        """Set the cgroup's resource limits; return the cgroup controllers in effect.
+
+        Call this after leaving the `entered()` context. Raises OSError.
+        """
 
     def container_parent(self) -> str:
-        """Prepare for a container, before `entered`; return podman's `--cgroup-parent`. Raises OSError."""
+        """Prepare the cgroup for a container; return the value of podman's `--cgroup-parent`.
+
+        Call this before `entered()`. Raises OSError.
+        """
 
     def pids(self) -> list[int]: ...
 
@@ -399,7 +405,10 @@ class Tree:
         return branch
 
     def orphans_of(self, mark: str) -> list[int]:
-        """The orphans whose `MARK` variable is `mark`, plus those with none if only one command runs."""
+        """The pids of orphaned processes whose marker environment variable equals `mark`.
+
+        If only one command is running, orphans without the variable are included too.
+        """
         firsts = {branch.first for branch in self._branches.values()} | self.spared
         orphans = [pid for pid in procfs.children(os.getpid()) if pid not in firsts]
         self._marks = {pid: self._marks.get(pid) or self._mark_of(pid) for pid in orphans}

@@ -53,7 +53,9 @@ LAST_GRACE_S = 2.0
 CONNECT_TIMEOUT_S = 10.0
 """How long a new supervisor waits for its agent to connect before exiting."""
 RENEWER_DELAY_S = 1.0
-"""How long a command must run before the supervisor starts a lease renewer."""
+"""How long a command must run before the supervisor starts the helper process that renews task leases while
+the daemon is down.
+"""
 RUNNING_DELAY_S = 0.02
 """How long a `running` event is delayed, so that a short task's `ended` event is sent in the same write."""
 LATE_S = 0.15
@@ -68,7 +70,9 @@ class Peer:
         self.streams: list[int] = []
         self.unsent = bytearray()
         self.flush_s = 0.0
-        """When `unsent` must be flushed; 0 means immediately."""
+        """The deadline for writing buffered outgoing messages to the socket, in seconds of CLOCK_BOOTTIME; 0
+        means write immediately.
+        """
         self._received = b""
 
     def receive(self) -> list[dict[str, Any]] | None:
@@ -126,10 +130,12 @@ class Supervisor:
         self._daemon: Peer | None = None
         self._renewer: Peer | None = None
         self._renewer_launch: dict[str, Any] | None = None
-        """The daemon's `lead` message, which configures the lease renewer: its argv and stdin."""
+        """The daemon's message with the argv and stdin for starting the lease renewer process."""
         self._renewer_process: subprocess.Popen[bytes] | None = None
         self._waiting: deque[tuple[Peer, dict[str, Any]]] = deque()
-        """Queued messages. One is handled per iteration, so that slow starts do not delay lease checks."""
+        """Received client messages not handled yet. One is handled per loop iteration, so that slow command
+        starts do not delay lease checks.
+        """
         self._next_s = 0.0
         self._ending = False
         self._expects_until_s = boot_s() + CONNECT_TIMEOUT_S
@@ -253,7 +259,7 @@ class Supervisor:
             self._renewer.send({"is": "away", "away": self._daemon is None})
 
     def _ensure_renewer(self, now_s: float) -> None:
-        """Start a lease renewer once a leased command has run for a second, or if the daemon is down."""
+        """Start the lease renewer process once a leased command has run for 1 s, or the daemon is down."""
         if self._renewer_launch is None or self._renewer_process is not None or self._ending:
             return
         began_s = min((run.began_s for run in self._commands.runs.values() if run.until_s), default=now_s)
@@ -270,7 +276,7 @@ class Supervisor:
                 stdin.write(self._renewer_launch["say"].encode())
 
     def _start(self, peer: Peer, order: Order) -> None:
-        """Start a command. A repeated order only resends the run's state."""
+        """Start a command. If it was already requested, only resend its state to the client."""
         streams = [] if order.output else peer.take_streams()
         if order.run in self._record.known:
             self._notify(order.run)
@@ -288,7 +294,9 @@ class Supervisor:
             self._record.remember({"run": run, "forgotten": True})
 
     def _notify(self, run: str) -> None:
-        """Send a run's state to all clients, or only to its owner if it is bound to a connection."""
+        """Send a command's state to all clients; for an `exec` command, only to the client that started
+        it.
+        """
         owner = self._owners.get(run)
         for peer in self._peers if owner is None else self._peers & {owner}:
             may_wait = peer is self._daemon and run in self._commands.runs

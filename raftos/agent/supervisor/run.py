@@ -120,7 +120,7 @@ class Usage:
     def end(self, waited: resource.struct_rusage, counted_cpu_s: float | None, ran_s: float) -> None:
         """Finalize the usage. `waited`, from wait4(2), is the fallback when there is no cgroup or sample."""
         self.cpu_s = waited.ru_utime + waited.ru_stime if counted_cpu_s is None else counted_cpu_s
-        # The child inherits the supervisor's peak RSS, so only a higher figure is its own.
+        # A child inherits the supervisor's peak RSS, so `ru_maxrss` reflects the command only if higher.
         if self._measured_s is None and waited.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss:
             self.peak_bytes = waited.ru_maxrss * 1024
             self.byte_seconds = self.peak_bytes * ran_s
@@ -142,8 +142,8 @@ class Run:
         self._reason: Reason | None = None
         self.until_s: float | None = None
         self.was_killed = False
-        """Whether SIGKILL was sent. If so, the watchdog ignores this command's lease, even if it exits
-        slowly.
+        """Whether the command was sent SIGKILL. If so, the watchdog process does not treat a slow exit as the
+        supervisor missing the lease deadline.
         """
         self._warn_s = self._kill_s = NEVER_S
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s

@@ -46,10 +46,10 @@ class CannotRun(Exception):
 
 
 class DescriptorReserve:
-    """Low descriptor numbers kept for `launch`.
+    """Placeholder file descriptors that keep low descriptor numbers available for spawning a command.
 
-    `launch` lowers the limit to `FILES` for the child to inherit, and can then only open numbers below it.
-    Without a reserve, a few hundred running commands would occupy all of those.
+    `launch` lowers the open-file limit to `FILES` for the child to inherit, and can then only open numbers
+    below it. Without a reserve, a few hundred running commands would occupy all of those.
     """
 
     def __init__(self, placeholder: int) -> None:
