@@ -116,7 +116,7 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
         batch = EventBatch(*row)
         entries.append(batch if entries else _following(batch, after_revision))
         size_bytes += len(batch.body)
-    # # Read the revision up to which events were deleted after reading the page, so that a deletion during
+    # Read the revision up to which events were deleted after reading the page, so that a deletion during
     # the read is noticed.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     return Page(entries, more, dropped)

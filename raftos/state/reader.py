@@ -85,7 +85,7 @@ class Reader:
             yield
         finally:
             with suppress(sqlite3.Error):
-                # # Roll back only on the connection that began the transaction: replacing the state file
+                # Roll back only on the connection that began the transaction: replacing the state file
                 # reopens the connection.
                 if begun is self._db and self._db.in_transaction:
                     self._db.execute("ROLLBACK")
@@ -152,7 +152,7 @@ class Reader:
                 # SQLite opens the WAL and shared-memory files only on the first read.
                 self._db.execute("SELECT 1 FROM machine").fetchone()
             except sqlite3.Error:
-                # # Fail only if the path is still current; if the state file was replaced while it was being
+                # Fail only if the path is still current; if the state file was replaced while it was being
                 # opened, retry with the new file.
                 if self._place.path == self._path:
                     self._path = None

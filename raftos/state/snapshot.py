@@ -52,7 +52,7 @@ class Copied(NamedTuple):
 def copied(path: Path) -> Copied:
     """Read the applied log index and other metadata of a closed state file. Raises sqlite3.Error, OSError."""
     with closing(_connect_closed(path)) as db:
-        # # State files written by older versions may lack the table `clock`.
+        # State files written by older versions may lack the table `clock`.
         has_clock = db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'clock'").fetchone()
         row = db.execute(_STAMP.format(wall_of("time_ms") if has_clock else "time_ms")).fetchone()
     if row is None:
