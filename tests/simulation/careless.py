@@ -70,7 +70,7 @@ _offered, _install, _configure = FollowerRole.handle_snapshot_offer, Journal.ins
 _take_configuration = Core._configure
 
 _REPLACED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
-    "whole_snapshots": (FollowerRole, "offered", _commit_on_offer),
+    "whole_snapshots": (FollowerRole, "handle_snapshot_offer", _commit_on_offer),
     "keeps_tail": (Journal, "install", _install_over_everything),
     "trusts_journal": (startup, "_is_ahead", lambda _journal, _newest: True),
     "snapshots_as_agreed": (Journal, "mark_at", _latest_mark),
