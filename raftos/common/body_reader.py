@@ -91,7 +91,7 @@ class Inflow(asyncio.BufferedProtocol):
                 # cancelled.
                 self._full.exception()
             self._full = None
-            # Pause reading even after a cancellation, because there is no longer a buffer to receive into.
+            # Pause the socket even if this read was cancelled: the caller's buffer is no longer available.
             if not transport.is_closing():
                 transport.pause_reading()
 

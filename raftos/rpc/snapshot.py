@@ -1,4 +1,4 @@
-"""The replicated state as one file, without file contents."""
+"""The RPC that downloads a snapshot of the replicated state. A snapshot holds no chunks of users' files."""
 
 from __future__ import annotations
 

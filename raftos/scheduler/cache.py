@@ -209,7 +209,7 @@ class SchedulerCache:
         cancelled as a whole.
         """
 
-    # Loading from the tables
+    # Filling the cache from the replicated state
 
     def load(
         self,

@@ -65,7 +65,7 @@ def check_number(name: str, value: int, least: int, most: int = MAX_INTEGER) -> 
 
 
 def check_integers(request: msgspec.Struct) -> None:
-    """Require that every integer field fits a SQLite column; for protocols with no narrower limits."""
+    """Raise InvalidInput unless every integer field of a request fits a 64-bit SQLite column."""
     for name in request.__struct_fields__:
         value = getattr(request, name)
         if type(value) is int:

@@ -195,8 +195,8 @@ class LocalReader(Reader):
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
         if query.point:
             return super().query(query, guard)
-        # Get the connection before the work limit is installed: getting it may write, and a write must never
-        # be interrupted.
+        # Get the connection before installing the progress handler that aborts long queries: getting it may
+        # write, and a write must never be interrupted.
         db = self._connect()
         # If the connection is closed, ignore the error here; the query itself reports it.
         with suppress(sqlite3.Error):

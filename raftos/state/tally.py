@@ -124,7 +124,7 @@ class Tallies:
         return dict(self.values), dict(self.most)
 
     def restore(self, copied: tuple[dict[str, int], dict[str, int]]) -> None:
-        # Update in place, because the batch's `Context` refers to both dictionaries.
+        # Update in place, because a running batch holds references to `self.values` and `self.most`.
         values, most = copied
         self.values.clear()
         self.values.update(values)

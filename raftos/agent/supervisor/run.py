@@ -142,9 +142,7 @@ class Run:
         self._reason: Reason | None = None
         self.until_s: float | None = None
         self.was_killed = False
-        """Whether the command was sent SIGKILL. If so, the watchdog process does not treat a slow exit as the
-        supervisor missing the lease deadline.
-        """
+        """Whether the supervisor has sent the command SIGKILL, and so has met the lease's deadline."""
         self._warn_s = self._kill_s = NEVER_S
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0

@@ -366,9 +366,10 @@ class _Links:
         return self.generations.get(peer, self._forgotten) if peer in self._peers else None
 
     def last_of_anyone(self, peer: str) -> int | None:
-        """The sequence number of the last connection with `peer`, whether or not it is configured.
+        """The number of the last connection with `peer`; connections are numbered to discard older ones.
 
-        None rejects the peer: it is not configured, and MAX_GUESTS such members are already connected.
+        Returns None, which fails the handshake, if MAX_GUESTS peers outside the configuration are already
+        connected and `peer` would be another.
         """
         if peer not in self._peers and peer not in self.current:
             guests = sum(linked not in self._peers for linked in self.current)

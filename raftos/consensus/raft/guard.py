@@ -73,7 +73,7 @@ class Admitted:
 
     append: Append
     acknowledge_to: int | None = None
-    """The last index that the response may acknowledge, or None to use PySyncObj's value."""
+    """The highest log index that the follower may acknowledge; None for the end of the appended entries."""
 
 
 def well_formed(append: Append) -> bool:

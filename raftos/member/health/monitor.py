@@ -127,7 +127,8 @@ class ClusterMonitor:
         loads = leader.machines.loads if leader else {}
         forecasts = leader.machines.forecasts if leader else {}
         known = {node.id for node in nodes}
-        # Omit the agents of removed members, recognized by having an API endpoint without being a member.
+        # List the standalone agents. Only a member's built-in agent has an endpoint, so this also omits
+        # those of removed members.
         others = [
             _agent_view(agent, loads.get(agent.id))
             for agent in agents()

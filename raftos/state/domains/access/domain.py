@@ -108,10 +108,9 @@ def _invalidate_credentials(context: Context) -> None:
 
 
 def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> list[str]:
-    """Return the ids of tokens called `name` that would share `{user}` grants with that user.
+    """Return the ids of the tokens called `name` that would share grants with a user called `name`.
 
-    A policy expands `{user}` to the caller's name, so adding or removing a user of the same name would pass
-    access from one to the other.
+    A policy expands `{user}` to the caller's name, so such a token and user could read each other's data.
     """
     if context.level < POLICIES_SINCE:
         return []

@@ -244,13 +244,13 @@ def get(db: sqlite3.Connection, query: Get) -> Agent:
     return agent
 
 
-# Invariants
-
-
 def name_if_alive(db: sqlite3.Connection, agent_id: str) -> str | None:
     """Return the name of the agent with this id, or None unless it is alive."""
     row = db.execute(_ALIVE, (agent_id,)).fetchone()
     return row[0] if row else None
+
+
+# Invariants
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
