@@ -1,4 +1,4 @@
-"""Assigns a restored state to a new cluster."""
+"""Assigns a state database that was restored from a backup to a new cluster."""
 
 from __future__ import annotations
 

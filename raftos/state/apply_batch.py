@@ -125,8 +125,8 @@ class ApplyBatch:
         self._commands = commands
         self._apply = commands.apply
         self._precheck: Callable[[Command, int], Rejected | None] | None = None
-        """Extra validation for an entry of an older release, so that replay rejects the same commands as that
-        release did.
+        """Extra validation for log entries written by an older release, so that replay rejects the same
+        commands as that release did.
         """
         self._grows = commands.grows
         self._decode = commands.decode
@@ -141,9 +141,9 @@ class ApplyBatch:
         self._index = start.applied_index
         self._hash = start.state_hash
         self.event_batches: list[EventBatch] = []
-        """The events to send to watchers once the batch has succeeded."""
+        """The events to send to watchers once this batch of log entries has been applied."""
         self.stamps: list[Stamp] = []
-        """The state hashes to record once the batch has succeeded."""
+        """The `(log index, state hash)` pairs to record once this batch of log entries has been applied."""
         self.faults = 0
 
     def position(self) -> Position:
@@ -289,7 +289,7 @@ class ApplyBatch:
         try:
             answer = self._execute(command)
             _encode(context.events[events_before:])
-        except Exception as error:  # Any bug in domain code; errors local to this member are re-raised.
+        except Exception as error:  # A bug in the command's code; disk and lock errors are re-raised.
             if isinstance(error, CannotApply) or is_local_error(error):
                 raise
             self._db.execute("ROLLBACK TO command")
@@ -309,7 +309,8 @@ class ApplyBatch:
         # Log the traceback as text: a traceback renderer might print local variables, and so user data.
         trace = "".join(format_exception(error))
         _log.error("fault: a command was rolled back", command=tag, log_index=self._index, traceback=trace)
-        # The message is part of the replicated result: it must not hold what differs between members.
+        # A command's error message is replicated, so it must not contain anything that differs between
+        # members.
         return encode_result(
             Failed(
                 f"{tag} met a bug in raftos ({type(error).__name__}); it changed nothing, the log says more"

@@ -54,9 +54,9 @@ class Command(msgspec.Struct, frozen=True, gc=False, tag_field="type", forbid_un
         """Check the fields against their limits. Raises InvalidInput, TooLarge."""
 
     def value_level(self) -> int:
-        """Return the feature level that this command's field values require.
+        """Return the cluster feature level that this command's field values require.
 
-        Override it if a later level allows new values.
+        Override this method if a later feature level allows new values.
         """
         return FIRST_LEVEL
 
@@ -170,7 +170,8 @@ class RequestIds:
     """
 
     def __init__(self) -> None:
-        # Clear a high bit, so that incrementing cannot overflow into the UUID's variant bits.
+        # Clear a high bit of the random counter, so that incrementing it cannot overflow into the UUID's
+        # variant bits.
         self._tail = int.from_bytes(new_request_id(0), "big") & ~(1 << 61)
 
     def mint(self, created_ms: int) -> bytes:

@@ -40,7 +40,9 @@ class Place:
         self.folder = folder
         self.path = path
         self.damage: str | None = None
-        """The first corruption that any connection has found in the current file."""
+        """A description of the first corruption that any connection has found in the current database
+        file.
+        """
 
     def note_damage(self, path: Path | None, reason: object) -> None:
         """Record corruption found in `path`, if it is still the current database.
@@ -52,7 +54,7 @@ class Place:
 
 
 def generation(path: Path) -> int | None:
-    """Return the generation number in a state file's name, or None if it is not a state file."""
+    """Return N for a database named `state-N.sqlite3`, 0 for `state.sqlite3`, and None for other files."""
     match = _STATE.fullmatch(path.name)
     return int(match[1] or 0) if match else None
 

@@ -60,13 +60,13 @@ _decode_results = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 def split_ids(blob: bytes) -> list[bytes]:
-    """Return the request ids in the `ids` blob of one row."""
+    """Return the request ids in the `ids` blob of one row of the deduplication table."""
     end = len(blob) // _ID_AND_CHECKSUM_BYTES * REQUEST_ID_BYTES
     return [blob[at : at + REQUEST_ID_BYTES] for at in range(0, end, REQUEST_ID_BYTES)]
 
 
 def _position(blob: bytes, request_id: bytes) -> int | None:
-    """Return the position of an id in a row's blob, or None. A match that straddles two ids is ignored."""
+    """Return the position of a request id in a blob of ids, or None; ignore matches that straddle two ids."""
     at = blob.find(request_id)
     while at >= 0 and at % REQUEST_ID_BYTES:
         at = blob.find(request_id, at + 1)
@@ -174,7 +174,8 @@ class DedupTable:
             self._evict(time_ms)
 
     def _evict(self, time_ms: int) -> None:
-        # Evict to slightly below the limit, so that the next log entries need not evict again.
+        # Evict stored request results to slightly below the maximum count, so that the next log entries need
+        # not evict again.
         over_limit = self._count > self._max_requests
         target_count = self._max_requests - self._max_requests // 256 if over_limit else self._count
         last = None
@@ -196,20 +197,20 @@ class DedupTable:
             self._db.execute(_DELETE, (last,))
 
     def commit(self) -> None:
-        """Remove the evicted ids from memory, after the transaction has committed."""
+        """Remove evicted request ids from memory, after the SQLite transaction has committed."""
         for request_id in self._evicted:
             del self.known[request_id]
         self._reset_pending()
 
     def rollback(self) -> None:
-        """Undo the additions and evictions in memory, after the transaction was rolled back."""
+        """Undo the in-memory additions and evictions of request ids, after a SQLite rollback."""
         for request_id in (request_id for checksums in self._added for request_id in checksums):
             del self.known[request_id]
         self.horizon_ms, self._count = self._before
         self._reset_pending()
 
     def check(self) -> Iterator[str]:
-        """Yield a message for each violated invariant."""
+        """Yield a message for each mismatch between the request ids in memory and those in SQLite."""
         rows = {
             request_id: index
             for index, ids in self._db.execute("SELECT log_index, ids FROM requests")

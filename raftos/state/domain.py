@@ -53,7 +53,7 @@ class Context:
     ) -> None:
         self._db = db
         self.time_ms = time_ms
-        """Cluster time of the entry, in milliseconds."""
+        """The cluster time (the replicated clock) of the log entry being applied, in milliseconds."""
         self.revision = revision
         """The revision that the current command gets if its result is `Ok`."""
         self.run = db.cursor().execute
@@ -74,14 +74,15 @@ class Context:
 
     @property
     def level(self) -> int:
-        """The enabled feature level."""
+        """The cluster's enabled feature level, which decides which commands members accept."""
         return self.counts[CLUSTER_LEVEL]
 
     def enable(self, level: int) -> None:
         """Raise the feature level and run its migrations. Raises CannotApply for an unknown level."""
         if why := levels.unknown(level):
-            # Stop applying instead of rejecting the command: newer members enable the level at this log
-            # index, so a rejection would make this member's state diverge.
+            # This version does not support the feature level. Stop applying instead of rejecting the command:
+            # newer members enable the level at this log index, so a rejection would make this member's state
+            # diverge.
             raise CannotApply(why)
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
@@ -137,7 +138,7 @@ class Domain:
     """A domain, one feature of the state machine: its tables, commands, queries, events and checks."""
 
     name: str
-    """The prefix of the domain's tags, and the name of its package."""
+    """The domain's package name, which also prefixes its command, query and event tags: `kv` in `kv.put`."""
     schema: str
     """SQL that creates the domain's missing tables (`IF NOT EXISTS`). Never edit it; add a migration
     instead.
@@ -148,7 +149,9 @@ class Domain:
     """
     commands: Mapping[type[Command], Apply]
     queries: Mapping[type[Query], Ask]
-    """The function for each query: one SELECT, so it sees one state. Raises NotFound or InvalidInput."""
+    """Maps each query type to its handler, which runs one SELECT and so reads a consistent state. Handlers
+    raise NotFound or InvalidInput.
+    """
     answers: Answers
     """The response type of each command (its `Ok.value`) and of each query."""
     buffered: Mapping[Apply, BufferedApply] = field(default_factory=dict)

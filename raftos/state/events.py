@@ -70,7 +70,7 @@ class EventBatch(NamedTuple):
     body: bytes
     """A msgpack array of `[revision, event]`."""
     wall_ms: int
-    """The wall-clock time of the entry."""
+    """The leader's wall-clock time for the log entry that emitted these events, in milliseconds."""
     contents: Sequence[bytes | None] = ()
     """The content of each event, if requested: None if the event has none, or it has been replaced."""
 
@@ -116,8 +116,8 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
         batch = EventBatch(*row)
         entries.append(batch if entries else _following(batch, after_revision))
         size_bytes += len(batch.body)
-    # Read the revision up to which events were deleted after reading the page, so that a deletion during
-    # the read is noticed.
+    # Read the newest deleted revision only after reading the events, so that the caller notices if events
+    # expired during the read.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     return Page(entries, more, dropped)
 
@@ -143,7 +143,7 @@ def _following(entry: EventBatch, revision: int) -> EventBatch:
 
 
 def check(db: sqlite3.Connection, revision: int) -> Iterator[str]:
-    """Yield a message for each violated invariant."""
+    """Yield a message for each stored batch of events whose revisions are out of order."""
     (before,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     for last_revision, _, body, _ in db.execute(_AFTER, (0,)):
         revisions = [stamped[0] for stamped in msgspec.msgpack.decode(body)]
@@ -156,7 +156,7 @@ def check(db: sqlite3.Connection, revision: int) -> Iterator[str]:
 
 
 def time_after(db: sqlite3.Connection, revision: int) -> int | None:
-    """The cluster time of the first stored batch that ends after `revision`."""
+    """Return the cluster time of the first stored batch of events that ends after `revision`, or None."""
     query = "SELECT time_ms FROM events WHERE last_revision > ? ORDER BY last_revision LIMIT 1"
     row = db.execute(query, (revision,)).fetchone()
     return row[0] if row else None

@@ -33,7 +33,9 @@ NEWEST_TEXTS = 2_000
 """The number of newest texts that a prefix search scans before it uses the index."""
 MAX_TAIL = 10_000
 MAX_TAIL_CHARACTERS = 4 * 1024 * 1024
-"""The maximum amount of unindexed text that a search scans. Only a burst of writes exceeds it."""
+"""The maximum number of characters of unindexed text that a search scans. Only a burst of writes leaves more
+text unindexed.
+"""
 BATCH_TEXTS = 100
 
 _TOKENS = "columnsize = 0, tokenize = 'unicode61 remove_diacritics 2'"
@@ -167,7 +169,7 @@ class FullText:
 
 
 def _flush(context: Context) -> None:
-    """Flush the in-memory data of all FTS5 indexes, which a savepoint forces."""
+    """Write the in-memory data of all FTS5 indexes to the database; opening a savepoint forces that."""
     context.run("SAVEPOINT written")
     context.run("RELEASE written")
 

@@ -95,7 +95,7 @@ class Machine:
         that a retry of the call does not apply them twice.
         """
         self.pause_reason: str | None = None
-        """If set, `apply` raises CannotApply with this message."""
+        """If set, `Machine.apply` applies no log entries and raises CannotApply with this message."""
         self._lock_wanted = threading.Event()
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
@@ -114,8 +114,8 @@ class Machine:
         `save`.
         """
         self.faults = 0
-        """The number of commands that hit a bug (`Failed`) since this process opened the state; any makes the
-        health status red.
+        """The number of commands that raised an unexpected exception since this process opened the database.
+        Any such command turns the member's health status red.
         """
         self._db = storage.open_state(path, cluster_id, self._schema, self._upgrades)
         self._place = Place(path, current_file(path))
@@ -137,7 +137,7 @@ class Machine:
 
     @property
     def folder(self) -> Path:
-        """The directory of the state; a file for `replace` must be put here."""
+        """The directory of the state database; a file passed to `Machine.replace` must be in it."""
         return self._place.folder
 
     @property
@@ -192,7 +192,7 @@ class Machine:
 
     @property
     def level(self) -> int:
-        """The feature level (`raftos/levels.py`) that is enabled; 0 until the first member registers."""
+        """The cluster's enabled feature level (`raftos/levels.py`); 0 until the first member registers."""
         return self.tallies[tally.CLUSTER_LEVEL]
 
     @property
@@ -227,7 +227,7 @@ class Machine:
         return request_id in self._writer.requests
 
     def on_events(self, listener: Callable[[Sequence[EventBatch]], None]) -> None:
-        """Register a listener that receives the events of each batch, right after it was applied."""
+        """Register a listener that receives the events of each batch of log entries once it is applied."""
         self._listeners.append(listener)
 
     def on_replaced(self, listener: Callable[[], None]) -> None:
@@ -288,7 +288,7 @@ class Machine:
             results, event_batches = self._apply_batch(entries, guarded=False)
         except CannotApply:
             raise
-        except Exception:  # noqa: BLE001 - Any bug in domain code; the guarded retry logs it.
+        except Exception:  # noqa: BLE001 - A command hit a bug; the retry with savepoints logs it.
             results, event_batches = self._apply_batch(entries, guarded=True)
         # Notify outside the `try`: a listener's exception must not cause the batch to be applied again.
         for listener in self._listeners if event_batches else ():
@@ -321,11 +321,15 @@ class Machine:
         return None
 
     def reader(self) -> Reader:
-        """Open a reader on its own connection, which sees only saved entries. The caller closes it."""
+        """Open a reader on its own connection, which sees only data committed to SQLite. The caller closes
+        it.
+        """
         return Reader(self._place, self._domains)
 
     def local_reader(self) -> Reader:
-        """Return a reader that also sees unsaved entries. Use it only on the thread that calls `apply`."""
+        """Return a reader that also sees writes not yet committed to SQLite. Use it only on the apply
+        thread.
+        """
         return LocalReader(self._place, self._domains, self._connection)
 
     def _connection(self) -> sqlite3.Connection:
@@ -367,7 +371,7 @@ class Machine:
             try:
                 return snapshot.copy_state(source, path)
             except (sqlite3.Error, OSError) as error:
-                # If the file was replaced meanwhile, the old one is gone: copy the new one.
+                # If the database file was replaced during the copy, the old file is gone: copy the new one.
                 if source != self._place.path:
                     continue
                 if storage.is_damage(error):
@@ -456,15 +460,15 @@ class Machine:
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
             self._load(path)
-        # After a failed switch either the old or the new database may be current, so this object must not be
-        # used again.
+        # After a failed switch of database files either file may be current, so close both: this state
+        # machine must not be used again.
         except BaseException:
             old.close()
             self._db.close()
             raise
         self._place.path = path
         old.close()
-        with suppress(OSError):  # The next start removes any leftover files.
+        with suppress(OSError):  # The next startup removes any leftover database files.
             remove(old_path)
 
     def tables(self) -> list[str]:

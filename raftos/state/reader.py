@@ -50,7 +50,7 @@ class Reader:
         self._ticks = 0
         self._place = place
         self._path: Path | None = place.path
-        """The open state file; None if opening it failed."""
+        """The path of the database file that this reader has open; None if opening it failed."""
         self._db = self._connect()
 
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
@@ -76,7 +76,7 @@ class Reader:
     def together(self) -> Iterator[None]:
         """Run the enclosed queries in one read transaction, which halves the time that each takes."""
         begun = None
-        # If the shared transaction cannot begin, each query reports its own error.
+        # If BEGIN fails, ignore the error here: each query in the `with` block then reports its own error.
         with suppress(sqlite3.Error, NotReady):
             self._reopen_if_replaced()
             if not self._db.in_transaction:
@@ -198,7 +198,7 @@ class LocalReader(Reader):
         # Get the connection before installing the progress handler that aborts long queries: getting it may
         # write, and a write must never be interrupted.
         db = self._connect()
-        # If the connection is closed, ignore the error here; the query itself reports it.
+        # If the SQLite connection is closed, ignore the error here; running the query reports it.
         with suppress(sqlite3.Error):
             db.set_progress_handler(self._tick, STEPS_PER_TICK)
         try:

@@ -35,7 +35,7 @@ class SearchQuery(NamedTuple):
 
 
 class _Term(NamedTuple):
-    """One word or phrase."""
+    """One word or quoted phrase of a search query."""
 
     words: str
     is_prefix: bool

@@ -89,7 +89,7 @@ def copy_state(source: Path, target: Path) -> Copied:
             state.execute("PRAGMA synchronous = OFF")
             state.execute("VACUUM INTO ?", (str(target.resolve()),))
         return copied(target)
-    except BaseException:  # Never leave a partial copy on the disk.
+    except BaseException:  # Never leave a partial copy of the database on disk.
         db_files.remove(target)
         raise
 
@@ -116,7 +116,8 @@ def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_has
         if is_damage(error):
             raise StartupError(f"the state in the snapshot of index {index} is damaged: {error}") from error
         raise StartupError(f"cannot restore a state into {folder}: {error}; free some space") from error
-    # Remove the file on any other error too: from `pieces`, a header mismatch, or a bug.
+    # Remove the partly restored database on any other error too: a failure to read the snapshot, a mismatch
+    # with its header, or a bug.
     except BaseException:
         db_files.remove(path)
         raise

@@ -40,7 +40,7 @@ PACE_STEPS = 50_000
 work.
 """
 SCAN_CACHE_KIB = 256
-"""The page cache of a connection that reads each page about once."""
+"""The size in KiB of SQLite's page cache for an integrity scan, which reads each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
 CHECKPOINT_ROUNDS = 8
@@ -95,7 +95,8 @@ class CannotApply(Exception):
 def is_local_error(error: BaseException) -> bool:
     """Whether an error is local to this member (disk, memory, lock), so that others may not see it."""
     if isinstance(error, sqlite3.Error):
-        # Errors raised by the binding itself (a wrong number of parameters) carry no code.
+        # Errors raised by Python's sqlite3 module itself, such as for a wrong number of parameters, carry no
+        # SQLite error code.
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
         return code & 0xFF not in _DETERMINISTIC
     return isinstance(error, OSError | MemoryError)
@@ -104,7 +105,7 @@ def is_local_error(error: BaseException) -> bool:
 def is_lost_sync(error: BaseException) -> bool:
     """Whether an error is a failed fsync, after which unwritten pages may look clean."""
     if isinstance(error, OSError):
-        # These errnos come from `open`, so no fsync was attempted.
+        # EMFILE, ENFILE and ENOMEM come from opening a file, so no fsync was attempted.
         return error.errno not in {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
     code = getattr(error, "sqlite_errorcode", 0)
     return code in {sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC}
@@ -152,7 +153,8 @@ def connect_reader(path: Path, cache_kib: int = CACHE_KIB) -> sqlite3.Connection
     try:
         db.execute("PRAGMA query_only = ON")
         db.execute(f"PRAGMA cache_size = -{cache_kib}")
-    # The first statement reads the database header and fails if it is damaged; close the connection.
+    # The first SQL statement reads the database header and fails if it is damaged; do not leak the connection
+    # then.
     except BaseException:
         db.close()
         raise
@@ -172,7 +174,8 @@ def as_startup_errors(path: Path) -> Iterator[None]:
         raise StartupError(
             f"cannot open the state in {path}: {error}; check the disk and its permissions"
         ) from error
-    # These errors mean that the file has a row or schema that no raftos version writes.
+    # A ValueError, TypeError or LookupError means that the database has a row or schema that no raftos
+    # version writes.
     except (ValueError, TypeError, LookupError) as error:
         raise _damaged(path, error) from error
 
@@ -198,7 +201,10 @@ def open_state(
 
 
 def stored_format(directory: Path, cluster_id: str) -> int:
-    """The format of a state, without changing it. Raises StartupError if this member must not open it."""
+    """Return the format version of the state database in `directory`, without modifying it.
+
+    Raises StartupError if this member must not open the database.
+    """
     with as_startup_errors(directory):
         if not directory.is_dir() or not (path := db_files.current_file(directory)).exists():
             return levels.BASE_FORMAT
@@ -349,7 +355,8 @@ def checkpoint(
                 break
         try:
             if _move_rest(db, guard):
-                # The next commit restarts and truncates the WAL. Force one, because the member may be idle.
+                # The next SQLite commit restarts and truncates the WAL. Force a commit, because the member
+                # may be idle.
                 guard.execute(f"PRAGMA journal_size_limit = {limit_bytes}")
                 guard.execute("PRAGMA user_version = 0")
         except sqlite3.OperationalError as error:
@@ -380,7 +387,7 @@ def _move_guarded(db: sqlite3.Connection, guard: sqlite3.Connection) -> int:
 
 
 def _move_rest(db: sqlite3.Connection, guard: sqlite3.Connection) -> bool:
-    """Checkpoint while the writer is locked out; returns whether the whole log was moved."""
+    """Checkpoint the WAL while `guard` blocks writers; return whether every frame was checkpointed."""
     with guard:
         guard.execute("BEGIN IMMEDIATE")
         for _ in range(READER_WAITS):
@@ -403,6 +410,6 @@ def close_unmoved(db: sqlite3.Connection) -> None:
 
 
 def _move(db: sqlite3.Connection) -> tuple[int, int]:
-    """Run a passive checkpoint; return the number of frames in the WAL, and how many of them are moved."""
+    """Run a passive checkpoint; return the number of WAL frames, and how many are checkpointed."""
     _, frames, moved = db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
     return int(frames), int(moved)

@@ -52,7 +52,7 @@ only in a state restored from a backup.
 """
 MAX_STATE_BYTES = 8 * 2**30
 ROW_BYTES = 64
-"""The approximate overhead of one row, in addition to the user's data."""
+"""The approximate overhead of one database row, counted toward the storage quota in addition to user data."""
 
 UNLIMITED = 2**62
 
@@ -61,7 +61,7 @@ class Tally(NamedTuple):
     """The declaration of a replicated counter."""
 
     most: int = UNLIMITED
-    """The default limit, which an operator can change."""
+    """The counter's default limit (quota), which an operator can change."""
     since: int = FIRST_LEVEL
     """The feature level that introduced the counter."""
 
@@ -102,7 +102,7 @@ class Tallies:
         """
 
     def save(self) -> None:
-        """Write the counters that changed to the open transaction."""
+        """Write the replicated counters that changed to SQLite, in the open transaction."""
         values, most = self.written
         if self.values != values or self.most != most:
             changed = [
@@ -124,7 +124,8 @@ class Tallies:
         return dict(self.values), dict(self.most)
 
     def restore(self, copied: tuple[dict[str, int], dict[str, int]]) -> None:
-        # Update in place, because a running batch holds references to `self.values` and `self.most`.
+        # Update `self.values` and `self.most` in place, because the code that is applying log entries holds
+        # references to both dictionaries.
         values, most = copied
         self.values.clear()
         self.values.update(values)

@@ -70,15 +70,18 @@ CREATE INDEX IF NOT EXISTS tokens_by_user ON tokens (user, created) WHERE user I
 CREATE INDEX IF NOT EXISTS tokens_by_source ON tokens (source, created) WHERE source IS NOT NULL;
 CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms IS NOT NULL;
 """
-"""`created` is a revision. `used_by` is a space-separated list of names. `source` is the parent of a derived
-token, and is never a derived token itself.
+"""The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the names that used
+the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
+itself.
 """
 
 
 KEPT_MS = 24 * 3600 * 1000
-"""How long a revoked invitation is retained after its expiry, to allow for clock skew."""
+"""How long the record of a revoked invitation to join the cluster is retained after the invitation expires,
+to allow for clock skew.
+"""
 
-# Apply functions of the commands
+# SQL statements and functions that apply the user and token commands
 
 _USER = "SELECT role, password FROM users WHERE name = ?"
 _PUT_USER = "REPLACE INTO users VALUES (?, ?, ?)"
@@ -314,7 +317,7 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
     return Ok(Expired(expired))
 
 
-# Queries
+# SQL statements and functions that read users and tokens
 
 _LISTED = """
 SELECT tokens.id, tokens.name, ifnull(users.role, tokens.role), expires_ms, uses, used_by
@@ -366,7 +369,7 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     return [Expire(expired)] if expired else []
 
 
-# Invariants
+# Consistency checks: user and token counts, tokens of deleted users, and tokens that outlive their parent
 
 _COUNT_TOKENS = "SELECT (SELECT COUNT(*) FROM tokens), value FROM tallies WHERE name = ?"
 _COUNT_USERS = "SELECT (SELECT COUNT(*) FROM users), value FROM tallies WHERE name = ?"

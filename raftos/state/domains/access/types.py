@@ -55,7 +55,9 @@ MAX_NAME_BYTES = 64
 MAX_ID_BYTES = 16
 MAX_PASSWORD_BYTES = 256
 INVITATION = re.compile("join([a-z2-7]{8})")
-"""Matches the id of an invitation; the group is its expiry in Unix seconds, in base32."""
+"""Matches the id of an invitation to join the cluster; the capture group is its expiry in Unix seconds, in
+base32.
+"""
 CLUSTER_PRINCIPAL = "cluster"
 """The principal of a client that uses the cluster secret. Other principals are `user:NAME` and `token:ID`."""
 _HASH = re.compile("[0-9a-f]{64}")
@@ -89,7 +91,7 @@ OriginField = Annotated[
     described("The caller. The member sets it and ignores any given value."),
     since(PRINCIPALS_SINCE),
 ]
-"""The type of a command's field `origin`."""
+"""The type of a command's field `origin`, which identifies the caller that submitted the command."""
 
 
 def _check_user(request: PutUser | RemoveUser) -> None:
@@ -100,7 +102,7 @@ def _check_user(request: PutUser | RemoveUser) -> None:
         )
 
 
-# Commands
+# Commands that create, change and delete users and tokens
 
 
 class PutUser(Command, frozen=True, tag="access.put_user"):
@@ -256,7 +258,7 @@ class Expire(Command, frozen=True, tag="access.expire"):
         check_count("tokens", len(self.ids), 1, MAX_EXPIRING)
 
 
-# Queries
+# Queries that list users and tokens
 
 
 class ListTokens(Query, frozen=True, tag="access.tokens"):
@@ -267,7 +269,7 @@ class ListUsers(Query, frozen=True, tag="access.users"):
     """All users by name."""
 
 
-# Responses
+# Response types of the user and token commands and queries
 
 
 class Token(msgspec.Struct, frozen=True):

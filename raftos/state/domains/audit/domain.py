@@ -37,8 +37,8 @@ CREATE TABLE IF NOT EXISTS audit (
     hash BLOB NOT NULL
 ) STRICT;
 """
-"""The audit log's schema. The newest entry is never deleted, because the next entry's hash includes its
-hash.
+"""The audit log's schema. The newest audit entry is never deleted, because the hash chain continues from
+it.
 """
 
 _LAST = "SELECT number, hash FROM audit ORDER BY number DESC LIMIT 1"
@@ -86,7 +86,7 @@ def list_entries(db: sqlite3.Connection, query: List) -> Entries:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the command that trims entries beyond the maximum age or count, if there are any."""
+    """Return the command that deletes audit entries beyond the maximum age or count, if there are any."""
     first, last = db.execute(_SPAN).fetchone()
     if first is None or first == last:
         return []

@@ -1,4 +1,4 @@
-"""The apply functions of the chat commands. Each validates everything before it writes."""
+"""Applies the chat commands to SQLite. Each function validates its command fully before it writes."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ from raftos.state.limits import MAX_INTEGER
 from raftos.state.tally import enabled_level
 
 Visible = Callable[[str], bool]
-"""Whether the caller may read a room."""
+"""A predicate that says whether the client may read the chat room with a given name."""
 
 
 def _at(column: str) -> str:
@@ -150,7 +150,8 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         if not number:
             return FoundPage([], more=False)
     found = FULL_TEXT.find(db, query.text, number, query.limit + 1)
-    # A message that was redacted since the search is omitted; an edited one is shown with its new text.
+    # A message that was redacted after the full-text lookup is omitted; an edited message is shown with its
+    # new text.
     rows = db.execute(_FOUND.format(login=_login_column(db)), (str(found[: query.limit]),))
     items = [Found(**_fields(row[1:]), room=row[0]) for row in until(MAX_PAGE_BYTES, rows)]
     return FoundPage(items, more=len(found) > query.limit or rows.fetchone() is not None)

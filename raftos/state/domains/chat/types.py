@@ -59,7 +59,7 @@ MAX_ROOMS = 10_000
 MAX_READERS = MAX_ROWS
 MAX_FOUND = 100
 MAX_PAGE_BYTES = 4 * 1024 * 1024
-"""A page of messages ends early once its texts reach this size."""
+"""A page of chat messages ends early once the message texts add up to this many bytes."""
 MAX_TRIM = 500
 """The maximum number of messages that one `chat.trim` deletes; it also stops at `STEP_BYTES` of text."""
 MAX_TRIMS = 50
@@ -97,7 +97,7 @@ _NUMBERS: dict[str, tuple[int, int]] = {
 
 
 def _check_text(text: str) -> None:
-    # Fast path: for ASCII text these methods behave the same in every Python version.
+    # Fast path: for ASCII text, `isprintable` and `isspace` behave the same in every Python version.
     if text.isascii() and text.isprintable() and not text.isspace() and 0 < len(text) <= MAX_TEXT_BYTES:
         return
     if not text.strip(BLANKS):
@@ -124,7 +124,7 @@ def _check_fields(request: Command | Query) -> None:
             check_name(name, value, MAX_NAME_BYTES)
 
 
-# Commands
+# Commands that change chat rooms, messages and read markers
 
 
 class Create(Command, frozen=True, tag="chat.create"):
@@ -247,7 +247,7 @@ class Index(Command, frozen=True, tag="chat.index"):
     validate = _check_fields
 
 
-# Queries
+# Queries that read chat rooms, messages and read markers
 
 
 class Rooms(Query, frozen=True, tag="chat.rooms"):
@@ -305,7 +305,7 @@ class Search(Query, frozen=True, tag="chat.search"):
             check_name("room", self.room, MAX_NAME_BYTES)
 
 
-# Responses
+# Response types of the chat commands and queries
 
 
 class RoomChanged(msgspec.Struct, frozen=True):
@@ -429,7 +429,7 @@ class Readers(msgspec.Struct, frozen=True):
     last: int
 
 
-# Events
+# Events that watchers receive when a chat room, message or read marker changes
 
 
 class RoomCreated(Event, frozen=True, tag="chat.created"):

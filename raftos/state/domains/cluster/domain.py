@@ -13,10 +13,12 @@ from raftos.state.domains.cluster.types import ANSWERS, MAX_NAMED, Enable, Level
 from raftos.state.tally import CLUSTER_LEVEL
 
 SCHEMA = ""
-"""No tables: the enabled level is a row of `tallies`, and each member's level is a column of `members`."""
+"""The cluster domain has no tables of its own: the enabled feature level is a row of the counter table
+`tallies`, and each member's supported level is a column of the table `members`.
+"""
 
 
-# Apply functions of the commands
+# SQL statements and functions that apply the command `cluster.enable`
 
 _LEVEL = "SELECT value FROM tallies WHERE name = ?"
 _MEMBERS = "SELECT id, name, state, level FROM members ORDER BY name LIMIT ?"
@@ -44,7 +46,7 @@ def apply_enable(db: sqlite3.Connection, command: Enable, context: Context) -> R
 
 
 def _blocking_members(db: sqlite3.Connection, command: Enable) -> list[str]:
-    """Return the members that do not support the level, or have not registered."""
+    """Return the members that do not support the feature level `command.level`, or have not registered."""
     missing = dict.fromkeys(command.members)
     behind = []
     for member_id, name, state, level in db.execute(_MEMBERS, (MAX_ROWS,)):
@@ -54,7 +56,7 @@ def _blocking_members(db: sqlite3.Connection, command: Enable) -> list[str]:
     return [*behind, *missing]
 
 
-# Queries
+# The query that reads the cluster's enabled feature level
 
 
 def show(db: sqlite3.Connection, _query: Show) -> Level:
@@ -62,7 +64,7 @@ def show(db: sqlite3.Connection, _query: Show) -> Level:
     return Level(value)
 
 
-# Invariants
+# Consistency check: this version must support the cluster's enabled feature level
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:

@@ -28,10 +28,12 @@ from raftos.state.limits import check_name, check_number
 MAX_LEVEL = 1_000_000
 MAX_ID_BYTES = 256
 MAX_NAMED = 5
-"""The maximum number of blocking members that a rejection of `cluster.enable` lists."""
+"""The maximum number of members named in the error when members with older versions prevent enabling a
+feature level.
+"""
 
 
-# Commands
+# The command that raises the cluster's feature level
 
 
 class Enable(Command, frozen=True, tag="cluster.enable"):
@@ -63,7 +65,7 @@ class Enable(Command, frozen=True, tag="cluster.enable"):
             check_name("id", member_id, MAX_ID_BYTES)
 
 
-# Queries
+# The query that reads the cluster's feature level
 
 
 class Show(Query, frozen=True, tag="cluster.show"):
@@ -72,7 +74,7 @@ class Show(Query, frozen=True, tag="cluster.show"):
     point: ClassVar[bool] = True
 
 
-# Responses and events
+# The response and the event that report the cluster's feature level
 
 
 class Level(msgspec.Struct, frozen=True):

@@ -189,7 +189,7 @@ class _Writer:
         return Found(self.revision, [pair_of(row, bare=step.keys_only) for row in shown], count, more)
 
 
-# Transactions
+# Functions that evaluate and apply etcd transactions
 
 
 def _holds(db: sqlite3.Connection, compare: Compare) -> bool:
@@ -286,7 +286,7 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
     return Ok(Done(writer.done(), list(outcomes.values())))
 
 
-# Leases
+# Functions that grant, renew, revoke and expire etcd leases
 
 
 def _lease_exists(db: sqlite3.Connection, lease: int) -> bool:

@@ -111,7 +111,8 @@ def changes(db: sqlite3.Connection, query: Changes) -> Page:
         for row in rows
         if row[3] is not None
     ]
-    # A truncated page covers revisions up to its last change; a complete page, up to the current revision.
+    # A page of key changes that was cut short covers revisions up to its last change; a complete page covers
+    # them up to the current revision.
     return Page(found, last or revision)
 
 

@@ -38,7 +38,7 @@ MAX_ENDING = 100
 MAX_TRIMS = 10
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2**20
-"""A page of changes ends after the revision that brings its values to this many bytes."""
+"""A page of key changes ends after the revision at which its values add up to this many bytes."""
 
 EMPTY_KEY = "etcdserver: key is not provided"
 NO_KEY = "etcdserver: key not found"
@@ -63,7 +63,7 @@ Target = Literal["key", "version", "created", "mod", "value"]
 Order = Literal["none", "ascend", "descend"]
 
 
-# Steps of a transaction
+# The operations and comparisons that make up an etcd transaction
 
 
 class Find(msgspec.Struct, frozen=True, tag_field="type", tag="find", omit_defaults=True):
@@ -130,7 +130,7 @@ class Branch(msgspec.Struct, frozen=True, omit_defaults=True):
     failure: tuple[Step, ...] = ()
 
 
-# Commands
+# Commands for etcd transactions, leases and compaction
 
 
 class Txn(Command, frozen=True, tag="etcd.txn"):
@@ -195,7 +195,7 @@ def _check_branch(txn: Txn, place: int, most: int) -> None:
 
 
 def holds(key: bytes, range_end: bytes, found: bytes) -> bool:
-    """Whether a key lies in a range."""
+    """Whether the key `found` lies in the etcd range given by `key` and `range_end`."""
     if not range_end:
         return found == key
     return key <= found and (range_end == b"\0" or found < range_end)
@@ -304,7 +304,7 @@ class Trim(Command, frozen=True, tag="etcd.trim"):
     internal: ClassVar[bool] = True
 
 
-# Queries
+# Queries that read etcd keys, their change history and leases
 
 
 class Range(Query, frozen=True, tag="etcd.range"):
@@ -358,7 +358,7 @@ class ListLeases(Query, frozen=True, tag="etcd.leases"):
     """The ids of all leases, and the current revision."""
 
 
-# Responses
+# Response types of the etcd commands and queries
 
 
 class Pair(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -1,4 +1,4 @@
-"""The apply functions of the kv commands. Each validates everything before it writes."""
+"""Applies the key-value and lock commands. Each function validates its command fully before it writes."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def _check_key_quota(db: sqlite3.Connection, context: Context, keys: Sequence[st
 
 
 def _write(context: Context, put: Put | TxnPut) -> int:
-    """Set the key; returns its new version."""
+    """Store `put.value` under `put.key`, update the usage counters, and return the key's new version."""
     expires_ms = None if put.ttl_ms is None else context.time_ms + put.ttl_ms
     context.run(_WRITE, (put.key, context.revision, expires_ms, put.value))
     if context.noted:
@@ -170,10 +170,10 @@ def apply_put(db: sqlite3.Connection, command: Put, context: Context) -> Result:
 
 
 def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
-    """Apply an unconditional put in the row buffer; return None if it needs the normal path.
+    """Apply an unconditional put through the write buffer `rows`; return None if `apply_put` must run.
 
-    Conditional puts, and puts once the key quota is reached, need the normal path. The first put of each key
-    goes directly to SQLite, to learn the key's version.
+    Conditional puts, and puts once the key quota is reached, need `apply_put`. The first put of each key goes
+    directly to SQLite, to learn the key's version.
     """
     counts = context.counts
     if command.expect_version is not None or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:

@@ -28,11 +28,11 @@ from raftos.state.domains.kv.types import (
 )
 
 _EXPIRES = wall_of("expires_ms")
-# Only constants are interpolated.
+# Only constants are interpolated into this SQL, so injection is impossible.
 _GET = f"SELECT key, version, revision, value, {_EXPIRES} FROM kv WHERE key = ?"  # noqa: S608
 _VALUE = "SELECT value FROM kv WHERE key = ? AND revision = ?"
-# The first row is the state machine's revision; reading it in the same statement keeps it consistent with the
-# keys.
+# The first row of this query's result holds the state machine's revision; reading it in the same statement
+# keeps it consistent with the listed keys.
 _PAGE = f"""
     SELECT '', 0, revision, NULL, NULL FROM machine UNION ALL SELECT * FROM (
         SELECT key, version, revision, {{}}, {_EXPIRES} FROM kv WHERE key {{}} ? AND key < ? AND {{}}

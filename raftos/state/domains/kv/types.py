@@ -133,7 +133,7 @@ def _check_prefix(request: DeletePrefix | List) -> None:
     check_number("limit", request.limit, 1, MAX_ROWS)
 
 
-# Commands
+# Commands that write and delete keys, and acquire and release locks
 
 
 class Put(Command, frozen=True, tag="kv.put"):
@@ -350,7 +350,7 @@ class Expire(Command, frozen=True, tag="kv.expire"):
             check_number("revision", seen.revision, 1)
 
 
-# Queries
+# Queries that read one key or list keys by prefix
 
 
 class Get(Query, frozen=True, tag="kv.get"):
@@ -379,7 +379,7 @@ class List(Query, frozen=True, tag="kv.list"):
         _check_prefix(self)
 
 
-# Responses
+# Response types of the key-value and lock commands and queries
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
@@ -474,7 +474,7 @@ class Page(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
-# Events
+# Events that watchers receive when a key or lock changes
 
 
 class KeyWritten(Event, frozen=True, tag="kv.written"):

@@ -53,7 +53,7 @@ CREATE TABLE IF NOT EXISTS members_removed (
 """
 
 
-# Apply functions of the commands
+# SQL statements and functions that apply the commands that change member records
 
 _HAS_NAME = "SELECT id FROM members WHERE name = ?"
 _WAS_REMOVED = "SELECT 1 FROM members_removed WHERE id = ?"
@@ -152,7 +152,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
     return Ok(RemovedMember(command.id, name, context.wall_of(context.time_ms)))
 
 
-# Queries
+# SQL statements and functions that read current and removed members
 
 _ALL = (
     # Only constants are interpolated, so SQL injection is impossible.
@@ -183,7 +183,7 @@ def list_removed(db: sqlite3.Connection, _query: ListRemoved) -> RemovedMembers:
     return RemovedMembers([RemovedMember(*row) for row in rows])
 
 
-# Invariants
+# Consistency checks: member records are valid, and no removed member is still listed
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:

@@ -76,7 +76,7 @@ def _check_identity(command: Announce | Register) -> None:
     _check_text("peer_address", command.peer_address)
 
 
-# Commands
+# Commands that record a member's joining, liveness and removal
 
 
 class Announce(Command, frozen=True, tag="members.announce"):
@@ -152,7 +152,7 @@ class Forget(Command, frozen=True, tag="members.forget"):
         _check_text("id", self.id, 1)
 
 
-# Queries
+# Queries that read current and removed members
 
 
 class List(Query, frozen=True, tag="members.list"):
@@ -177,7 +177,7 @@ class ListRemoved(Query, frozen=True, tag="members.removed"):
     """The members that were removed, the latest first; at most the last thousand."""
 
 
-# Responses and events
+# Response types and events of the member commands and queries
 
 
 class Member(msgspec.Struct, frozen=True):

@@ -14,10 +14,12 @@ from raftos.state.limits import shown
 from raftos.state.tally import CLUSTER_LEVEL, UNLIMITED
 
 SCHEMA = ""
-"""No tables: each quota is the limit column of a counter in the state machine's `tallies` table."""
+"""The quota domain has no tables of its own: each quota is the limit column of a row in `tallies`, the table
+of replicated counters.
+"""
 
 
-# Apply functions of the commands
+# SQL statements and functions that apply the command `quota.set`
 
 _ALL = "SELECT name, value, most FROM tallies WHERE most < ? AND since <= ? ORDER BY name LIMIT ?"
 _LEVEL = "SELECT value FROM tallies WHERE name = ?"
@@ -37,7 +39,7 @@ def apply_set(db: sqlite3.Connection, command: Set, context: Context) -> Result:
     return Ok(Quota(command.name, context.counts[command.name], command.most))
 
 
-# Queries
+# The query that lists quotas and their usage
 
 
 def list_quotas(db: sqlite3.Connection, _query: List) -> Quotas:
@@ -45,7 +47,7 @@ def list_quotas(db: sqlite3.Connection, _query: List) -> Quotas:
     return Quotas([Quota(*row) for row in _all(db, level)])
 
 
-# Invariants
+# Consistency check: no quota has a negative usage or an invalid limit
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:

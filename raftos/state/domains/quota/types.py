@@ -41,7 +41,7 @@ Most = Annotated[
 ]
 
 
-# Commands
+# The command that changes a quota's limit
 
 
 class Set(Command, frozen=True, tag="quota.set"):
@@ -58,14 +58,14 @@ class Set(Command, frozen=True, tag="quota.set"):
         check_number("most", self.most, MIN_STATE_BYTES if self.name == STATE_BYTES else 0)
 
 
-# Queries
+# The query that lists quotas and their usage
 
 
 class List(Query, frozen=True, tag="quota.list"):
     """List all quotas and their usage, by name."""
 
 
-# Responses and events
+# Response types of the quota command and query, and the event for a changed limit
 
 
 class Quota(msgspec.Struct, frozen=True):
