@@ -53,7 +53,7 @@ CREATE TABLE IF NOT EXISTS agents (
 """
 
 
-# Apply functions of the commands
+# Functions that apply committed commands to the `agents` table
 
 
 class Details(msgspec.Struct, frozen=True, array_like=True):
@@ -172,7 +172,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
         context.counts[AGENTS] += 1
     draining = agent is not None and agent.draining
     optional = takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address))
-    # Encoded as a tuple of the fields of `Details`, because an array-like struct cannot encode UNSET.
+    # Encode a plain tuple in the field order of the `Details` struct, so that unset trailing fields can be
+    # left out: msgspec cannot encode UNSET in an array-like struct.
     more = _encode((command.capacity, command.labels, *optional))
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
     db.execute(_WRITE, row)
@@ -225,11 +226,11 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
     return Ok(AgentName(command.name))
 
 
-# Queries
+# Read-only queries of the `agents` table
 
 
 def everyone(db: sqlite3.Connection) -> list[Agent]:
-    """Return all agents, without paging; a new leader loads them this way."""
+    """Return all agents without paging, for a newly elected leader to load into its scheduler."""
     return [_agent(*row) for row in db.execute(_ALL)]
 
 
@@ -250,7 +251,7 @@ def name_if_alive(db: sqlite3.Connection, agent_id: str) -> str | None:
     return row[0] if row else None
 
 
-# Invariants
+# Consistency check: the stored agent counter must equal the number of rows in the `agents` table
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:

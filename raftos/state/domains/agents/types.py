@@ -43,7 +43,7 @@ PRIVATE_UIDS = "private_uids"
 CONTAINERS = "containers"
 TMUX = "tmux"
 ENFORCES = "enforces"
-"""The node label that lists the resource limits which its kernel enforces, out of `ALL_LIMITS`."""
+"""The node label that lists the resource limits (cpu, memory, pids) that the node's kernel enforces."""
 ALL_LIMITS = "cpu,memory,pids"
 ISOLATED = "isolated"
 """The node label that is `yes` if the node's tasks run as a different user than its daemon. Without that
@@ -71,7 +71,7 @@ def _check_name(request: Mark | Drain | Undrain | Forget | Get) -> None:
     check_name("name", request.name, MAX_TEXT_BYTES)
 
 
-# Commands
+# Commands that change the agent registry through the Raft log
 
 
 class Lead(Command, frozen=True, tag="agents.lead"):
@@ -192,7 +192,7 @@ class Forget(Command, frozen=True, tag="agents.forget"):
     validate = _check_name
 
 
-# Queries
+# Read-only queries of the agent registry
 
 
 class List(Query, frozen=True, tag="agents.list"):
@@ -215,7 +215,7 @@ class Get(Query, frozen=True, tag="agents.get"):
     validate = _check_name
 
 
-# Responses and events
+# Responses to requests about agents, and events that report changes to the agent registry
 
 
 class Leading(msgspec.Struct, frozen=True):
@@ -286,4 +286,4 @@ ANSWERS: Answers = {
     List: Agents,
     Get: Agent,
 }
-"""The response type of each command and query."""
+"""Maps each command and query of the agent registry to its response type."""

@@ -88,7 +88,7 @@ def decode_headers(headers: bytes) -> dict[str, str]:
     return _decode(headers) if headers else {}
 
 
-# Writing versions
+# Writing a new version of a file, from an upload or by copying
 
 _UPLOAD = """
 SELECT content, segments, bytes FROM file_uploads JOIN file_contents ON id = content WHERE upload = ?
@@ -112,7 +112,7 @@ class Content(NamedTuple):
 def check_target(
     db: sqlite3.Connection, spot: Spot, expect_version: int | None, size_bytes: int
 ) -> Rejected | None:
-    """Return a rejection if an entry obstructs the path, the version is unexpected, or a quota is full."""
+    """Reject a write to `spot` if its path is blocked, its version is unexpected, or a quota is exceeded."""
     if rejected := check_ancestors(spot):
         return rejected
     if spot.folder is not None:
@@ -126,9 +126,7 @@ def check_target(
 
 
 def write(db: sqlite3.Connection, spot: Spot, content: Content, author: str, context: Context) -> Written:
-    """Write the next version of the file at `spot`. The caller has already added a reference to the
-    content.
-    """
+    """Write `content`, whose reference count the caller has raised, as the next file version at `spot`."""
     ids = Ids(context)
     chain = make_folders(db, spot, ids, context)
     version, more_bytes = add_to(db, chain, spot, content, author, ids, context)
@@ -145,9 +143,9 @@ def add_to(
     ids: Ids,
     context: Context,
 ) -> tuple[int, int]:
-    """Add a version to a file in an existing folder, without updating the folders' totals.
+    """Add a version to a file whose folder exists, without updating its ancestors' file and byte counts.
 
-    Returns the new version and the change in the file's size in bytes.
+    Returns the new version number and the change in the file's size in bytes.
     """
     if spot.file is None:
         (file, version), before = _create_file(db, chain, spot, ids, context), 0
@@ -265,7 +263,7 @@ def _no_version(path: str, version: int | None) -> Rejected:
     )
 
 
-# Folders
+# Commands that create folders and change their settings
 
 
 def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Result:
@@ -328,7 +326,7 @@ _RENAME = "UPDATE file_folders SET parent = ?, name = ? WHERE id = ?"
 
 
 def _attach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: Context) -> None:
-    """Link a folder, with its whole subtree, at an unused path."""
+    """Insert `folder`, with its whole subtree, into the directory tree at the unused path `spot`."""
     chain = make_folders(db, spot, Ids(context), context)
     link(db, chain[-1].number, f"{spot.name}/", folder.number, context)
     db.execute(_RENAME, (chain[-1].number, spot.name, folder.number))
@@ -341,9 +339,9 @@ def _detach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: 
 
 
 def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list[Folder]) -> Rejected | None:
-    """Return a rejection if an ancestor is a file, the path exists, or `more_bytes` exceed a quota.
+    """Return a rejection if `spot` exists, lies below a file, or has no quota left for `more_bytes`.
 
-    The folders in `beside` are not checked, because their totals already include these bytes.
+    The quotas of the folders in `beside` are not checked, because their sizes already include `more_bytes`.
     """
     if rejected := check_ancestors(spot):
         return rejected
@@ -352,7 +350,7 @@ def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: lis
     return check_room(db, [each for each in spot.chain if each not in beside], more_bytes)
 
 
-# Moving, deleting and restoring
+# Commands that move, delete and restore files and folders
 
 
 def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Result:
@@ -365,7 +363,8 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
         )
     folder, _, name = command.to.rpartition("/")
     if name and command.path == f"{folder}/{source.name}":
-        # Most moves are renames within one folder, so reuse the source's already resolved ancestors.
+        # The destination is in the source's folder, as in most moves, so reuse the source's ancestor folders
+        # instead of looking them up again.
         target = find_in(db, source.chain, command.to, name)
     else:
         target = find(db, command.to)
@@ -404,8 +403,8 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
         trash_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
         last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
-    # Number the file's versions above those of the previous file at this path, so that a conditional write
-    # meant for the previous file fails.
+    # If another file existed at the destination path, give the moved file a higher version number than that
+    # file had, so that a conditional write meant for the old file fails.
     if last_version:
         db.execute(_RENUMBER, (max(version, last_version + 1), source.file, version))
     unlink(db, source.chain[-1].number, source.name, context)
@@ -558,8 +557,8 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
         remove_from_trash(db, removal.number, removal.spot.path, context)
     context.counts[OLD_BYTES] -= folder.size_bytes
     _attach_folder(db, folder, target, context)
-    # Assume that the folder inherited a replication factor of 1, because its former parent may have been
-    # deleted.
+    # The restored folder's former parent may be deleted, so the replication factor that it inherited is
+    # unknown. Assume the lowest, 1.
     replicate_folder(db, folder, target.chain, 1, context)
     context.emit(FolderMade(target.path))
     return Ok(status_of(db, target.path))
@@ -569,7 +568,7 @@ def _kind(spot: Spot) -> Kind:
     return "folder" if spot.file is None else "file"
 
 
-# The status of a file or folder
+# Building the `Status` response (size, version, replication factor) of a file or folder
 
 _FILE = f"""
 SELECT bytes, lower(hex(sha256)), version, {wall_of("time_ms")}, chunks, grp

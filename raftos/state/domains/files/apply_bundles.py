@@ -110,7 +110,7 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
 
 
 class _BundleWriter:
-    """Creates the files of one `files.commit_many`, batching their writes."""
+    """Creates the small files of one `files.commit_many` command, batching their SQL writes."""
 
     def __init__(
         self, db: sqlite3.Connection, hashes: list[bytes], group: int, author: str, context: Context
@@ -125,10 +125,10 @@ class _BundleWriter:
         self._segments: list[tuple[int, int, bytes]] = []
         self._folder: str | None = None
         self._chain: list[Folder] = []
-        """The folder of the previous file, with its ancestors from the root down."""
+        """The ancestor folders of the most recently processed file, from the root down to its parent."""
         self._files = self._bytes = 0
-        """The file count and byte count not yet written to the stored totals of the current folder and its
-        ancestors.
+        """The number of files and bytes added to the current folder that are not yet counted in the database
+        rows of that folder and its ancestors.
         """
         self.taken: set[int] = set()
         """The indexes, in the upload's chunk list, of the chunks that a created file uses."""
@@ -146,7 +146,8 @@ class _BundleWriter:
         version, more_bytes = add_to(db, self._chain, spot, content, self._author, self._ids, self._context)
         self._files += spot.file is None
         self._bytes += more_bytes
-        # Update the cached totals, so that the next file's quota check includes this file.
+        # Update each ancestor folder's size in memory, so that the next file's quota check includes this
+        # file.
         for folder in self._chain:
             folder.size_bytes += more_bytes
         self._contents.append((number, 1, size_bytes, 1, bytes.fromhex(file.sha256), self._group))
@@ -161,7 +162,7 @@ class _BundleWriter:
         self._write_totals()
         spot = find(self._db, path)
         self._chain = spot.chain
-        # Cache the folder only if it exists; otherwise resolve the path again for the next file.
+        # Remember the file's parent folder for the next file's path lookup, but only if that folder exists.
         self._folder = None if spot.missing or spot.obstacle else folder
         return spot
 
@@ -170,7 +171,7 @@ class _BundleWriter:
         self._files = self._bytes = 0
 
     def end(self) -> None:
-        """Write the rows and folder totals that were buffered while the files were added."""
+        """Write the buffered content rows and folder sizes of all created files to the database."""
         db, counts = self._db, self._context.counts
         self._write_totals()
         db.executemany(_NEW_CONTENT, self._contents)

@@ -60,13 +60,13 @@ def begun(db: sqlite3.Connection, upload: bytes) -> BegunFile | None:
 
 
 def begun_in(rows: Iterable[Any]) -> Iterator[BegunFile]:
-    """Convert the result rows of the SQL query `BEGUN` to incomplete multipart uploads."""
+    """Convert database rows to `BegunFile` records, each describing an incomplete multipart upload."""
     for upload, path, content, began_ms, headers in rows:
         yield BegunFile(upload, path, content, began_ms, decode_headers(headers))
 
 
 def parts_in(rows: Iterable[Any]) -> Iterator[FilePart]:
-    """Convert the result rows of the SQL query `PARTS` to the parts of a multipart upload."""
+    """Convert database rows to `FilePart` records, each describing one part of a multipart upload."""
     for number, content, size_bytes, modified_ms, headers in rows:
         yield FilePart(number, content, size_bytes, modified_ms, decode_headers(headers))
 
@@ -89,8 +89,8 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
     content, headers = context.revision << ID_BITS, encode_headers(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
-    # A content row must name a placement group. `_FIRST_GROUP` is a placeholder, later replaced by the
-    # placement group of the uploaded parts.
+    # A row of `file_contents` must name a placement group (a set of replica nodes). `_FIRST_GROUP` is a
+    # placeholder until the first part of the multipart upload arrives.
     db.execute(_NEW_CONTENT, (content, _FIRST_GROUP))
     db.execute(_NEW_JOIN, (content, command.path, headers, context.time_ms))
     context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(command.path.encode()) + len(headers)
@@ -128,7 +128,7 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
 
 
 class _PartSizes(NamedTuple):
-    """An uploaded part of a multipart upload, with its sizes and chunk count (a row of `_SIZES`)."""
+    """An uploaded part of a multipart upload, with its data size, header size and chunk count."""
 
     content: int
     number: int

@@ -1,4 +1,4 @@
-"""Applies the commands that register chunk stores and assign placement groups."""
+"""Applies the commands that register storage nodes and choose each placement group's replica nodes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Types for bundles: many small files with one claim and one commit.
+"""Types for bundles: batched uploads that create many small files with only two Raft commands.
 
-A bundle is an upload with one chunk per file. Like `files.claim`, `files.claim_many` takes the chunk
-references before any data is sent. `files.commit_many` hands each reference to its file, and releases the
-unused ones. Up to 100 files thus share the cost of each command.
+A bundle has one chunk per file. The first command, `files.claim_many`, takes a reference on each chunk before
+any data is sent. The second, `files.commit_many`, transfers each reference to its file, and releases the
+unused ones. Up to 100 files thus share the overhead of each command.
 
 Each file is validated separately, so a rejected file does not prevent the others from being created.
 """
@@ -36,9 +36,13 @@ from raftos.state.domains.files.spec import (
 from raftos.state.limits import check_count, check_number
 
 MAX_BUNDLED = 100
-"""The maximum number of files in one batched upload; each file writes up to seven rows."""
+"""The maximum number of files in one batched upload. The limit bounds a command's work, because creating a
+file writes up to seven database rows.
+"""
 MAX_FOLDERS = 150
-"""The maximum number of folders that one batched upload may create; each writes up to two rows."""
+"""The maximum number of folders that one batched upload may create. The limit bounds a command's work,
+because creating a folder writes up to two database rows.
+"""
 
 
 def folders_above(path: str) -> tuple[str, int]:

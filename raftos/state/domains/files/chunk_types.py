@@ -43,11 +43,11 @@ from raftos.state.limits import check_count, check_name, check_number, check_tex
 
 UPLOAD_BYTES = 16
 MAX_CONTENT = (1 << 52) - 1
-"""The largest id of a file's content. The limit keeps `id << 10 | segment number` within SQLite's 64-bit
-integers.
+"""The largest id of a file's content. A content id is shifted left by 10 bits to form the ids of its segments
+(batches of chunks), and those must fit SQLite's 64-bit integers.
 """
 MAX_PLACED = 100
-"""The maximum number of placement groups in one `files.place`."""
+"""The maximum number of placement groups whose replica nodes one `files.place` command may change."""
 MAX_EXPIRING = 500
 MAX_MEMBER_BYTES = 256
 
@@ -78,7 +78,7 @@ def _check_store(command: Withdraw) -> None:
     check_name("member", command.member, MAX_MEMBER_BYTES)
 
 
-# Commands, queries, responses and events
+# Commands, queries, responses and events for uploading chunks and assigning them to replica nodes
 
 
 class Claim(Command, frozen=True, tag="files.claim"):
@@ -313,7 +313,7 @@ class SegmentChunks(msgspec.Struct, frozen=True):
     sizes: Annotated[tuple[int, ...], described("Chunk sizes; empty if all but the last have 4 MiB.")] = ()
 
     def chunks(self) -> list[tuple[bytes, int, int]]:
-        """The hash, placement group and size of each chunk."""
+        """Return the hash, placement group number and size in bytes of each chunk, in file order."""
         return list(zip(self.hashes, self.groups, self.sizes or fixed_sizes(self.size_bytes), strict=True))
 
 

@@ -53,7 +53,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT = range(5)
 
 TAKES_PARTS, BUNDLE = 0, -1
-"""Special values of an upload's `segments` column, for a multipart upload and a batch of small files."""
+"""Special values of the column `file_uploads.segments`, which normally counts an upload's batches of chunks.
+`TAKES_PARTS` marks a multipart upload, and `BUNDLE` a batched upload of small files.
+"""
 SEGMENT_BITS = 10
 """The number of low bits that hold the segment number in the id of a segment (a batch of a file's chunks).
 The id is `content << SEGMENT_BITS | number`.
@@ -100,7 +102,7 @@ def hashes_in(blob: bytes) -> list[bytes]:
     return [blob[at : at + HASH_BYTES] for at in range(0, len(blob), HASH_BYTES)]
 
 
-# Uploads
+# Uploads in progress: reserving their chunks, marking the chunks as stored, and aborting
 
 
 def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Result:
@@ -130,8 +132,8 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
             claim_chunks(db, more, sizes[len(known_sizes) :], command.group, context)
         return Ok(Claimed(_groups(db, command.hashes)))
     if command.number > segments or command.sent:
-        # The upload has expired. Restarting it would create a file whose earlier chunks were deleted and are
-        # not resent.
+        # The client is continuing an upload that has expired. Reject the request: the chunks sent earlier may
+        # have been deleted, and the client would not send them again.
         return Rejected(
             "conflict",
             reworded(
@@ -161,7 +163,7 @@ def wrong_upload_kind(segments: int) -> str:
 
 
 class ChunkClaim(NamedTuple):
-    """The placement group of a claimed chunk, and whether the chunk is already stored."""
+    """The result of reserving a chunk for an upload: its placement group, and whether it is stored."""
 
     group: int
     is_stored: bool
@@ -170,7 +172,10 @@ class ChunkClaim(NamedTuple):
 def claim_chunks(
     db: sqlite3.Connection, hashes: Sequence[bytes], sizes: Sequence[int], group: int, context: Context
 ) -> dict[bytes, ChunkClaim]:
-    """Add a reference per occurrence of each chunk; return each one's placement group and stored flag."""
+    """Reserve chunks for an upload, by adding one reference for each occurrence in `hashes`.
+
+    Returns, by hash, each chunk's placement group and whether the chunk is already stored.
+    """
     size_of = dict(zip(hashes, sizes, strict=False))
     new: list[tuple[bytes, int, int, int]] = []
     found: dict[bytes, ChunkClaim] = {}
@@ -215,7 +220,7 @@ def count_stored(db: sqlite3.Connection, hashes: Iterable[bytes], context: Conte
 
 
 def seal(db: sqlite3.Connection, content: int, segments: int, sha256: str, context: Context) -> None:
-    """Complete an upload: mark its last segment stored, and give the content its first reference."""
+    """Complete an upload: mark its last batch of chunks as stored, and set its reference count to 1."""
     finish(db, content, segments - 1, context)
     db.execute(_SEAL, (bytes.fromhex(sha256), content))
     end_upload(db, content)
@@ -235,21 +240,22 @@ def apply_abandon(db: sqlite3.Connection, command: Abandon, context: Context) ->
 
 
 def abort_upload(db: sqlite3.Connection, content: int, context: Context) -> None:
-    # Expire the content immediately: it was never part of a file, so no client can be reading it.
+    # Schedule the uploaded data for deletion without a grace period: it was never part of a file, so no
+    # client can be reading it.
     end_upload(db, content)
     forget_join(db, content, context)
     schedule_expiry(db, context.time_ms, CONTENT, content)
 
 
 def forget_join(db: sqlite3.Connection, content: int, context: Context) -> None:
-    """Delete the record of a multipart upload in progress, if the content has one."""
+    """Delete the `file_joins` row that tracks a multipart upload of `content`, if there is one."""
     for (size,) in db.execute(_JOIN, (content,)).fetchall():
         db.execute(_DROP_JOIN, (content,))
         context.counts[STATE_BYTES] -= ROW_BYTES + size
 
 
 def drop_parts(db: sqlite3.Connection, whole: int, limit: int, context: Context, kind: int = CONTENT) -> int:
-    """Release up to `limit` parts of a multipart content, and return how many."""
+    """Schedule up to `limit` parts of the multipart file `whole` for deletion; return how many."""
     found = db.execute(_PARTS, (whole, limit)).fetchall()
     for number, content, headers in found:
         drop_part(db, whole, number, content, headers, context, kind=kind)
@@ -266,7 +272,7 @@ def drop_part(
     *,
     kind: int = CONTENT,
 ) -> None:
-    """Release one part of a multipart content immediately; it must have no readers."""
+    """Schedule one part of a multipart file for immediate deletion. No client may be reading the part."""
     db.execute(_DROP_PART, (whole, number))
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     db.execute(_REFER_CONTENT, (-1, content))
@@ -296,7 +302,10 @@ def release_content(
 def release_segment(
     db: sqlite3.Connection, content: int, number: int, context: Context, kind: int = CONTENT
 ) -> tuple[int, int | None]:
-    """Release one segment's chunks. Returns their count, and the next segment's number or None."""
+    """Delete segment (batch of chunks) `number` of a file's content, and drop its chunk references.
+
+    Returns the number of chunks in the segment, and the next segment's number, or None if this was the last.
+    """
     chunks = 0
     segment = content << SEGMENT_BITS | number
     found = db.execute(_SEGMENT, (segment,)).fetchone()

@@ -208,7 +208,7 @@ def kept_bytes(db: sqlite3.Connection) -> int:
     return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + sizes_bytes(db)
 
 
-# Invariants
+# Consistency checks: stored folder sizes and reference counts must match the rows that they summarize
 
 _TOTALS = """
 SELECT name, files, bytes,

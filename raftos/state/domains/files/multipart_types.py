@@ -36,7 +36,7 @@ from raftos.state.limits import check_count, check_number
 Limit = Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)]
 Content = Annotated[int, described("The content id.", minimum=0)]
 LAST_CONTENT = 2**53 - 1
-"""An upper bound on content ids, usable as a cursor that follows all of them."""
+"""An upper bound on the ids of file contents. As a pagination cursor, it sorts after every real id."""
 
 
 class Begin(Command, frozen=True, tag="files.begin"):

@@ -64,7 +64,9 @@ from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 
 MAX_EXPIRED = 100
-"""The maximum number of expired items that the leader puts in one `files.expire` command."""
+"""The maximum number of expired items (file versions, trash entries, uploads) that the leader puts in one
+`files.expire` command.
+"""
 MAX_EXPIRED_AT_ONCE = 2_000
 
 _TIME = wall_of("time_ms")
@@ -149,7 +151,10 @@ def list_folder(db: sqlite3.Connection, query: List) -> Entries:
 
 
 def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -> Entries:
-    """List a folder; with `names` only those entries, where folders end in `/`. Needs a transaction."""
+    """Return one page of a folder's entries. The caller must have opened a transaction.
+
+    If `names` is given, only entries with those names are listed; a subfolder's name must end in `/`.
+    """
     spot = find(db, query.path)
     if spot.file is not None:
         raise Conflict(f"{shown(query.path)} is a file; `raftos fs stat` shows it")
@@ -254,7 +259,7 @@ def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
 
 
 def only_chunk(db: sqlite3.Connection, piece: Piece) -> bytes | None:
-    """Return the hash of a segment's chunk if it has exactly one, else None."""
+    """Return the hash of the only chunk in the file segment `piece`; None unless it has exactly one."""
     row = db.execute(_SEGMENT, (piece.content << SEGMENT_BITS | piece.number,)).fetchone()
     if row is None:
         return None
@@ -325,7 +330,7 @@ def has_second_segment(db: sqlite3.Connection, upload: bytes) -> bool:
 
 
 def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:
-    """An upload's chunks in order; none if the upload is unknown."""
+    """Return the hashes of the chunks reserved for an upload, in order; empty if the upload is unknown."""
     row = db.execute(_UPLOAD, (upload,)).fetchone()
     if row is None:
         return []
@@ -363,9 +368,10 @@ def groups(db: sqlite3.Connection, query: Groups) -> AllGroups:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the maintenance commands that the leader should propose now.
+    """Return the file maintenance commands that the leader should propose at `now_ms`.
 
-    They delete the oldest expired items, and raise the replication factor of the chunks queued for that.
+    The commands delete the oldest expired versions, trash entries and uploads, and raise the replication
+    factor of chunks that need more replicas.
     """
     rows = (
         row for query in (_EXPIRED_UPLOADS, _DUE) for row in db.execute(query, (now_ms, MAX_EXPIRED_AT_ONCE))

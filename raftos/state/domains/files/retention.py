@@ -34,7 +34,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 FILE, FOLDER = 0, 1
 IS_PURGED = 1
-"""Flags a queued folder deletion as a purge, which skips the grace period for reads in progress."""
+"""Marks a queued folder deletion as a purge: the files' data is deleted immediately, without the usual grace
+period for reads in progress.
+"""
 
 _CURRENT = """
 SELECT version, content, ifnull(bytes, 0) FROM file_versions LEFT JOIN file_contents ON id = content
@@ -68,7 +70,7 @@ class CurrentVersion(NamedTuple):
 
     version: int
     content: int
-    """The content id; 0 if the file is deleted."""
+    """The id of this version's data in the `file_contents` table; 0 if the file is deleted."""
     size_bytes: int
 
 
@@ -77,7 +79,7 @@ class VersionRow(NamedTuple):
 
     version: int
     content: int
-    """The content id; 0 for a deletion marker."""
+    """The id of this version's data in the `file_contents` table; 0 if the version records a deletion."""
     size_bytes: int
     headers_bytes: int
 
@@ -123,14 +125,14 @@ def remove_from_trash(db: sqlite3.Connection, number: int, path: str, context: C
     context.counts[STATE_BYTES] -= ROW_BYTES + len(path.encode())
 
 
-# Expiry
+# Deleting expired uploads, file versions and trash entries, a limited number of rows per command
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
     rows = 0
     for number in command.items:
-        # Stop unless the largest possible step, releasing `MAX_CHUNKS` chunks, still fits the command's row
-        # limit.
+        # A command may touch at most `MAX_ROWS` database rows. Stop if the next item could exceed that limit;
+        # deleting one item can release up to `MAX_CHUNKS` chunks.
         if rows > MAX_ROWS - MAX_CHUNKS - 10:
             break
         if number < 0:
@@ -176,7 +178,7 @@ def _expire_version(db: sqlite3.Connection, number: int, file: int, version: int
 
 
 def find_version(db: sqlite3.Connection, file: int, version: int) -> VersionRow | None:
-    """A version's number, its content (0: deleted), its size and the size of its headers."""
+    """Return the database row of one version of a file, or None if that version is not stored."""
     row = db.execute(_VERSION, (file, version)).fetchone()
     return None if row is None else VersionRow(*row)
 

@@ -27,15 +27,17 @@ from raftos.state.limits import check_count, check_number, check_text
 
 CHUNK_BYTES = 4 * 1024 * 1024
 MAX_CHUNKS = 400
-"""The maximum number of chunks in a segment, the part of a file that one command registers."""
+"""The maximum number of chunks in a segment: a batch of a file's chunks that an upload reserves with one Raft
+command.
+"""
 SEGMENT_BYTES = CHUNK_BYTES * MAX_CHUNKS
 MAX_SEGMENTS = 1_000
 """The maximum number of segments (batches of chunks) in a file, which limits it to 1.5 TiB."""
 HASH_BYTES = 32
 
 MAX_PATH_BYTES = 1024
-"""The maximum length of a path. A first component that could be an S3 bucket name is not counted, so that any
-S3 key fits.
+"""The maximum length of a path, in bytes. A first component short enough to be an S3 bucket name is not
+counted, so that an S3 key of the maximum length fits below its bucket.
 """
 MAX_BUCKET_BYTES = 63
 MAX_PART_BYTES = 255
@@ -53,17 +55,19 @@ MAX_KEEP_MS = 100 * 365 * 24 * 3_600_000
 UPLOAD_MS = 3_600_000
 """An uncommitted upload expires this long after the client last registered chunks for it."""
 READERS_MS = 3_600_000
-"""How long an unreferenced content is retained, so that reads in progress can finish."""
+"""How long a file's data is retained after its last version is deleted, so that reads in progress can
+finish.
+"""
 
 MAX_PARTS = 10_000
 JOINING_MS = 7 * 24 * 3_600_000
-"""A multipart upload expires this long after its last part."""
+"""An incomplete multipart upload expires this many milliseconds after its latest part was uploaded."""
 MAX_HEADERS = 100
 MAX_HEADERS_BYTES = 8 * 1024
 """The maximum total size of one file's header names and values."""
 
 OLD_BYTES = "files.old_bytes"
-"""The name of the counter of bytes in retained old versions and deleted files."""
+"""The name of the replicated counter that holds the total size of retained old versions and deleted files."""
 
 _SHA256 = re.compile("[0-9a-f]{64}")
 
@@ -135,7 +139,7 @@ def check_path(path: str, what: str = "path") -> None:
 
 
 def path_level(*paths: str) -> int:
-    """Return the lowest feature level that accepts paths of these lengths."""
+    """Return the lowest cluster feature level (protocol version) that allows paths as long as `paths`."""
     is_long = any(len(path.encode(errors="replace")) > MAX_PATH_BYTES for path in paths)
     return S3_KEYS_SINCE if is_long else FIRST_LEVEL
 

@@ -23,8 +23,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 ROOT = 0
 ID_BITS = 8
-"""The number of low bits of an id that hold a per-command counter; the high bits hold the revision. One
-command can therefore create up to 255 files or folders, and 255 file contents.
+"""The width of the counter in the id of a file, folder or file content. An id is `revision << ID_BITS |
+counter`, where `revision` is that of the creating command. One command can therefore create up to 255 files
+or folders, and 255 file contents.
 """
 
 _ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? AND name = ?"
@@ -33,7 +34,8 @@ _STEP = """
 SELECT id, files, bytes, lasting, copies, keep_ms, quota_bytes FROM file_entries JOIN file_folders USING (id)
 WHERE file_entries.parent = ?1 AND file_entries.name = ?2
 """
-# Looks up a name as a file and as a folder. `IN` with the two names would take twice as long.
+# Look up a name both as a file and as a folder. `UNION ALL` is used because `name IN (...)` takes twice as
+# long.
 _EITHER = f"""
 SELECT id, NULL, 0, 0, 0, 0, 0 FROM file_entries WHERE parent = ?1 AND name = ?3 UNION ALL {_STEP}
 """  # noqa: S608 - constants only
@@ -49,7 +51,7 @@ _UP = "SELECT parent, name FROM file_folders WHERE id = ?"
 
 
 class Folder(msgspec.Struct, gc=False):
-    """A folder's row, as read by one command: its id, totals and own policy."""
+    """A folder's database row: its id, the file count and size of its subtree, and its own settings."""
 
     number: int
     files: int
@@ -68,7 +70,7 @@ class Spot(NamedTuple):
     chain: list[Folder]
     """The ancestor folders that exist, from the root down."""
     missing: list[str]
-    """The names of the ancestor folders that do not exist."""
+    """The names of the path's ancestor folders that do not exist yet, from the top down."""
     name: str
     """The last component of the path; empty for the root."""
     file: int | None = None
@@ -82,7 +84,7 @@ class Spot(NamedTuple):
 
 
 def find(db: sqlite3.Connection, path: str, root: int = ROOT) -> Spot:
-    """Resolve a path, starting at the root or at `root`, the top folder of a deleted tree."""
+    """Look up `path` in the directory tree. To search a deleted folder instead, pass its id as `root`."""
     top = folder_of(db, root)
     *above, name = parts_of(path) or [""]
     if not name:
@@ -115,7 +117,7 @@ def folder_of(db: sqlite3.Connection, number: int) -> Folder:
 
 
 class Rules(NamedTuple):
-    """The effective policy of a folder: its own settings, or else those of the nearest ancestor."""
+    """A folder's effective replication factor, retention and remaining quota, given its ancestors."""
 
     copies: int
     keep_ms: int
@@ -184,7 +186,7 @@ def path_of(db: sqlite3.Connection, number: int) -> str:
 
 
 class Ids:
-    """Allocates ids for the files and folders, or for the contents, that one command creates."""
+    """Allocates unique ids for the files, folders or file contents that one command creates."""
 
     def __init__(self, context: Context) -> None:
         self._next = context.revision << ID_BITS

@@ -46,7 +46,9 @@ from raftos.state.features import since as since_level
 from raftos.state.limits import check_number
 
 INHERITED = -1
-"""The policy value that clears a folder's own setting, so that its parent's applies."""
+"""The value of a folder setting (replication factor, retention or quota) that means "inherit from the parent
+folder".
+"""
 
 VersionNumber = Annotated[int | None, described("The version; the newest one by default.", minimum=1)]
 
@@ -60,7 +62,7 @@ def _check_path(request: Loosen | Stat | Policy) -> None:
     check_path(request.path)
 
 
-# Commands
+# Commands that change files and folders through the Raft log
 
 
 class Commit(Command, frozen=True, tag="files.commit"):
@@ -288,7 +290,7 @@ class Set(Command, frozen=True, tag="files.set"):
             check_number("quota_bytes", self.quota_bytes, INHERITED)
 
 
-# Queries
+# Read-only queries of files and folders
 
 
 class Stat(Query, frozen=True, tag="files.stat"):
@@ -352,7 +354,7 @@ class Open(Query, frozen=True, tag="files.open"):
         _check_version(self.version)
 
 
-# Responses
+# Responses to the commands and queries about files and folders
 
 Kind = Literal["file", "folder"]
 
@@ -467,11 +469,14 @@ class Opened(msgspec.Struct, frozen=True):
 
     @property
     def etag(self) -> str:
-        """The HTTP ETag. It includes the content id, as another file at this path may reuse the version."""
+        """The HTTP ETag: the version number, plus a prefix of the SHA-256 or else the content id.
+
+        The version number alone is not unique, because another file at the same path may reuse it.
+        """
         return f'"{self.version}-{self.sha256[:16] or f"{self.content:x}"}"'
 
 
-# Events
+# Events that notify watchers of changes to files and folders
 
 
 class FileWritten(Event, frozen=True, tag="files.written"):
@@ -523,4 +528,4 @@ ANSWERS: Answers = {
     Policy: Policies,
     Open: Opened,
 }
-"""The response type of each command and query."""
+"""Maps each command and query of the file store to its response type."""

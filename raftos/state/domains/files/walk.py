@@ -39,7 +39,10 @@ def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
 
 
 def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> FoundFiles:
-    """List a folder recursively, skipping relative names that are not `visible`. Needs a transaction."""
+    """Return one page of a recursive folder listing. The caller must have opened a transaction.
+
+    An entry is skipped if `visible` returns False for its path relative to the listed folder.
+    """
     spot = find(db, query.path)
     if spot.folder is None:
         raise NotFound(missing(query.path).message)
@@ -77,17 +80,18 @@ class _Walker:
         self.items: list[Found] = []
 
     def add(self, found: Found) -> bool:
-        """Append an item, and return whether the page has room for another."""
+        """Append `found` to the page of results, and return whether another item should be collected."""
         self.items.append(found)
         return len(self.items) <= self._query.limit
 
     def go(self, folder: int, at: str, prefix: str, after: str) -> bool:
-        """Add the entries of the folder whose relative name is `at`; return whether the page has room for
-        more.
+        """Add the entries of `folder` to the page of results; return False once the page is full.
+
+        `at` is the path of `folder` relative to the top of the listing.
         """
         first, slash, rest = after.partition("/")
-        # `passed` is the subfolder or file in which the previous page ended. That page listed the entry
-        # itself, but perhaps not all of its contents.
+        # `passed` is the subfolder or file at which the previous page of the listing ended. It must not be
+        # listed again, but a subfolder may still have unlisted contents.
         passed = first + slash
         for name, number, lasting, made_ms, *described, headers in self._db.execute(
             _ENTRIES, (folder, max(prefix, passed))

@@ -1,7 +1,8 @@
-"""The apply functions that submit, assign, start and finish tasks.
+"""The state machine functions that apply the commands to submit, assign, start and finish tasks.
 
-Internal commands name hundreds of tasks each, so the common transitions of the table in `types.py` run as one
-`executemany`. The SQL function `noted(id)` reports which rows actually changed.
+A scheduler command can name hundreds of tasks, so each common state transition (listed in `types.py`) runs as
+one `executemany`. To find which rows changed, the statements call `noted(id)`, a custom SQL function that
+appends its argument to a Python list.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ from raftos.state.domains.tasks.types import (
 )
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-# Submitting tasks
+# Commands that submit tasks, or add tasks to an existing task array
 
 _BY_KEY = "SELECT id, count FROM submissions WHERE key = ?"
 _ENDED = "SELECT open = 0 AND NOT growing AND failed + cancelled = 0 FROM submissions WHERE id = ?"
@@ -275,7 +276,7 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
     return Ok(Done(started))
 
 
-# Recording the outcomes of attempts
+# Recording how each attempt to run a task ended: success, failure, or the loss of its node
 
 _SUCCEED = f"""
 UPDATE tasks SET state = ifnull(noted(id), {SUCCEEDED}), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3

@@ -117,7 +117,7 @@ CREATE TABLE IF NOT EXISTS task_after (
 ) STRICT, WITHOUT ROWID;
 """
 
-# Invariants
+# Consistency checks: each submission's stored task counts must match its rows in the `tasks` table
 
 _COUNTS = f"""
 SELECT id, open, count, failed, cancelled, ended_ms, growing,

@@ -82,10 +82,14 @@ dependency failed, or needs no further `tasks.settle` command.
 FIRST_PAUSE_MS = 1_000
 MAX_PAUSE_MS = 5 * 60_000
 SPREAD = 1_024
-"""The number of jitter steps. Jitter adds up to 25 % to a backoff, so that retries are spread out."""
+"""The number of distinct jitter values for a failed task's retry backoff. Jitter adds up to 25 % to the
+backoff, so that tasks that failed together do not retry together.
+"""
 RELEASED_AT_ONCE = 100
 PARKED_MS = 2**52
-"""A far-future `not_before_ms`, which keeps a task pending until its whole gang is restarted."""
+"""A timestamp in the far future. As a task's earliest start time, it keeps the task pending until its whole
+gang (tasks scheduled together) is restarted.
+"""
 
 
 class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -108,7 +112,7 @@ decode_kept = msgspec.msgpack.Decoder(Kept).decode
 
 
 def demand_of(kept: Kept) -> Demand:
-    """Return a submission's scheduling requirements."""
+    """Return the scheduling requirements (resources, labels, priority) of the stored submission `kept`."""
     spec = kept.spec
     return Demand(
         kept.priority,
@@ -136,7 +140,7 @@ def missing(name: str) -> Rejected:
 
 
 def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
-    """Return a `denied` rejection if the owner may not launch this task; else None."""
+    """Return a `denied` rejection if the submitter `origin` may not run the task `spec`; else None."""
     reason = "" if origin is None else principals.launch_refusal(db, origin, spec.image)
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
@@ -161,7 +165,7 @@ def range_of(name: str) -> tuple[int, int]:
     return task, task if task & MAX_ARRAY else task | MAX_ARRAY
 
 
-# Attempts
+# Ending a task's attempt: finishing or requeuing the task, and updating its submission's counts
 
 _COUNT_ENDED = """
 UPDATE submissions SET open = open - ?1, failed = failed + ?2,
@@ -195,7 +199,10 @@ Why = Literal["lost", "failed", "not_started", "recalled"]
 
 
 class Ended:
-    """Collects the tasks that one command finishes or requeues, to update counts and emit events once."""
+    """Collects the tasks that one command finishes or requeues.
+
+    `flush` then updates each submission's task counts and emits its events in one batch.
+    """
 
     def __init__(self, db: sqlite3.Connection, context: Context, *, ends_groups: bool = False) -> None:
         self._db = db
@@ -205,14 +212,19 @@ class Ended:
         self._ends_groups = ends_groups
         """Whether a gang (tasks scheduled together) also fails when one of its tasks could not be started."""
         self._others = 0
-        """The number of tasks that this command has cancelled because another task of their gang failed."""
+        """The number of tasks that the current command has cancelled because another task of their gang
+        (tasks scheduled together) failed.
+        """
 
     def note(self, task: int, state: int) -> None:
-        """Record a task whose row has already been set to the final `state`."""
+        """Record that `task` ended in `state`, for a later count update. Its row must already be updated."""
         self._ended[task >> NUMBER_BITS, state].append(task)
 
     def attempt(self, item: Ending) -> bool:
-        """Handle an attempt that failed, was lost or was stopped. Returns False if the report is stale."""
+        """Requeue or end a task whose attempt failed, was lost or was stopped.
+
+        Returns False, and changes nothing, if `item` does not match the task's current attempt and state.
+        """
         row = self._db.execute(_ATTEMPT, (item.task, item.attempt, item.node)).fetchone()
         state, failures, losses, retries, max_losses, ending = row or (0, 0, 0, 0, 0, 0)
         if row is None or (state == ASSIGNED and item.exit_code == 0):
@@ -247,7 +259,11 @@ class Ended:
         return True
 
     def _restarts_group(self, item: Ending, *, may_retry: bool) -> bool:
-        """Return whether the task's gang is restarting, and begin a restart if this failure allows one."""
+        """Return whether the failed task's gang (tasks scheduled together) is being restarted.
+
+        Begins a restart if `may_retry` is set, the task had started, and no task of the gang is stopping,
+        failed or cancelled.
+        """
         if self._context.level < GROUPS_SINCE or (group := self._group(item.task)) is None:
             return False
         if self._db.execute(_RESTARTING, (item.task,)).fetchone():
@@ -288,7 +304,7 @@ class Ended:
         self._returned[item.task >> NUMBER_BITS, not_before_ms, why].append(item.task)
 
     def flush(self) -> None:
-        """Update the submissions' counts, and emit the events for the finished and requeued tasks."""
+        """Write the collected task outcomes to their submissions' counters, and emit the matching events."""
         context = self._context
         for (submission, not_before_ms, why), tasks in self._returned.items():
             context.emit(
@@ -312,7 +328,7 @@ def pause_ms(task: int, failures: int) -> int:
     return pause + pause * (task * 2_654_435_761 % SPREAD) // (4 * SPREAD)
 
 
-# Cancellation and dependencies
+# Cancelling tasks, and unblocking or failing the submissions that depend on a finished submission
 
 _FIND = "SELECT open, growing, ending, failed + cancelled, ended_ms FROM submissions WHERE id = ?"
 _STATE = "SELECT state FROM tasks WHERE id = ?"
@@ -376,7 +392,11 @@ def cancel_submission(
 def end_some(
     db: sqlite3.Connection, first: int, last: int, state: int, reason: str, context: Context
 ) -> tuple[int, int]:
-    """End unstarted tasks and stop running ones, up to `MAX_BULK` in total. Returns both counts."""
+    """End up to `MAX_BULK` tasks with ids from `first` to `last`.
+
+    Unstarted tasks move to the final `state`, and running tasks are marked as stopping. Returns the number of
+    each.
+    """
     ended, now = Ended(db, context), context.time_ms
     stopping: defaultdict[str, list[str]] = defaultdict(list)
     rows = db.execute(_TO_END, (first, last, MAX_BULK)).fetchall()

@@ -107,7 +107,7 @@ def show(db: sqlite3.Connection, query: Show) -> TaskDetail:
 
 
 def submission_of(db: sqlite3.Connection, name: str) -> Kept:
-    """The submission that a task or array id belongs to. Raises NotFound."""
+    """Return the stored submission of the task or task array `name`. Raises NotFound."""
     row = db.execute("SELECT kept FROM submissions WHERE id = ?", (task_of(name) >> NUMBER_BITS,)).fetchone()
     if row is None:
         raise NotFound(missing(name).message)
@@ -186,7 +186,11 @@ def _task(
 
 
 def _attempts(db: sqlite3.Connection, row: tuple[Any, ...], *, has_node: bool) -> list[TaskAttempt]:
-    """Return a task's recorded attempts, oldest first. The latest one comes from the task's own `row`."""
+    """Return a task's recorded attempts, oldest first.
+
+    Earlier attempts are read from the `task_attempts` table, and the latest from `row`, the task's row in
+    `tasks`.
+    """
     task, state, attempt, node, since_ms, exit_code, reason, *_ = row
     found = [
         TaskAttempt(number, where, "lost" if lost else "failed", False, code, why, ended_ms)
@@ -219,7 +223,7 @@ def _submission_fields(kept: Kept) -> dict[str, Any]:
     }
 
 
-# Listings
+# Paged listing of tasks, filtered by state, node or owner
 
 _LIST = f"""
 SELECT tasks.id, state, node, attempt, exit_code, reason, {wall_of("since_ms")}, kept
@@ -280,9 +284,10 @@ TRIMMED_TOGETHER = 400
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the maintenance commands that the leader should propose now.
+    """Return the task maintenance commands that the leader should propose at `now_ms`.
 
-    They continue cancellations, unblock dependent submissions and delete old submissions.
+    The commands continue unfinished cancellations, unblock submissions whose dependencies have finished, and
+    delete old submissions.
     """
     settle: list[Command] = [Settle(number) for (number,) in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,))]
     if enabled_level(db) >= PRINCIPALS_SINCE:
@@ -304,7 +309,7 @@ def _oldest(db: sqlite3.Connection, until_ms: int, excess: int) -> Iterator[tupl
         yield number, ended_ms
 
 
-# State that a new leader loads
+# Unfinished submissions and tasks, which a newly elected leader loads into its scheduler
 
 
 class OpenSubmission(msgspec.Struct, frozen=True, gc=False):
@@ -362,7 +367,10 @@ def open_tasks(db: sqlite3.Connection) -> list[OpenTask]:
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The node and ports of a gang's first task (rank 0), once that task has started."""
+    """The node and ports of the first task (rank 0) of a gang, a set of tasks scheduled together.
+
+    They are known only once that task has started.
+    """
 
     node: str
     ports: dict[str, int]
@@ -393,7 +401,7 @@ WHERE tasks.id = ?
 
 
 def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
-    """Return the `Work` of each task, by id. Tasks that have been deleted are omitted."""
+    """Return, by task id, what a node needs to run each of `tasks`. Deleted tasks are omitted."""
     found: dict[int, Work] = {}
     for task in tasks:
         for number, token, item, count, blob in db.execute(_WORK, (task,)):
@@ -436,6 +444,6 @@ def is_owner(db: sqlite3.Connection, principal: int, submission: int) -> bool:
 
 
 def specs_containing(db: sqlite3.Connection, needle: bytes) -> Iterator[Spec]:
-    """The specs of the stored submissions whose encoding contains `needle`."""
+    """Yield the task spec of each stored submission whose msgpack encoding contains the bytes `needle`."""
     rows = db.execute("SELECT kept FROM submissions WHERE instr(kept, ?)", (needle,))
     return (decode_kept(blob).spec for (blob,) in rows)

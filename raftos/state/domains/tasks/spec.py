@@ -23,7 +23,7 @@ from raftos.state.compat.messages import reworded
 from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
-# Limits
+# Limits on the size and number of submitted tasks
 
 MAX_SPEC_BYTES = 128 * 1024
 """The maximum total size of a task's command, environment and working directory."""
@@ -54,14 +54,16 @@ CORE = 1_000
 """One core in units of the resource `cpu`; also a task's default CPU requirement."""
 
 KEEP_MS = 24 * 3_600_000
-"""How long a finished submission is retained, and its idempotency key stays in use."""
+"""How long a finished task submission is retained, in milliseconds. Its idempotency key deduplicates new
+submissions for the same time.
+"""
 KEEP_TASKS = 100_000
 """Above this many stored tasks, the oldest finished submissions without an idempotency key are deleted
 early.
 """
 LEAST_MS = 10 * 60_000
-"""The minimum retention of a finished submission, so that clients can fetch its results. The retention
-shrinks to a tenth once the stored tasks reach half of their limit, `MAX_KEPT`.
+"""The minimum retention of a finished task submission, so that clients can fetch its results. This minimum is
+divided by ten once the cluster stores half of the maximum number of tasks.
 """
 
 PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
@@ -96,7 +98,7 @@ def rank_of(task: int, together: int) -> int:
     return ((task & NUMBER_MASK) - 1) % together
 
 
-# The task specification
+# The task specification: the command to run, and what it requires of a node
 
 Id = Annotated[
     str,
@@ -194,7 +196,7 @@ def amount_of(name: str, amount: int) -> str:
 
 
 def port_variable(name: str, kind: str = "PORT") -> str:
-    """The environment variable with the number of a named port."""
+    """Return the name of the environment variable that tells a task the number of its port `name`."""
     return f"RAFTOS_TASK_{kind}_{name.upper().replace('-', '_')}"
 
 
@@ -209,7 +211,7 @@ def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
 
 
 def agent_level(spec: Spec) -> int:
-    """Return the lowest feature level that an agent needs to run this spec."""
+    """Return the lowest feature level (protocol version) that a node must support to run `spec`."""
     return max(TASKS_SINCE, required_level(without_hints(spec)))
 
 

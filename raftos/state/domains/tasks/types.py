@@ -194,7 +194,7 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
 
 Term = Annotated[int, described("The term of the leader that proposes the command.", minimum=1)]
 Attempt = tuple[int, int]
-"""A pair of a task id and an attempt number, counted from 1."""
+"""Identifies one run of a task: the task's id, and the attempt number, counted from 1."""
 Node = Annotated[str, described("The name of the node.")]
 
 
@@ -352,7 +352,7 @@ class Trim(Command, frozen=True, tag="tasks.trim"):
         check_count("submissions", len(self.submissions), 1, MAX_BULK)
 
 
-# Responses
+# Responses to the commands that submit, cancel, retry and schedule tasks
 
 State = Literal["pending", "assigned", "running", "succeeded", "failed", "cancelled"]
 
@@ -389,7 +389,7 @@ class Done(msgspec.Struct, frozen=True):
     tasks: list[int]
 
 
-# Queries
+# Read-only queries of tasks, and their responses
 
 
 class Show(Query, frozen=True, tag="tasks.show"):
@@ -587,4 +587,4 @@ ANSWERS: Answers = {
     Show: TaskDetail,
     List: Page,
 }
-"""The response type of each command and query."""
+"""Maps each command and query about tasks to its response type."""
