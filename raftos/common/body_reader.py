@@ -47,7 +47,7 @@ class Inflow(asyncio.BufferedProtocol):
         return count
 
     async def fill_within(self, buffer: memoryview, limit_s: float) -> int:
-        """As `fill`, but after `limit_s` return what has arrived, which may be nothing."""
+        """Read the body into `buffer` for at most `limit_s` seconds; return the byte count, possibly 0."""
         try:
             async with asyncio.timeout(limit_s):
                 return await self.fill(buffer)
@@ -59,7 +59,10 @@ class Inflow(asyncio.BufferedProtocol):
             return self._at
 
     async def fill_partly(self, buffer: memoryview) -> int:
-        """As `fill`, but return what arrived before a disconnect. The next call raises."""
+        """Read the body into `buffer` and return the byte count, which is short if the peer disconnects.
+
+        Raises ConnectionResetError only if nothing was read, as in the call after a disconnect.
+        """
         try:
             return await self.fill(buffer)
         except ConnectionResetError:
@@ -91,7 +94,8 @@ class Inflow(asyncio.BufferedProtocol):
                 # cancelled.
                 self._full.exception()
             self._full = None
-            # Pause the socket even if this read was cancelled: the caller's buffer is no longer available.
+            # Stop reading from the socket however this method exits, even by task cancellation, because there
+            # is no buffer to receive into until the next read.
             if not transport.is_closing():
                 transport.pause_reading()
 
@@ -101,7 +105,8 @@ class Inflow(asyncio.BufferedProtocol):
         if self._at < len(self._target):
             self._overflow = None
             return self._target[self._at :]
-        # Windows' proactor loop delivers all that it has read, even after `pause_reading`.
+        # The caller's buffer is full, but Windows' proactor loop delivers data even after `pause_reading`, so
+        # receive that data into a spare buffer.
         self._overflow = memoryview(bytearray(OVERFLOW_BYTES))
         return self._overflow
 
@@ -122,7 +127,8 @@ class Inflow(asyncio.BufferedProtocol):
         if self._full is not None and not self._full.done():
             self._full.set_exception(ConnectionResetError("the peer disconnected in the middle of a message"))
         self._owner.connection_lost(exc)
-        # uvloop's TLS layer still refers to this object, and a cycle would keep its buffers alive.
+        # Drop these references to break a cycle: uvloop's TLS layer still refers to this protocol, which
+        # would keep its buffers in memory.
         self._transport, self._owner = None, asyncio.Protocol()
 
     def pause_writing(self) -> None:

@@ -1,7 +1,7 @@
-"""Records the location of a member's cold tier in a file next to its hot chunks.
+"""Records which directory holds a member's cold storage tier, in a file on its primary (hot) disk.
 
-The record is durable before the first chunk moves. A recorded directory is never created again, so an
-unmounted disk is not mistaken for an empty one.
+The record is durable before the first chunk of file data moves to the cold tier. A recorded directory is
+never created again, so an unmounted disk is not mistaken for an empty one.
 """
 
 from __future__ import annotations
@@ -18,15 +18,18 @@ RECORD_FILE = "cold.json"
 class ColdRecord(msgspec.Struct, frozen=True):
     directory: str
     capacity_bytes: int = 0
-    """The capacity that the cold disk adds to the hot disk; 0 if they share a filesystem."""
+    """The capacity of the cold storage tier's disk; 0 if it shares a filesystem with the primary storage."""
 
     def locate(self, cold_dir: str | None) -> Path:
-        """The member's directory under the current setting, or its last place if that is unset."""
+        """Return this member's cold storage directory under `cold_dir`; the recorded one if that is unset."""
         return Path(cold_dir, Path(self.directory).name) if cold_dir else Path(self.directory)
 
 
 def load_record(hot_folder: Path) -> ColdRecord | None:
-    """None if no cold tier is in use. Raises StartupError, OSError."""
+    """Read the cold storage tier's location from `hot_folder`; None if no cold tier is in use.
+
+    Raises StartupError if the record file is damaged, and OSError if it is unreadable.
+    """
     file = hot_folder / RECORD_FILE
     try:
         return msgspec.json.decode(file.read_bytes(), type=ColdRecord)

@@ -1,4 +1,8 @@
-"""Cron schedules. Time zone data differs between machines, so apply functions never evaluate them."""
+"""Parses cron expressions and computes their occurrences.
+
+Time zone data differs between hosts, so the replicated state machine, which must be deterministic, never
+evaluates a schedule.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,10 @@ _ALIASES = {
 
 
 def zone_of(name: str) -> tzinfo:
-    """Raises InvalidInput, also for `localtime`, which would depend on the member that leads."""
+    """Return the time zone with this IANA name. Raises InvalidInput if it is unknown.
+
+    `localtime` is rejected too, because its meaning would depend on which member is the leader.
+    """
     try:
         return UTC if name.upper() == "UTC" else ZoneInfo("" if name == "localtime" else name)
     except (KeyError, ValueError, OSError, TypeError):
@@ -47,11 +54,12 @@ class Schedule:
             ) from None
         if next(parsed, None) is None:
             raise InvalidInput(f"the cron expression {expression!r} matches no date")
-        # cronsim adjusts only five-field expressions for daylight saving, so seconds are added here.
+        # The cronsim library handles daylight saving only in expressions without a seconds field, so it gets
+        # the other five fields, and this class adds the seconds.
         self._minutes, self._seconds = " ".join(fields.split()[-5:]), sorted(parsed.seconds)
 
     def after(self, time_ms: int) -> Iterator[int]:
-        """The later occurrences, strictly ascending."""
+        """Yield the schedule's occurrences after `time_ms`, in strictly ascending order."""
         for minute in CronSim(self._minutes, datetime.fromtimestamp(time_ms // 1000 - 60, self.zone)):
             for second in self._seconds:
                 if (found_ms := (int(minute.timestamp()) + second) * 1000) > time_ms:
@@ -59,7 +67,10 @@ class Schedule:
                     yield found_ms
 
     def latest(self, after_ms: int, until_ms: int, count: int) -> list[int]:
-        """The last `count` occurrences of a period. The cost does not depend on its length."""
+        """Return the schedule's last `count` occurrences after `after_ms`, up to and including `until_ms`.
+
+        The running time does not depend on the length of that period.
+        """
         first = list(islice(takewhile(until_ms.__ge__, self.after(after_ms)), count + 1))
         if len(first) <= count:
             return first
@@ -71,10 +82,10 @@ class Schedule:
 
 @lru_cache(maxsize=4_096)
 def next_occurrence(expression: str, zone: str, after_ms: int) -> int | None:
-    """Raises InvalidInput."""
+    """Return a cron schedule's first occurrence after `after_ms`, or None. Raises InvalidInput."""
     return next(Schedule(expression, zone).after(after_ms), None)
 
 
 def time_text(time_ms: int) -> str:
-    """RFC 3339 in UTC, which needs no time zone data."""
+    """Format milliseconds since 1970 as an RFC 3339 timestamp in UTC, which needs no time zone data."""
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 DRAFT = ".new"
-"""The suffix of the temporary file that is written before the rename."""
+"""The suffix of the temporary file that an atomic write fills and then renames over its target."""
 
 
 def write_file(file: Path, content: bytes) -> None:

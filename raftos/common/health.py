@@ -14,10 +14,10 @@ from raftos.config import with_port
 from raftos.state.domains.tasks.instance import HealthCheck
 
 FALL = 2
-"""Failures in a row after which an instance is unhealthy."""
+"""The number of consecutive failed health checks after which a service instance is unhealthy."""
 MAX_RISE = 8
 CALM = 30
-"""Passes in a row after which earlier flapping is forgotten."""
+"""After this many consecutive passed health checks, earlier flapping no longer delays a recovery."""
 FIRST_PAUSE_S = 0.05
 BODY_BYTES, BODY_WAIT_S = 64 * 1024, 0.05
 
@@ -27,7 +27,10 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 async def probe(
     check: HealthCheck, address: str, port: int, tls: ssl.SSLContext | None = None, host: str | None = None
 ) -> str:
-    """Run one check, and return why it failed or "". Never returns text from the peer. Raises OSError."""
+    """Run one health check; return why it failed, or "" if it passed. Raises OSError.
+
+    The result never contains text sent by the checked server.
+    """
     if check.kind == "none":
         return ""
     reader, writer = await asyncio.open_connection(address, port, ssl=tls, server_hostname=host)
@@ -39,7 +42,8 @@ async def probe(
         status = None
         with suppress(asyncio.IncompleteReadError, TimeoutError, ConnectionError):
             status = _STATUS_LINE.fullmatch(await reader.readexactly(12))
-            async with asyncio.timeout(BODY_WAIT_S):  # Unread data would reset the connection.
+            # Briefly drain the response, because closing a socket with unread data resets the connection.
+            async with asyncio.timeout(BODY_WAIT_S):
                 await reader.readexactly(BODY_BYTES)
         if status is None:
             return "no HTTP response"
@@ -49,11 +53,15 @@ async def probe(
 
 
 class Thresholds:
-    """One pass makes a new instance healthy. Each time it turns unhealthy, it needs twice as many."""
+    """Turns a series of health check results into a healthy or unhealthy status, damping flapping.
+
+    One passed check makes a new instance healthy. Each time it turns unhealthy, the number of consecutive
+    passes that it needs to recover doubles, up to MAX_RISE.
+    """
 
     def __init__(self) -> None:
         self.healthy: bool | None = None
-        """None until there are enough results."""
+        """Whether the checked instance is healthy; None until there are enough check results."""
         self._rise = 1
         self._passes = self._failures = 0
 
@@ -69,14 +77,14 @@ class Thresholds:
 
 
 class HealthMonitor(Thresholds):
-    """Repeats one check in a task of its own, so that a hanging check delays no other."""
+    """Repeats one health check in its own asyncio task, so that a hanging check delays no other."""
 
     def __init__(
         self, check: HealthCheck, run: Callable[[], Awaitable[str]], on_change: Callable[[], None]
     ) -> None:
         super().__init__()
         self.detail = ""
-        """Why it is unhealthy."""
+        """The error of the latest failed health check; empty while the checked instance is healthy."""
         self._check = check
         self._run = run
         self._on_change = on_change
@@ -89,7 +97,8 @@ class HealthMonitor(Thresholds):
         interval_s, pause_s, began_s = self._check.interval_ms / 1000, FIRST_PAUSE_S, time.monotonic()
         while True:
             before, failure = self.healthy, await self._once()
-            # A starting program is polled quickly, and those early failures do not count.
+            # Ignore failures during the first check interval, when the program may still be starting and is
+            # polled more often.
             if not failure or time.monotonic() - began_s >= interval_s:
                 self.record(passed=not failure)
             self.detail = "" if self.healthy else failure or self.detail

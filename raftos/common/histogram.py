@@ -20,6 +20,6 @@ class Histogram:
         self.sum_s += seconds
 
     def cumulative(self) -> list[tuple[str, float]]:
-        """The buckets as Prometheus expects them."""
+        """Return the buckets in Prometheus form: (upper bound, number of observations up to that bound)."""
         bounds = [*map(str, self._bounds_s), "+Inf"]
         return [(bound, float(count)) for bound, count in zip(bounds, accumulate(self._counts), strict=True)]

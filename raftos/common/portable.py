@@ -1,4 +1,4 @@
-"""The differences between Linux, macOS and Windows that several parts of the client share."""
+"""Portable wrappers for signals, clocks and file locks, so the client runs on Linux, macOS and Windows."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ IS_WINDOWS = sys.platform == "win32"
 
 
 def require_linux(what: str) -> None:
-    """Raises InvalidInput on other systems."""
+    """Raise InvalidInput unless running on Linux. `what` names the feature that needs it, for the message."""
     if not IS_LINUX:
         raise InvalidInput(
             f"{what} needs Linux, where members and agents run; to use a cluster from this machine, run "
@@ -24,7 +24,7 @@ def require_linux(what: str) -> None:
 
 
 def available_signals(*names: str) -> tuple[signal.Signals, ...]:
-    """The named signals that this system has."""
+    """Return the signals with these names, skipping any that this operating system lacks."""
     return tuple(signal.Signals[name] for name in names if hasattr(signal, name))
 
 

@@ -26,7 +26,7 @@ MAX_SECRET_BYTES = 64 << 10
 
 _BLOCK_BYTES = 1 << 20
 _LINE_END = re.compile(rb"[\r\n]")
-# UTF-32 comes first: its little-endian mark starts with that of UTF-16.
+# Byte order marks by encoding. UTF-32 is tested first, as its little-endian mark starts with UTF-16's.
 _WIDE_ENCODINGS = {
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
@@ -34,7 +34,7 @@ _WIDE_ENCODINGS = {
 
 
 def name_of(source: Source) -> str:
-    """The name of an input in messages."""
+    """Return the name to show for an input in error messages: its path, or "stdin"."""
     if isinstance(source, str | os.PathLike):
         return os.fspath(source)
     name = getattr(source, "name", None)
@@ -44,18 +44,20 @@ def name_of(source: Source) -> str:
 def read_bytes(source: Source, limit_bytes: int) -> bytes:
     """Read an input byte for byte. Raises TooLarge past the limit, OSError if it is unreadable."""
     if isinstance(source, str | os.PathLike):
-        with open(source, "rb") as stream:  # noqa: PTH123 - the stream keeps the name as it was typed
+        # `Path.open` would normalize the path, and error messages should show it as typed.
+        with open(source, "rb") as stream:  # noqa: PTH123
             return read_bytes(stream, limit_bytes)
     content = bytearray()
     while (block := source.read(wanted := min(_BLOCK_BYTES, limit_bytes + 1 - len(content)))) != b"":
-        if not block:  # None: a non-blocking stream has no data yet.
+        if not block:  # `read` returned None: the stream is non-blocking and has no data yet.
             select.select([source], [], [])
             continue
         content += block
         if len(content) > limit_bytes:
             raise TooLarge(f"{name_of(source)} is larger than the limit of {limit_bytes:,} bytes")
         if len(block) < wanted and source.isatty() and _is_blocking(source):
-            break  # Another read would need a second Ctrl-D.
+            # A short read from a terminal means Ctrl-D was pressed; another read would wait for a second.
+            break
     return bytes(content)
 
 
@@ -81,7 +83,7 @@ def decode(content: bytes, name: str, *, first_line: int = 1) -> str:
 
 
 def wide_encoding(content: bytes) -> str | None:
-    """`UTF-16` or `UTF-32` if the content starts with the byte order mark of one."""
+    """Return "UTF-16" or "UTF-32" if `content` starts with that encoding's byte order mark, else None."""
     return next((name for name, marks in _WIDE_ENCODINGS.items() if content.startswith(marks)), None)
 
 
@@ -131,7 +133,10 @@ def _peek(stream: IO[bytes]) -> bytes:
 
 
 def _is_blocking(stream: IO[bytes]) -> bool:
-    """A parent process may have left stdin non-blocking; then an empty read is not the end."""
+    """Whether reads from `stream` block, so that an empty read means the end of the input.
+
+    A parent process may have left stdin non-blocking.
+    """
     if sys.platform == "win32":
         return True
     try:

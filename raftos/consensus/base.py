@@ -86,7 +86,7 @@ Handler = Callable[[str, bytes], Awaitable[bytes]]
 
 
 class Consensus(Protocol):
-    """The service that `member.py` uses. All deadlines are `time.monotonic()` seconds."""
+    """The interface through which a member replicates writes. Deadlines are `time.monotonic()` seconds."""
 
     async def propose(self, requests: Sequence[bytes], deadline: float) -> list[bytes]:
         """Commit encoded requests and return their encoded results, once they are durable on a quorum.

@@ -1,8 +1,8 @@
-"""Futures for local calls into the replica, and the splitting of large proposals.
+"""Futures for a member's calls into its own Raft core, and the splitting of large proposals.
 
-Each call is a future, which also serves as the token that the replica returns with the result. A long list of
+Each call is a future, which the Raft core returns with the result to identify the call. A long list of
 requests is split into several proposals, whose results are merged. A `LeaderCall` encodes a leader-only
-operation (a transfer or membership change), so that any member can forward it.
+operation (a leadership transfer or membership change), so that any member can forward it.
 """
 
 from __future__ import annotations

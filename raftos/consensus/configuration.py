@@ -26,7 +26,10 @@ import msgspec
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound, StartupError
 
 CONFIGURATION = 16
-"""The first byte of a log command that holds a Raft configuration. Equals `journal.records.MARK`."""
+"""The first byte of a log entry's payload if that entry holds a Raft configuration.
+
+The journal recognizes such entries by the same value, `journal.records.MARK`.
+"""
 
 MAX_ID_LENGTH = 64
 MAX_ADDRESS_LENGTH = 256

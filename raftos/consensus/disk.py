@@ -41,7 +41,7 @@ class Disk:
         self._call_soon = call_soon
         self._clock = clock
         self._typical_s = 0.0
-        """The exponential moving average of sync durations."""
+        """The exponential moving average of the durations of journal writes, including their fdatasync."""
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._work, name="raftos-disk", daemon=True)
         self._thread.start()

@@ -53,9 +53,9 @@ from raftos.state.machine import CannotApply
 _LEADERLESS_TICK_S = 0.01
 """The tick interval while no leader is known. With a leader, the driver ticks twice per heartbeat."""
 _MAX_STEP_S = 0.02
-"""How long to apply entries before yielding to the event loop, so that heartbeats are not delayed."""
+"""The longest time spent applying entries before yielding to the event loop, so heartbeats are not late."""
 _RETRY_S = 0.25
-"""The retry interval for writing, deleting or applying while the disk is full."""
+"""The delay before retrying a journal write, file deletion or entry apply that failed, as on a full disk."""
 
 log = structlog.get_logger("raftos.consensus")
 
@@ -250,7 +250,7 @@ class Driver:
             self._snapshot_manager.distrust(reason)
             self._set_trouble("distrust", reason)
         else:
-            # The Raft core does not exist yet; `start` passes the recorded reason to it.
+            # The member has not started, so store the error; `start` passes it to the new Raft core.
             self._troubles.note("distrust", reason)
 
     def watching(self, watching: bool) -> None:
@@ -411,7 +411,7 @@ class Driver:
             self.failed.set_exception(Expelled(reason))
             self._calls.abandon()
 
-    # The `SnapshotIo` interface, for the snapshot manager.
+    # The clock, network and disk operations that the snapshot manager calls (the `SnapshotIo` interface).
 
     def now(self) -> float:
         return time.monotonic()
@@ -436,9 +436,10 @@ class Driver:
             self._fail(failure)
 
     def restore_state(self, path: Path, stored: Stored) -> None:
-        """Replace the state with the one extracted from a snapshot, and reset the log to its index.
+        """Replace the state machine's database with the file at `path`, extracted from snapshot `stored`.
 
-        Entries still waiting to be applied are dropped, because the snapshot includes them.
+        The log is reset to the snapshot's index. Entries still waiting to be applied are dropped, because the
+        snapshot includes them.
         """
         self._machine.replace(path)
         self._unapplied = []
@@ -459,7 +460,7 @@ class Driver:
         last: Message | None = None
         for peer, generation, message in frames:
             if message is not last:
-                # Followers at the same index share one append, which is encoded only once.
+                # Encode a message only once if it goes to several followers in a row.
                 frame, last = messages.encode(message), message
             links.setdefault((peer, generation), []).append(frame)
         for (peer, generation), encoded in links.items():

@@ -27,7 +27,7 @@ class PeerRpc:
     """One member's RPCs in flight, both outgoing and incoming."""
 
     def __init__(self, send: Callable[[str, int, list[bytes]], bool], answer: Answer) -> None:
-        """`send(peer, connection number, frames)` is `Transport.send`; `answer` handles incoming requests."""
+        """`send` transmits frames to a peer, like `Transport.send`; `answer` handles incoming requests."""
         self._send = send
         self._answer = answer
         self._loop = asyncio.get_running_loop()

@@ -43,7 +43,7 @@ class Recovered(msgspec.Struct, frozen=True):
     """The index of the last entry in the recovered log."""
     term: int
     applied_index: int
-    """The last entry known to be committed before recovery. Later entries are now committed as well."""
+    """The last log index known to be committed before quorum recovery, which commits all later ones."""
     dropped: tuple[str, ...]
     """The ids of the members that recovery removed."""
 

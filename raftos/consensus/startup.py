@@ -55,10 +55,11 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
     """
     # An incomplete state database is no error here: `open_member` restores it from a snapshot.
     with suppress(StateIncomplete):
-        # Reject data from a newer version before recovery modifies the journal.
+        # Check the state database's format first, so that data from a newer raftos version is rejected before
+        # crash recovery modifies the journal.
         stored_format(folder / "state", cluster_id)
     storage = _storage(folder / "journal")
-    # The journal is compacted in whole segments, so a small disk needs small segments.
+    # Log compaction frees space only by deleting whole segment files, so a small disk needs small ones.
     segment_bytes = min(SEGMENT_BYTES, max(GROWTH_BYTES, shutil.disk_usage(folder).total // 64))
     journal = Journal.open(storage, Identity(cluster_id, member_id), segment_bytes=segment_bytes)
     if begun and journal.is_new:
@@ -162,7 +163,10 @@ def _reset_log_to(journal: Journal, newest: Stored) -> None:
 
 
 def write_now(journal: Journal) -> None:
-    """Write and sync the buffered records. Only for use while no driver runs. Raises StartupError."""
+    """Write and sync the journal's buffered records on the calling thread. Raises StartupError.
+
+    Use it only while the member is not running, as at startup or during offline recovery.
+    """
     write = journal.take()
     if write is None:
         return

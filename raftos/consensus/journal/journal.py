@@ -43,7 +43,7 @@ from raftos.consensus.journal.writer import GROWTH_BYTES, Write, Writer
 from raftos.errors import StartupError
 
 SEGMENT_BYTES: Final = 16 << 20
-"""The size at which a new segment starts: a trade-off between file count and compaction granularity."""
+"""The size at which a new journal file starts. Compaction deletes whole files, so smaller is finer."""
 CACHE_BYTES: Final = 16 << 20
 
 
@@ -76,7 +76,9 @@ class Journal:
         self._taken_index = self.synced_index
         self._outstanding: Write | None = None
         self._cut_position = 0
-        """The value of the change counter `position` at the latest truncation of the log's end."""
+        """How many changes the journal had recorded as of its latest truncation; compaction awaits their
+        sync.
+        """
         self._segments = SegmentSet(recovered.closed_ends, recovered.segment)
         self._choose_segment()
 
@@ -139,20 +141,22 @@ class Journal:
 
     @property
     def is_new(self) -> bool:
-        """Whether the journal has never been written: it has no segment with a complete header."""
+        """Whether the journal has never been written: it has no segment file with a complete header."""
         return self._segment == 1 and not self._offset
 
     @property
     def size_bytes(self) -> int:
-        """The total size of the segments that are not compacted."""
+        """The total size of the journal's segment files, excluding those released by log compaction."""
         return self._segments.closed_bytes + self._offset
 
     def bytes_since(self, index: int) -> int:
-        """The total size of the records of the entries after `index`."""
+        """The size on disk of all log entries after `index`."""
         return self._log.bytes_since(index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
-        """The largest index followed by at least `tail_bytes` of records, or else `first_index - 1`."""
+        """The highest log index followed by at least `tail_bytes` of entries; `first_index - 1` if none
+        is.
+        """
         return self._log.index_before_bytes(tail_bytes)
 
     def entry(self, index: int) -> Entry:
@@ -167,7 +171,7 @@ class Journal:
         """
         return self._log.entries(start, stop, max_bytes)
 
-    # Methods that change the log. Changes stay in memory until `take` hands them to the disk writer.
+    # Methods that change the log in memory. The changes are written to disk later, in batches.
 
     def append(self, payload: bytes, index: int, term: int) -> None:
         """Add the entry `last_index + 1`. Raises ValueError for another index."""
@@ -257,7 +261,9 @@ class Journal:
         return write
 
     def finish(self, write: Write) -> None:
-        """Mark the outstanding write as durable. Raises ValueError for any other write."""
+        """Record that `write`, the batch last returned by `take`, is on disk. Raises ValueError for
+        others.
+        """
         if write is not self._outstanding:
             raise ValueError("this write is not the outstanding one")
         self._outstanding = None
@@ -277,7 +283,9 @@ class Journal:
         self.position += 1
 
     def _cut_before(self, index: int) -> None:
-        """Stop counting the entries from `index` on as durable, including those in the outstanding write."""
+        """Stop counting log entries from `index` on as durable, even when a disk write in flight
+        completes.
+        """
         self.synced_index = min(self.synced_index, index - 1)
         self._taken_index = min(self._taken_index, index - 1)
         self._cut_position = self.position + 1

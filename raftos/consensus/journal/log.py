@@ -37,14 +37,15 @@ from raftos.consensus.journal.storage import Storage
 
 _OFFSET_BITS: Final = 40
 _CACHE_OVERHEAD_BYTES: Final = 128
-"""The approximate memory overhead per cached payload, so that many small entries count too."""
+"""The approximate memory overhead of a cached payload, added to its length when sizing the cache."""
 
 
 class Entry(NamedTuple):
     """One log entry."""
 
     payload: bytes
-    index: int  # type: ignore[assignment]  # Shadows the unused tuple.index.
+    # The name hides the method `tuple.index`, which is never called on an entry.
+    index: int  # type: ignore[assignment]
     term: int
 
 
@@ -68,9 +69,9 @@ class Log:
         self._terms = array("Q")
         self._places = array("Q")
         self._totals = array("Q")
-        """The running total of payload bytes through each entry. Only differences are meaningful."""
+        """For each log entry, the cumulative size of the payloads up to it; subtract two to size a range."""
         self._total_before = 0
-        """The running total of payload bytes at `first_index - 1`."""
+        """The cumulative size in bytes of the entry payloads that precede the log's first entry."""
         self._cache: dict[int, bytes] = {}
         self._cached_from = self.first_index
 
@@ -169,13 +170,15 @@ class Log:
         return self._places[at] >> _OFFSET_BITS if at < len(self._places) else None
 
     def bytes_since(self, index: int) -> int:
-        """The size of the records of all entries after `index`."""
+        """The size on disk of all log entries after `index`."""
         index = min(max(index, self.first_index - 1), self.last_index)
         payload_bytes = self._total(self.last_index) - self._total(index)
         return payload_bytes + record_bytes(0) * (self.last_index - index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
-        """The largest index followed by at least `tail_bytes` of records, or else `first_index - 1`."""
+        """The highest log index followed by at least `tail_bytes` of entries; `first_index - 1` if none
+        is.
+        """
         candidates = range(self.first_index - 1, self.last_index + 1)
         count = bisect_right(candidates, -tail_bytes, key=lambda index: -self.bytes_since(index))
         return candidates[max(count - 1, 0)]
@@ -206,7 +209,9 @@ class Log:
         return max(self.first_index + at, first + 1)
 
     def _total(self, index: int) -> int:
-        """The running total of payload bytes at `index`, which may be `first_index - 1`."""
+        """The cumulative size in bytes of the entry payloads up to `index`, which may be `first_index -
+        1`.
+        """
         return self._totals[index - self.first_index] if index >= self.first_index else self._total_before
 
     def _read(self, index: int, term: int) -> bytes:

@@ -43,7 +43,10 @@ import msgspec
 
 FORMAT: Final = 1
 FIRST_RELEASE_FORMAT: Final = 2
-"""The format number that the first release wrote for today's layout, so the next format must be 3."""
+"""The format version in journals from raftos's first release.
+
+Their layout is the same as format 1, so both are accepted, and a future format must be numbered 3.
+"""
 
 SEGMENT: Final = 1
 ENTRY: Final = 2
@@ -79,7 +82,8 @@ class Identity(NamedTuple):
 class Mark(NamedTuple):
     """A log entry that holds a Raft configuration. If it came with a snapshot, `index` is the snapshot's."""
 
-    index: int  # type: ignore[assignment]  # Shadows the unused tuple.index.
+    # The name hides the method `tuple.index`, which is never called on this tuple.
+    index: int  # type: ignore[assignment]
     payload: bytes
 
 
@@ -127,7 +131,7 @@ def encode(kind: int, index: int, term: int, payload: bytes) -> tuple[bytes, byt
 
 
 def record_bytes(payload_bytes: int) -> int:
-    """The size of a whole record."""
+    """The size on disk of a journal record with this payload size, including its header and trailer."""
     return HEAD_BYTES + payload_bytes + TAIL_BYTES
 
 
@@ -152,7 +156,7 @@ def split_body(head: Head, body: bytes) -> tuple[bytes, bytes] | None:
 
 
 def encode_segment_start(header: SegmentHeader) -> bytes:
-    """The preamble and the SEGMENT record that a segment begins with."""
+    """Encode the start of a journal segment file: magic number, format version and header record."""
     preamble = _PREAMBLE.pack(_MAGIC, FORMAT)
     record = encode(SEGMENT, 0, 0, msgspec.msgpack.encode(header))
     return b"".join((preamble, _CHECKSUM.pack(crc32(preamble)), *record))

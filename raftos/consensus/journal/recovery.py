@@ -52,15 +52,17 @@ class Recovery:
         self.term = 0
         self.vote: str | None = None
         self.segment = 0
-        """The number of the last segment, 0 where there is none."""
+        """The number of the journal's last segment file, or 0 if it has none."""
         self.end = 0
-        """The offset at which the last segment's last record ends."""
+        """The byte offset at which the last record of the journal's last segment file ends."""
         self.closed_ends: dict[int, int] = {}
         """For each segment file but the last, by number, the offset at which its last record ends."""
         self._storage = storage
         self._identity = identity
         self._starts_compacted = False
-        """Whether the oldest segments were deleted by compaction, so a truncation may precede the log."""
+        """Whether compaction deleted the oldest segment files, so replayed records may refer to their
+        entries.
+        """
 
     def run(self) -> None:
         """Replay all segments, then repair a torn tail. Raises StartupError and OSError."""
@@ -157,7 +159,11 @@ class Recovery:
             raise self._inconsistent(reader)
 
     def _is_valid_base(self, record: Record) -> bool:
-        """Whether a log reset to a snapshot (BASE) is valid: not before the log, nor at a matching entry."""
+        """Whether a record that resets the log to a snapshot (kind BASE) fits the log replayed so far.
+
+        The snapshot must not be older than the log's start, nor end at an entry that the log already has.
+        Neither can be checked if compaction deleted the oldest segments.
+        """
         if self._starts_compacted:
             return True
         log = self.log

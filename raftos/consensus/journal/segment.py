@@ -33,7 +33,7 @@ from raftos.consensus.journal.storage import Storage
 
 _WINDOW_BYTES: Final = 1 << 20
 
-# A record's header and trailer including their checksums, so that each takes one unpack.
+# The layouts of a journal record's header and trailer, with their checksums, so each takes one unpack.
 _CHECKED_HEAD: Final = struct.Struct("<IIQQI")
 _CHECKED_TAIL: Final = struct.Struct("<II")
 _UNCHECKED_BYTES: Final = HEAD_BYTES - 4

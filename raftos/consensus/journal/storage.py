@@ -63,7 +63,7 @@ class FileStorage:
         self._lock = threading.Lock()
         self._descriptors: dict[str, int] = {}
         folder.mkdir(mode=0o700, exist_ok=True)
-        # Otherwise a power failure could lose the new directory, and the votes stored in it.
+        # Sync the parent directory, or a power failure could lose the new directory and the Raft votes in it.
         sync_folder(folder.parent)
 
     def names(self) -> list[str]:

@@ -31,7 +31,7 @@ class Write(NamedTuple):
     offset: int
     data: bytes
     position: int
-    """The number of journal changes that are durable once this write is (`Journal.synced_position`)."""
+    """The number of changes made to the journal since it was opened, up to and including this write."""
     last_index: int
     term: int
     vote: str | None

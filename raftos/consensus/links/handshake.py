@@ -74,9 +74,9 @@ Level = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Build = Annotated[str, msgspec.Meta(max_length=MAX_BUILD_LENGTH, pattern=r"\A[ -~]*\Z")]
 
 LastGeneration = Callable[[str], int | None]
-"""Returns the sequence number (generation) of the last connection with a peer.
+"""A callback that returns the number of the last connection with a peer; each reconnect gets a higher one.
 
-That is 0 before the first connection, and None if the peer must be rejected.
+It returns 0 before the first connection, and None if the peer's handshake must be rejected.
 """
 
 SUPERSEDED = "another link with it was made during the handshake"
@@ -90,7 +90,10 @@ class Refused(Exception):
 
 
 class About(msgspec.Struct, frozen=True, array_like=True):
-    """The details that a member advertises in a handshake. If `address` is empty, peers keep the old one."""
+    """The details that a member advertises in a handshake.
+
+    If `address` is empty, peers continue to use the address that they already have for this member.
+    """
 
     level: Level = LEVEL
     build: Build = ""
@@ -138,7 +141,7 @@ class Identity:
     min_peer_level: int = FIRST_LEVEL
 
     def check_peer(self, about: About) -> None:
-        """Raise Refused if the peer's software (its feature level) is too old for this member's log."""
+        """Raise Refused if the peer runs a raftos version too old to share a cluster with this member."""
         if about.level < self.min_peer_level:
             raise Refused(
                 "it runs the first release of raftos, which cannot share a cluster with this version; "
@@ -166,9 +169,9 @@ def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...]
 
 
 def first_offer(last: int, now_ms: int) -> int:
-    """The sequence number (generation) for a dialler to propose for a new connection.
+    """The number to propose for a new connection to a peer; the highest-numbered connection wins.
 
-    It exceeds `last`, the previous connection's, and is derived from the clock so that it grows across
+    It exceeds `last`, the previous connection's number, and is derived from the clock so that it grows across
     restarts.
     """
     return max(last + 1, now_ms << 16)
@@ -260,7 +263,10 @@ class Accepting:
         return self._challenge
 
     def _check(self, hello: Hello) -> int:
-        """Validate a `Hello`; return the number of the last connection with its sender. Raises Refused."""
+        """Validate a peer's first handshake message. Raises Refused.
+
+        Returns the number of the last connection with that peer, which the new connection's must exceed.
+        """
         if hello.version != PROTOCOL_VERSION:
             raise Refused(f"it does not use version {PROTOCOL_VERSION} of the peer protocol")
         if hello.cluster_id != self._identity.cluster_id:

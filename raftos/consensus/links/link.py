@@ -50,7 +50,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The member with the higher id also dials, once disconnected for 1 to 1.5 times this long."""
     hearing_every_s: float = 0.05
     hearing_longest_s: float = 30.0
-    """How long progress on one incomplete frame counts as a sign that the peer is alive."""
+    """For how long a slowly arriving frame counts as a sign that its sender is alive, in seconds."""
     overflow_bytes: int = 32 * 1024 * 1024
     """A link is closed if its write buffer exceeds this size, because the peer is not reading."""
 
@@ -138,7 +138,10 @@ class FrameReader:
 
 
 class Link(asyncio.Protocol):
-    """One connection to a peer. Its sequence number, `generation`, is 0 until the handshake is done."""
+    """One TCP connection to a peer: a handshake, then length-prefixed frames.
+
+    `generation` tells it from earlier connections to the same peer, and is 0 until the handshake is done.
+    """
 
     def __init__(self, owner: Owner, handshake: Handshake, settings: Settings) -> None:
         self.generation = 0
@@ -153,12 +156,14 @@ class Link(asyncio.Protocol):
         self._received_at_s = self._sent_at_s = self._loop.time()
         self._sent_bytes = self._received_bytes = 0
         self._unfinished_since_s = 0.0
-        """When the current incomplete frame was first seen; 0 if there is none."""
+        """The event loop time at which a partly received frame began to arrive; 0 if there is none."""
         self._progress_reported_at_s = 0.0
 
     @property
     def about(self) -> About:
-        """The peer's advertised feature level, build and address; defaults until the handshake is done."""
+        """The protocol feature level, version and address that the peer sent; defaults until
+        authenticated.
+        """
         return self._handshake.about
 
     @property
@@ -232,7 +237,7 @@ class Link(asyncio.Protocol):
             self._write(_PING)
 
     def close(self, reason: str) -> None:
-        """Abort the connection, discarding unsent data. The owner's `lost` is called later, from the loop."""
+        """Abort the connection, discarding unsent data. The `Owner.lost` callback runs later, on the loop."""
         if not self.closed:
             self.closed = True
             self.reason = reason
@@ -242,7 +247,7 @@ class Link(asyncio.Protocol):
             self._loop.call_soon(self.connection_lost, None)
 
     def _report_progress(self, now_s: float) -> None:
-        """Notify the owner that a large frame is still arriving, which shows that the peer is alive."""
+        """Call `Owner.receiving` while a large frame is still arriving, to show that the peer is alive."""
         if not self._reader.unfinished:
             self._unfinished_since_s = 0.0
             return

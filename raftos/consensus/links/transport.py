@@ -61,7 +61,10 @@ MAX_HANDSHAKES = 256
 Unauthenticated clients can thus neither exhaust descriptors nor lock out a member, whose handshake is quick.
 """
 MAX_GUESTS = 64
-"""Maximum links with members that are not in `peers`. Further handshakes are rejected."""
+"""The maximum number of connections from authenticated members that are not configured as peers.
+
+Further handshakes from such members are rejected.
+"""
 REPEAT_WARNING_S = 60.0
 
 log = structlog.get_logger()
@@ -71,7 +74,7 @@ class Listener(Protocol):
     """Callbacks for link changes and frames. They run on the event loop and must not block."""
 
     def linked(self, peer: str, generation: int) -> None:
-        """Handle a new connection to `peer`. `generation` is its sequence number, which `send` requires."""
+        """Handle a new connection to `peer`. Pass `generation`, which identifies it, to `Transport.send`."""
 
     def unlinked(self, peer: str, generation: int) -> None:
         """Handle a closed link. The most recently sent frames may have been lost."""
@@ -91,7 +94,7 @@ class Listener(Protocol):
 
 
 class Transport:
-    """The links of one member. `peers` maps ids to `host:port`; this member's own id is ignored."""
+    """One member's connections to its peers. `peers` maps ids to `host:port`; its own id is ignored."""
 
     def __init__(
         self,
@@ -156,7 +159,7 @@ class Transport:
         return self._links.connected()
 
     def level(self, peer: str) -> int | None:
-        """The feature level of the peer's software; None without a link."""
+        """The feature level (protocol version) that the peer's software supports; None if disconnected."""
         link = self._links.open_link(peer)
         return None if link is None else link.about.level
 
@@ -334,11 +337,13 @@ class _Links:
         self._refused = refused
         self.current: dict[str, Link] = {}
         self.generations: dict[str, int] = {}
-        """The sequence number of the last connection with each member that is configured or connected."""
+        """By member id, the number of the last connection with that member; each reconnect gets a higher
+        one.
+        """
         self._forgotten = 0
-        """The highest connection number among the members deleted from `generations`.
+        """The highest number given to a connection with any member that is no longer tracked.
 
-        If such a member reconnects, its new connection must get a higher number.
+        If such a member reconnects, its new connection must get a higher number, to count as the newer one.
         """
         self._peers = peers
         self._listener = listener
@@ -366,10 +371,10 @@ class _Links:
         return self.generations.get(peer, self._forgotten) if peer in self._peers else None
 
     def last_of_anyone(self, peer: str) -> int | None:
-        """The number of the last connection with `peer`; connections are numbered to discard older ones.
+        """The number that a new connection from `peer` must exceed to supersede its earlier connections.
 
-        Returns None, which fails the handshake, if MAX_GUESTS peers outside the configuration are already
-        connected and `peer` would be another.
+        Returns None if `peer` is not a configured member and MAX_GUESTS such peers are already connected; the
+        caller then rejects the handshake.
         """
         if peer not in self._peers and peer not in self.current:
             guests = sum(linked not in self._peers for linked in self.current)
@@ -438,7 +443,8 @@ class _Links:
         if self.current.get(link.peer) is link:
             self._unlink(link)
         elif not link.generation and not self._muted and not self._was_superseded(link):
-            # The id is unauthenticated. Logging unknown ids would let any client fill the log and memory.
+            # The peer's claimed id is unauthenticated, so log it only if it is a known one: otherwise any
+            # client could fill the log and memory with invented ids.
             claimed = link.peer if link.peer in self._peers else ""
             self.log_failure(claimed, link.remote, link.reason)
 
@@ -461,7 +467,7 @@ class _Links:
             log.warning("no link with peer", peer=peer or "unknown", remote=remote, reason=reason)
 
     def mute(self) -> None:
-        """Stop calling the listener, permanently."""
+        """Permanently stop reporting connection events and received frames, because the transport stops."""
         self._muted = True
 
     async def close_all(self) -> None:
@@ -482,7 +488,7 @@ class _Links:
             return
         try:
             callback()
-        # Log a bug in the listener, but keep the event loop serving the other links.
+        # Log an exception from the callback, but keep serving the connections to other peers.
         except Exception:
             log.exception("the listener of peer links failed", peer=link.peer, generation=link.generation)
             link.close("the listener failed")

@@ -35,10 +35,10 @@ class _Read:
 
     deadline: float
     token: Hashable = None
-    """The local call to complete, or None if the read is a follower's read index request."""
+    """Identifies the local caller waiting for this read; None if a follower requested the read index."""
     peer: str = ""
     generation: int = 0
-    """The sequence number of the connection on which the follower asked; the response must use the same."""
+    """Identifies the connection that a follower's request came on; the response is sent only on that one."""
     request_id: int = 0
 
 
@@ -90,7 +90,8 @@ class Barriers:
     def handle_index_request(self, peer: str, message: BarrierAsked) -> None:
         """Queue a follower's read index request, or respond with 0 if this member is not the leader."""
         if self._core.is_leader:
-            # No deadline: a follower has one request in flight and sends no other until it gets the response.
+            # The queued read needs no deadline: each follower has only one read index request in flight, so
+            # they cannot pile up.
             generation = self._core.links[peer]
             self._pending_reads.append(_Read(math.inf, None, peer, generation, message.id))
         else:
@@ -113,7 +114,8 @@ class Barriers:
 
     def _advance_leader(self) -> None:
         core = self._core
-        self._finish_if_confirmed()  # If a voter was removed, the responses so far may now be a quorum.
+        # Recheck the quorum that confirms leadership: after a voter's removal, fewer responses may suffice.
+        self._finish_if_confirmed()
         if self._round is not None and core.now - self._round.sent_at >= core.timings.heartbeat_s:
             self._send_round(self._round)
         if self._round is None and self._pending_reads and self._has_committed_in_term():
@@ -127,7 +129,8 @@ class Barriers:
     def _has_committed_in_term(self) -> bool:
         """Whether this leader has committed an entry of its term, so that its commit index is current."""
         core = self._core
-        # Only the simulation turns `read_own_term` off, to show that reads are stale without this check.
+        # The flag `read_own_term` is always on, except in simulation tests that show that a new leader would
+        # serve stale reads without this check.
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
     def _send_round(self, round_: _ConfirmationRound) -> None:
@@ -146,7 +149,8 @@ class Barriers:
         core = self._core
         if core.slow_disk:
             return
-        # Only the simulation turns `read_match_term` off, to show that a deposed leader would be confirmed.
+        # Confirm only a leader of this member's current term. Simulation tests turn `read_match_term` off to
+        # show that a deposed leader would otherwise be confirmed.
         if message.term == core.term or not core.rules.read_match_term:
             core.send_after_sync(peer, Confirmed(message.term, message.round))
 
@@ -162,8 +166,8 @@ class Barriers:
         if round_ is None or len(round_.confirmed.intersection(self._core.voters)) < self._core.majority:
             return
         self._round = None
-        # Only the simulation turns `read_new_round` off, to show that a read which joins a confirmation round
-        # already in flight can be stale.
+        # Reads that arrived during this leadership check must wait for the next one, or they could be stale.
+        # Only simulation tests turn `read_new_round` off, to demonstrate that.
         if not self._core.rules.read_new_round:
             round_.reads.extend(self._pending_reads)
             self._pending_reads = []
@@ -227,7 +231,7 @@ class Barriers:
             self._index_request = None
 
     def expire(self) -> None:
-        """Fail the reads whose deadline has passed. Called on ticks, not on every step."""
+        """Fail the reads whose deadline has passed. Called on timer ticks, not for every message."""
         now = self._core.now
         self._pending_reads = self._drop_expired(self._pending_reads, now)
         if self._round is not None:

@@ -29,7 +29,7 @@ class Mark(Protocol):
 
 
 class ReplicaLog(EngineLog, Protocol):
-    """The journal as the replica uses it: the log, and how much of it is durable."""
+    """The interface of the on-disk log that the Raft core uses: its entries, and how many are durable."""
 
     @property
     def mark(self) -> Mark | None: ...
@@ -54,7 +54,7 @@ class Timings:
     heartbeat_s: float = 0.1
     election_s: float = 0.5
     append_bytes: int = APPEND_BYTES
-    """The approximate size limit of one append. The simulation lowers it to produce more messages."""
+    """The approximate size limit of one AppendEntries message. Simulation tests lower it to force splits."""
 
     @property
     def fallback_s(self) -> float:
@@ -63,7 +63,7 @@ class Timings:
 
 
 Frame = tuple[str, int, Message]
-"""An outgoing message: (peer id, sequence number of the connection to send it on, message)."""
+"""An outgoing message as (peer id, number that identifies the connection to send it on, message)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +80,13 @@ class Offer:
 
 @dataclass(slots=True)
 class Output:
-    """The work that the driver must do after a step, like etcd's `Ready`."""
+    """The Raft core's pending output for its I/O layer to carry out, like etcd's `Ready`."""
 
     frames: list[Frame] = field(default_factory=list)
     committed: list[tuple[int, bytes]] = field(default_factory=list)
     """Committed (index, command) pairs to apply in order. Report the results with `Replica.applied`."""
     done: list[tuple[Hashable, object]] = field(default_factory=list)
-    """Completed calls, as (token, results | read index | error)."""
+    """Finished local calls, as (the caller's token, outcome): write results, a read index or an error."""
     offers: list[Offer] = field(default_factory=list)
     """Snapshots to download. After restoring one, call `Replica.install`."""
 
@@ -95,7 +95,10 @@ class Output:
 
 
 class Core:
-    """The state shared by the components of one member's Raft node. Only `Replica` updates `now`."""
+    """The state shared by the components of one member's Raft node, such as elections and replication.
+
+    Its clock, the attribute `now`, is set only by the enclosing `Replica`.
+    """
 
     def __init__(
         self,
@@ -123,7 +126,9 @@ class Core:
         self.snapshot: tuple[int, int, int] | None = None
         """(last index, last term, size in bytes) of the newest snapshot on this member's disk."""
         self.offered_index = 0
-        """The highest index of any snapshot that a leader offered: committed, even if this log is shorter."""
+        """The highest index of any snapshot that a leader offered. It is committed, even if beyond this
+        log.
+        """
         self.announced_index = 0
         """The highest commit index received from a leader. For status only: the local log may be shorter."""
         self.expelled: str | None = None
@@ -136,7 +141,7 @@ class Core:
         """Whether the journal write in progress has taken longer than an election timeout."""
         self._held: deque[tuple[int, str, int, Message]] = deque()
 
-    # Membership. The latest configuration in the log takes effect even before it is committed.
+    # Methods for cluster membership. The log's latest configuration applies even before it is committed.
 
     def adopt_configuration(self) -> None:
         """Switch to the log's latest configuration, if that has changed."""
@@ -202,7 +207,10 @@ class Core:
             self.output.frames.append((peer, generation, message))
 
     def respond(self, peer: str, generation: int, message: Message) -> None:
-        """Send a response only on the link of its request, since a reconnected peer may reuse request ids."""
+        """Respond to `peer`, unless the connection that its request came on (`generation`) has closed.
+
+        A reconnected peer may reuse request ids, and would match the response to the wrong request.
+        """
         if self.links.get(peer) == generation:
             self.output.frames.append((peer, generation, message))
 
@@ -212,7 +220,7 @@ class Core:
             self.send(peer, message)
 
     def send_after_sync(self, peer: str, message: Message) -> None:
-        """Send a message once everything written so far is durable, unless the link changes first."""
+        """Send a message once all journal writes so far are durable; drop it if `peer` disconnects first."""
         if not self.rules.durable_first or self.journal.synced_position >= self.journal.position:
             self.send(peer, message)
             return

@@ -39,7 +39,9 @@ class Elections:
         self._transfer = False
         self._votes: set[str] = set()
         self._electorate = core.configuration
-        """The configuration at the start of the current campaign."""
+        """The cluster membership when this member last became a candidate; votes count only while it
+        holds.
+        """
         self._attempts = 0
         self.leader_contact_at = -math.inf
         """The time of the last message from the current term's leader."""

@@ -72,14 +72,14 @@ MODULE_NAMES = (
 )
 
 APPEND_BYTES = 4 * 2**20
-"""The approximate size limit of one append, and PySyncObj's batch size.
+"""The approximate size limit of one AppendEntries message, also set as PySyncObj's batch size.
 
-PySyncObj would split larger entries into `transmission` pieces, incorrectly (PySyncObj finding 19).
+PySyncObj would split a larger entry over several messages, and does that incorrectly (PySyncObj finding 19).
 """
 MAX_APPEND_ENTRIES = 2_000
-"""Maximum entries per append. Reading each takes about 10 us, during which the event loop is blocked."""
+"""Maximum entries per AppendEntries message. Reading one blocks the event loop for about 10 microseconds."""
 MAX_ENTRY_BYTES = APPEND_BYTES // 2
-"""The size limit of a log entry, chosen so that any entry fits into one append."""
+"""The size limit of a log entry, chosen so that any entry fits into one AppendEntries message."""
 
 _NO_OP = bytes((NO_OP,))
 _clock = SimpleNamespace(now=0.0)
@@ -105,7 +105,10 @@ class EngineLog(Protocol):
 
 
 class _Codec:
-    """Replaces pickle in PySyncObj: payloads pass through as bytes, and always call replicated method 0."""
+    """Replaces pickle in PySyncObj, so that log payloads are stored as plain bytes.
+
+    PySyncObj expects a command to be (method id, arguments). There is only one replicated method, with id 0.
+    """
 
     @staticmethod
     def dumps(command: tuple[int, tuple[bytes]]) -> bytes:
@@ -221,8 +224,8 @@ class _Outbox(Transport):  # type: ignore[misc]  # PySyncObj has no types
 
 
 _OUTGOING: dict[str, Callable[[dict[str, Any]], Message]] = {
-    # PySyncObj's response has no term. The 0 is a placeholder, replaced with the current term before sending
-    # (PySyncObj finding 3).
+    # PySyncObj's AppendEntries response has no term, so the term is 0 here; `FollowerRole.send` fills in the
+    # current one (PySyncObj finding 3).
     "next_node_idx": lambda m: Acknowledged(0, m["next_node_idx"], m["success"], m["reset"]),
     "request_vote": lambda m: VoteRequest(m["term"], m["last_log_index"], m["last_log_term"]),
     "response_vote": lambda m: VoteGranted(m["term"]),
@@ -277,7 +280,10 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
 
     @replicated  # type: ignore[untyped-decorator]  # PySyncObj has no types
     def hand_over(self, payload: bytes) -> None:
-        """Do nothing. PySyncObj needs a replicated method, but the replica applies entries itself."""
+        """Do nothing. PySyncObj logs only calls to replicated methods, so calling this appends `payload`.
+
+        Committed entries are applied outside PySyncObj.
+        """
 
     def configure(self, now: float, voters: Iterable[str], learners: Iterable[str]) -> None:
         """Set the other voters and the learners, retaining the progress of members that remain.

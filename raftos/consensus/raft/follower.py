@@ -107,8 +107,8 @@ class FollowerRole:
             core.send_after_sync(peer, StaleTerm(core.term))
             return
         if offer.term > core.term or core.is_leader:
-            # Ignore the offer for now: the next heartbeat updates the term and leader, and the leader repeats
-            # the offer.
+            # Ignore a snapshot offer from a leader that this member does not follow yet. That leader's next
+            # heartbeat updates the term, and it then repeats the offer.
             return
         if offer.index <= core.engine.commit_index:
             self._acknowledge(peer, offer.index)

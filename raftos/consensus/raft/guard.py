@@ -37,7 +37,7 @@ _KINDS = frozenset((REGULAR, NO_OP, CONFIGURATION))
 
 @dataclass(frozen=True)
 class Rules:
-    """Flags for the safety fixes. Only the simulation disables one, to prove that it is needed."""
+    """Switches for raftos's Raft safety checks. Only simulation tests disable one, to prove it is needed."""
 
     keep_next_index: bool = True
     trim_held: bool = True
@@ -69,7 +69,7 @@ class SafetyViolation(Exception):
 
 @dataclass(frozen=True)
 class Admitted:
-    """An append that is safe to pass to PySyncObj, and the highest log index to acknowledge for it."""
+    """An AppendEntries message made safe for PySyncObj, and the highest log index to acknowledge for it."""
 
     append: Append
     acknowledge_to: int | None = None

@@ -50,10 +50,13 @@ class Changes:
         self._replication = replication
         self._waiting: list[_PendingChange] = []
         self.is_paused = False
-        """True during a leadership transfer, when changes are rejected."""
+        """True during a leadership transfer, when membership changes are rejected."""
 
     def request(self, token: Hashable, change: Change, deadline: float) -> None:
-        """Start a change. The call completes with `(token, index of the configuration)` or an error."""
+        """Start a membership change. Its outcome is output later, paired with the caller's `token`.
+
+        The outcome is the log index of the new configuration, or an error.
+        """
         core = self._core
         try:
             index = self._propose(change)
@@ -136,7 +139,10 @@ class Changes:
     # Completing, expiring and automatically starting membership changes.
 
     def advance(self) -> None:
-        """Complete the committed changes, and fail the rest with OutcomeUnknown if leadership was lost."""
+        """Report committed membership changes as done; fail pending ones if leadership was lost.
+
+        The error is OutcomeUnknown, because the next leader may still commit them.
+        """
         if not self._waiting:
             return
         core, waiting = self._core, self._waiting

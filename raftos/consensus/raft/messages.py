@@ -110,7 +110,7 @@ class BarrierAsked(Message, frozen=True, tag=10):
 class BarrierAnswered(Message, frozen=True, tag=11):
     id: int
     index: Number
-    """The read index, or 0 if the responder is not the leader and the request must be retried elsewhere."""
+    """The read index, or 0 if the responder is not the leader and the follower must ask the actual one."""
 
 
 class Forwarded(Message, frozen=True, tag=12):
@@ -122,9 +122,12 @@ class Forwarded(Message, frozen=True, tag=12):
 class Outcome(IntEnum):
     RESULTS = 0
     NOT_LEADER = 1
-    """The responder is not the leader and knows of no commit of these requests. Resend them to the leader."""
+    """The member that was forwarded these writes is not the leader; the sender must resend them.
+
+    That member does not know them to be committed.
+    """
     LATE = 2
-    """The deadline passed while the requests were queued, so they were not proposed."""
+    """The forwarded writes timed out in the leader's queue, so they were not appended to the log."""
 
 
 class ForwardAnswered(Message, frozen=True, tag=13):
@@ -174,12 +177,12 @@ class SnapshotPiece(Message, frozen=True, tag=19):
     index_term: Number
     offset: Number
     data: bytes
-    """The file's bytes at `offset`. Empty if the sender no longer has the snapshot."""
+    """The snapshot file's bytes at `offset`. Empty if the sender no longer has the snapshot."""
 
 
 class Removed(Message, frozen=True, tag=20):
     index: Number
-    """The index of the committed configuration that excludes the receiver."""
+    """The log index of the committed configuration from which this message's receiver was removed."""
     term: Number
     """The sender's current term."""
 

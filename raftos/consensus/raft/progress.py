@@ -47,7 +47,10 @@ class FollowerProgress:
         return bool(self._in_flight) and (self._probing or self._in_flight_bytes >= self.window_bytes)
 
     def probe(self) -> None:
-        """Start probing for the match index, treating the appends and commit index in flight as lost."""
+        """Go back to sending one append at a time, to find where the follower's log matches the leader's.
+
+        Messages in flight to the follower are treated as lost.
+        """
         self._probing, self._in_flight_bytes, self.sent_commit = True, 0, 0
         self._in_flight.clear()
 

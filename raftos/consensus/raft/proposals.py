@@ -48,10 +48,10 @@ class _Proposal:
     size_bytes: int
     deadline: float
     token: Hashable = None
-    """The local call to complete, or None if a peer forwarded the proposal."""
+    """Identifies the local caller waiting for this proposal; None if a peer forwarded it."""
     peer: str = ""
     generation: int = 0
-    """The sequence number of the connection that a forwarded proposal came on; the response must use it."""
+    """Identifies the connection that a forwarded proposal came on; the response is sent only on that one."""
     forward_id: int = 0
     sent: bool = False
 
@@ -72,7 +72,10 @@ class Proposals:
         self.paused = False
         """True during a leadership transfer, when no new entries are proposed."""
         self.stamp: tuple[int, int] | None = None
-        """(cluster time, wall clock) in ms for the next entry; None until the replica knows cluster time."""
+        """The timestamps for the next log entry: (replicated cluster clock, wall clock), in milliseconds.
+
+        None until this member knows the cluster clock's value.
+        """
 
     def propose(self, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
         size = sum(map(len, requests))
@@ -231,7 +234,7 @@ class Proposals:
                 self._pending_bytes += proposal.size_bytes
 
     def expire(self) -> None:
-        """Fail the calls whose deadline has passed. Called on ticks, not on every step."""
+        """Fail the proposals whose deadline has passed. Called on timer ticks, not for every message."""
         now = self._core.now
         if now < self._next_expiry:
             return
@@ -257,7 +260,10 @@ class Proposals:
         return [proposal for proposal in proposals if proposal.deadline > now]
 
     def _expire_within(self, batch: list[_Proposal], now: float) -> None:
-        """Fail the overdue calls of a batch in flight. Placeholders keep results matched by position."""
+        """Fail the overdue proposals of a batch that was already appended or forwarded.
+
+        Each is replaced by a placeholder, because the batch's results are matched to proposals by position.
+        """
         for position, proposal in enumerate(batch):
             if proposal.deadline <= now and proposal.token is not None:
                 self._core.finish(proposal.token, _timeout_error(proposal))
@@ -271,7 +277,7 @@ def _count(proposals: Iterable[_Proposal]) -> int:
 
 
 _EXPIRED = object()
-"""The placeholder token of a call that timed out while its batch is still in flight."""
+"""Replaces the caller's token in a proposal that timed out in flight, so that its result is discarded."""
 
 
 def _timeout_error(proposal: _Proposal) -> NoQuorum | OutcomeUnknown:

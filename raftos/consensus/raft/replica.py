@@ -140,10 +140,11 @@ class Replica:
             Removed: self._handle_removed,
         }
 
-    # Input methods. Each only updates state and queues output; `step` then processes the changes.
+    # Methods that feed events into the Raft node. They only update state and queue output; the caller then
+    # runs `step` to act on them.
 
     def linked(self, now: float, peer: str, generation: int) -> None:
-        """Record a connection to `peer`. It replaces one with a lower sequence number (`generation`).
+        """Record a new connection to `peer`, identified by `generation`, in place of any earlier one.
 
         The peer may be unknown, if it was added by a configuration that this member has not received yet.
         """
@@ -191,29 +192,33 @@ class Replica:
         return self.core.rules.members_only and (type(message) in RESPONSES or self.core.is_removed(peer))
 
     def propose(self, now: float, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
-        """Propose `requests`. The call completes with `(token, [result, ...])` or `(token, error)`."""
+        """Propose `requests` for the log. `take` later returns `token` with their results or an error."""
         self.core.now = self._called_at = now
         self.proposals.propose(token, requests, deadline)
 
     def read_barrier(self, now: float, token: Hashable, deadline: float) -> None:
-        """Start a linearizable read.
+        """Start a linearizable read, which the caller identifies by `token`.
 
-        The call completes with `(token, read index)` once that index is applied locally, or with `(token,
-        NoQuorum)`.
+        `take` later returns `token` with the read index, once that index is applied locally, or with
+        NoQuorum.
         """
         self.core.now = self._called_at = now
         self.barriers.read(token, deadline)
 
     def transfer(self, now: float, token: Hashable, target: str | None, deadline: float) -> None:
-        """Transfer leadership; leader only. The call completes with `(token, new leader id)` or an error.
+        """Start a leadership transfer; leader only. `take` later returns `token` with the outcome.
 
-        Proposals are paused meanwhile, so the transfer is aborted after at most `Timings.fallback_s`.
+        The outcome is the new leader's id or an error. Proposals are paused meanwhile, so the transfer is
+        aborted after at most `Timings.fallback_s`.
         """
         self.core.now = now
         self.handover.request(token, target, deadline)
 
     def change(self, now: float, token: Hashable, change: Change, deadline: float) -> None:
-        """Change the membership; leader only. The call completes with `(token, log index)` or an error."""
+        """Start a membership change; leader only. `take` later returns `token` with the outcome.
+
+        The outcome is the log index of the new configuration, or an error.
+        """
         self.core.now = now
         self.changes.is_paused = self.handover.is_in_progress
         self.changes.request(token, change, deadline)
@@ -226,7 +231,7 @@ class Replica:
             self.core.snapshot = (index, term, size_bytes)
 
     def snapshot_lost(self, now: float) -> None:
-        """Stop offering the snapshot to followers, as its file is gone, until `snapshot_made` is called."""
+        """Stop offering a snapshot to followers, because its file is gone, until a new one is recorded."""
         self.core.now = now
         self.core.snapshot = None
 
@@ -276,9 +281,9 @@ class Replica:
             self.barriers.applied(results[-1][0])
 
     def _adopt_time(self, stamp_ms: int) -> None:
-        """Set cluster time from a newly applied timestamp.
+        """Set this member's estimate of the cluster clock from the timestamp of a newly applied entry.
 
-        A leader keeps its own clock if that is ahead, since its timestamps are already old when applied.
+        A leader keeps its own estimate if that is ahead, since its timestamps are already old when applied.
         """
         core, first = self.core, self._stamp_ms == 0
         self._stamp_ms = stamp_ms
@@ -286,7 +291,10 @@ class Replica:
             self._time_ms, self._time_at = stamp_ms, core.now
 
     def set_wall_clock(self, now: float, wall_ms: int) -> None:
-        """Record the wall clock, which entries carry for display. Call periodically, as it may jump."""
+        """Record the wall-clock time, which new log entries carry for display only.
+
+        Call it periodically, because the wall clock may jump.
+        """
         self._wall_ms, self._wall_at = wall_ms, now
 
     def set_trouble(self, now: float, trouble: str | None) -> None:
@@ -310,13 +318,14 @@ class Replica:
         self.elections.tick()
         self.proposals.expire()
         self.barriers.expire()
-        # `core.leader` is not used here, because it may still name this member after it was deposed.
+        # Give a leadership transfer the leader as of now: the cached `core.leader` may still name this member
+        # after it was deposed.
         self.handover.advance(self._reachable_leader())
         self.changes.is_paused = self.handover.is_in_progress
         self.changes.tick()
         self._check_removed()
 
-    # Processing the queued inputs, and handing the output to the driver.
+    # Methods that act on the events received so far, and return the resulting messages and entries.
 
     def step(self, now: float) -> None:
         """Process the inputs received since the last step: commit, propose, serve reads and replicate."""
@@ -456,7 +465,7 @@ class Replica:
         if core.slow_disk and core.is_leader and core.others:
             core.engine.observe_term(core.now, core.term + 1)
 
-    # Queries of the replica's time and status.
+    # Read-only methods that report this member's estimate of the cluster clock, its role and its status.
 
     def cluster_time_ms(self, now: float) -> int:
         """Estimate cluster time: the last timestamp taken from the log plus the monotonic time since."""

@@ -39,7 +39,7 @@ class Replication:
         self._latest_commit, self._latest_commit_at = 0, core.now
         """The latest commit index, and the time at which the leader first saw it."""
         self._announced_commit = 0
-        """The commit index that has been sent to every connected follower."""
+        """The latest commit index that the leader has sent to every connected follower."""
 
     def is_responsive(self, peer: str) -> bool:
         """Whether `peer` has responded to this leader within the check-quorum timeout."""
@@ -50,7 +50,9 @@ class Replication:
         return self._follower(peer).matched
 
     def linked(self, peer: str) -> None:
-        """Restart probing for a reconnected follower. The next heartbeat finds its match index."""
+        """Forget the appends in flight to a reconnected follower; the next heartbeat finds its match
+        index.
+        """
         self._progress.linked(peer)
 
     def unlinked(self, peer: str) -> None:
@@ -119,7 +121,8 @@ class Replication:
             index = follower.matched
             term = self._log.term_at(index)
             if term is None:
-                # The match index is compacted. Use the first entry, which has term 0 in every log.
+                # The entry at the follower's match index is compacted, so base the heartbeat on entry 1,
+                # which has term 0 in every log.
                 index, term = FIRST_INDEX, 0
             core.send(peer, Append(core.term, min(core.commit_index, index), index, term, []))
 
@@ -202,7 +205,7 @@ class Replication:
         ]
         return any(counted)
 
-    # Messages sent once per processing step, after all inputs are handled.
+    # Methods that send entries and commit notices to followers, once per batch of handled events.
 
     def flush(self) -> None:
         """Send further entries to the followers that responded, and announce a new commit index."""

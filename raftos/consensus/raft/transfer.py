@@ -42,7 +42,10 @@ class Transfer:
         return self._current is not None
 
     def request(self, token: Hashable, target: str | None, deadline: float) -> None:
-        """Start a leadership transfer. The call completes with `(token, new leader id)` or an error."""
+        """Start a leadership transfer. Its outcome is output later, paired with the caller's `token`.
+
+        The outcome is the new leader's id, or an error.
+        """
         core = self._core
         if target == core.member_id and core.is_leader:
             core.finish(token, target)  # The target is already the leader.

@@ -66,7 +66,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     state_hash: bytes
     state_format: int
     raw_bytes: int
-    """The uncompressed size of the SQLite file."""
+    """The uncompressed size of the SQLite database that the snapshot contains."""
     version: str
     """The version of raftos that created the snapshot."""
     created_ms: int

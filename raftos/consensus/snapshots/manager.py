@@ -46,7 +46,7 @@ from raftos.state.space import require_room
 RETRY_S = 5.0
 """The delay before retrying after a snapshot could not be created or installed, as on a full disk."""
 RECLAIM_SHARE = 64
-"""On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk."""
+"""On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk's capacity."""
 _REMEDY = "run a version that can, or stop this member and remove that file"
 
 log = structlog.get_logger("raftos.consensus")
@@ -58,7 +58,7 @@ class Policy(NamedTuple):
     log_bytes: int = 64 * 2**20
     """Create a snapshot once the log has grown by this many bytes since the last one."""
     least_growth: float = 1.0
-    """The minimum log growth, as a fraction of the last snapshot's size.
+    """The log growth required for a new snapshot, as a fraction of the last snapshot's size.
 
     This avoids rewriting a large state for every small change.
     """
@@ -73,7 +73,7 @@ class Policy(NamedTuple):
 
 
 class SnapshotIo(Protocol):
-    """The I/O that the snapshot manager needs, provided by the driver or the simulation."""
+    """The clock, network and disk operations that the snapshot manager needs; real or simulated."""
 
     def send(self, peer: str, generation: int, message: Message) -> None: ...
 
@@ -81,7 +81,7 @@ class SnapshotIo(Protocol):
         """Run `job` on the snapshot thread, then `done` on the loop with its value or RaftosError."""
 
     def remove_segments(self, names: list[str]) -> None:
-        """Have the disk thread remove journal segments."""
+        """Delete the named journal files, which hold only compacted entries, on a background thread."""
 
     def restore_state(self, path: Path, stored: Stored) -> None:
         """Replace the state machine's state with the file at `path`, and reset the log to the snapshot."""
@@ -117,7 +117,7 @@ def require_readable(stored: Stored) -> None:
 
 
 class HeldSnapshot:
-    """A `base.Snapshot` that pins its file against deletion until the `with` block exits."""
+    """An open snapshot whose file is protected from deletion until the `with` block exits."""
 
     def __init__(self, snapshots: SnapshotStore, stored: Stored) -> None:
         self._snapshots = snapshots
@@ -159,9 +159,9 @@ class SnapshotManager:
         version: str = "",
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
-        """`world` provides the clock, messaging and background I/O; it is the driver or the simulation.
+        """`world` provides the clock, messaging and background I/O, either real or simulated.
 
-        `first` is the encoded bootstrap configuration, which snapshots store until the log has a
+        `first` is the cluster's encoded initial membership, which snapshots store until the log has a
         configuration entry. It is None on a member that joined an existing cluster.
         """
         self.snapshot_transfer = SnapshotTransfer(
@@ -185,9 +185,9 @@ class SnapshotManager:
         self._creating = False
         self._waiting: list[_SnapshotRequest] = []
         self._deferred_trim_index: int | None = None
-        """The state machine's durable index, saved to retry a postponed log compaction; otherwise None.
+        """The index up to which a postponed log compaction may delete entries; None if none is postponed.
 
-        Compaction is postponed until the log reset of a snapshot installation is durable.
+        Compaction is postponed after a snapshot is installed, until the resulting log reset is on disk.
         """
         self._distrust: str | None = None
         self._install_error: tuple[int, str] | None = None
@@ -238,7 +238,7 @@ class SnapshotManager:
         trouble = self._replica.core.trouble
         if trouble is not None:
             done(NotReady(f"this member cannot create a snapshot: {trouble}; try another member"))
-            return  # The state may be corrupt, and a snapshot would preserve that.
+            return  # Take no snapshot of an unhealthy member: its state may be corrupt.
         newest = self._snapshots.newest
         if newest is not None and newest.header.index >= index:
             self._io.work(lambda: self._verify(newest), lambda found: self._reuse(found, index, done))
@@ -270,7 +270,7 @@ class SnapshotManager:
         if not self._creating:
             self._create()
 
-    # Creating a snapshot.
+    # Methods that decide when a snapshot is due, copy the state and write the snapshot file.
 
     def _is_due(self, now: float) -> bool:
         newest = self._snapshots.newest
@@ -304,7 +304,7 @@ class SnapshotManager:
     def _on_copied(self, copied: Copied | RaftosError) -> None:
         trouble = self._replica.core.trouble
         if trouble is not None:
-            # The member became unhealthy during the copy, which may therefore be corrupt.
+            # The member became unhealthy while its database was being copied, so the copy may be corrupt.
             copied = NotReady(f"cannot snapshot an unhealthy member: {trouble}")
         if isinstance(copied, RaftosError):
             self._io.work(self._remove_copy, lambda _: None)
@@ -343,7 +343,10 @@ class SnapshotManager:
             self._remove_copy()
 
     def _pieces(self) -> Iterator[bytes]:
-        """Yield the copied SQLite file in pieces. Raises OSError if the journal would run out of space."""
+        """Yield the temporary copy of the state database in pieces, for writing a snapshot.
+
+        Raises OSError if the snapshot would leave too little disk space for the Raft log.
+        """
         space = self._machine.space
         for piece in pieces_of(self._copy):
             require_room(self._copy.parent, len(piece))
@@ -394,7 +397,7 @@ class SnapshotManager:
         if not self._creating:
             self._create()
 
-    # Compacting the log after a snapshot.
+    # Methods that delete old snapshots and compact the log once a new snapshot exists.
 
     def _compact(self) -> None:
         self._io.work(self._prune_and_sync, self._trim)
@@ -423,7 +426,8 @@ class SnapshotManager:
         needed = self.snapshot_transfer.needed_index()
         if needed is not None:
             index = min(index, needed)
-        # The two are equal just after a snapshot was installed, when all older segment files can be deleted.
+        # Compact even if `index` is just before the log's first entry, as after installing a snapshot: no
+        # entry is dropped then, but the older journal files can be deleted.
         if index >= before_first:
             self._journal.trim(index)
         names = self._journal.take_removals()
@@ -431,10 +435,10 @@ class SnapshotManager:
             log.info("trimmed the log", first_index=self._journal.first_index, segments=len(names))
             self._io.remove_segments(names)
 
-    # Installing a snapshot.
+    # Methods that replace a follower's state with a snapshot downloaded from the leader.
 
     def _on_downloaded(self, stored: Stored) -> None:
-        """Extract the state from a downloaded snapshot on the thread, if it is still needed."""
+        """Extract the database from a downloaded snapshot in the background, if it is still needed."""
         if not self._replica.wants_snapshot(stored.header.index):
             self.snapshot_transfer.installed()
             return
@@ -444,7 +448,10 @@ class SnapshotManager:
         return extract(self._snapshots, stored, self._machine.folder)
 
     def _install(self, stored: Stored, path: Path | RaftosError) -> None:
-        """Swap in the extracted state and reset the log, unless the member has caught up meanwhile."""
+        """Replace the state with the database extracted from a snapshot, and reset the log to match.
+
+        The extracted file is deleted instead if this member has caught up meanwhile.
+        """
         if isinstance(path, RaftosError):
             self._on_extract_failed(stored, path)
             return

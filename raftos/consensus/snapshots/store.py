@@ -34,7 +34,7 @@ from raftos.consensus.snapshots.format import MAX_FILE_BYTES, Decoder, Header, e
 from raftos.errors import StartupError
 
 SYNC_BYTES: Final = 8 * 2**20
-"""The bytes written between syncs. One large sync at the end would stall the journal's syncs."""
+"""How many bytes of a snapshot are written between fsyncs. One large fsync would stall the Raft log's."""
 
 _NAME: Final = re.compile(r"\d{20}-\d{20}\.snapshot")
 _PARTIAL: Final = ".partial"
@@ -136,7 +136,7 @@ class SnapshotStore:
             return Pin(self, self._snapshots[name])
 
     def release(self, name: str) -> None:
-        """Undo one `pin`. Called by `Pin.release`."""
+        """Release one hold that protects snapshot `name` from deletion. Called by `Pin.release`."""
         with self._lock:
             self._pins[name] -= 1
 
@@ -266,7 +266,9 @@ class SnapshotStore:
                 return self._snapshots[name]
             self._storage.rename(partial, name)
             is_new = name not in self._snapshots
-            if not is_new:  # A crash leaves either the old or the new file, and both are complete.
+            # The rename replaced a snapshot of the same name, so list the new file before the directory sync:
+            # a crash would leave either file, and both are complete.
+            if not is_new:
                 self._snapshots[name] = stored
         try:
             self._storage.sync_directory()
@@ -280,7 +282,7 @@ class SnapshotStore:
         return stored
 
     def _clean_up(self, name: str) -> None:
-        # If deletion fails, the file is deleted or overwritten later.
+        # Ignore a failed deletion: a leftover snapshot file is deleted or overwritten later.
         with suppress(OSError):
             if name in self._storage.names():
                 self._storage.remove(name)
@@ -324,7 +326,7 @@ class Pin:
         self.stored = stored
 
     def release(self) -> None:
-        """Release the pin. Idempotent."""
+        """Stop protecting the snapshot from deletion. Idempotent."""
         if self._is_held:
             self._is_held = False
             self._store.release(self.stored.name)

@@ -40,7 +40,7 @@ PIECE_BYTES = 2**20
 MAX_PIECES_IN_FLIGHT = 4
 FETCH_BYTES_PER_S = 80 * 10**6
 BURST_S = 0.1
-"""The download rate limiter's burst allowance in seconds, enough to cover two timer ticks."""
+"""How many seconds of unused rate a snapshot download may save up, enough to span two timer ticks."""
 STALLED_S = 1.0
 SERVING_S = 60.0
 """How long the leader retains a snapshot and the log after it for a follower that has gone idle."""
@@ -60,14 +60,14 @@ log = structlog.get_logger("raftos.consensus")
 class _Fetch:
     offer: Offer
     active_at: float
-    """The time at which a piece was last requested or received."""
+    """The time at which a piece of the snapshot being downloaded was last requested or received."""
     incoming: Incoming | None = None
     requested_bytes: int = 0
-    """The file offset up to which pieces have been requested."""
+    """The offset in the snapshot file up to which pieces have been requested from the leader."""
     due_at: float = -math.inf
-    """The earliest time at which the rate limit allows the next request."""
+    """The earliest time at which the download's rate limit allows requesting another snapshot piece."""
     writing: int = 0
-    """The number of received pieces not yet written. While there are any, the download is not stalled."""
+    """How many received snapshot pieces await their disk write. While any do, the download is not stalled."""
     is_whole: bool = False
 
     def should_continue(self, now: float, newer: Offer) -> bool:
@@ -98,11 +98,14 @@ class _Serving:
     pin: Pin
     requested_at: float
     reading: set[tuple[int, int]] = field(default_factory=set)
-    """(connection number, offset) of the pieces being read, so that a repeated request is served once."""
+    """The snapshot pieces being read from disk for a follower, as (connection number, file offset).
+
+    A repeated request for one of them is ignored.
+    """
     is_sent: bool = False
-    """Whether the last piece served was the end of the file."""
+    """Whether the piece most recently sent to the follower was the end of the snapshot file."""
     has_failed: bool = False
-    """Whether a read failed and the file has not been verified since."""
+    """Whether reading the snapshot file for this follower failed, and the file was not verified since."""
     is_installed: bool = False
 
     @property
@@ -177,7 +180,10 @@ class SnapshotTransfer:
         self._work(lambda: self._new_incoming(offer), lambda made: self._on_started(fetch, made))
 
     def _new_incoming(self, offer: Offer) -> Incoming:
-        """Start an empty download. Another leader's file may have the same name but different bytes."""
+        """Create an empty file for the offered snapshot, discarding any partial download of it.
+
+        A partial download may be from another leader, whose file has the same name but different bytes.
+        """
         name = snapshot_name(offer.index, offer.term)
         self._store.incoming(name, offer.size_bytes).abandon()
         return self._store.incoming(name, offer.size_bytes)
@@ -256,7 +262,9 @@ class SnapshotTransfer:
         self._fetch = None
 
     def not_installed(self, again_at: float) -> None:
-        """Record a failed installation. It is retried on the first offer after `again_at`."""
+        """Record that a downloaded snapshot failed to install; ignore the leader's offers until
+        `again_at`.
+        """
         self._fetch, self._not_before = None, again_at
 
     def _abort(self, fetch: _Fetch, reason: object) -> None:

@@ -27,7 +27,9 @@ class Worker:
         self._stopped = False
 
     def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Run `job` on the thread, then call `done` on the event loop with its result or a RaftosError."""
+        """Run `job` on the worker thread, then call `done` on the event loop with its result or
+        RaftosError.
+        """
         if not self._stopped:
             self._thread.submit(job).add_done_callback(lambda ended: self._schedule_delivery(ended, done))
 
