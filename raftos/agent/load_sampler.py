@@ -40,12 +40,14 @@ class LoadSampler:
         before, before_s = self._network, self._sampled_s
         self._network, self._sampled_s = psutil.net_io_counters(), time.monotonic()
         elapsed_s = max(self._sampled_s - before_s, 0.1)
+        # The kernel counts CPU time in 10 ms ticks, so a very short interval can yield far more than 100%.
+        daemon_percent = min(self._own.cpu_percent(interval=None) / (psutil.cpu_count() or 1), 100.0)
         self._load = {
             "cpu_percent": psutil.cpu_percent(interval=None),
             "memory_percent": psutil.virtual_memory().percent,
             "received_bytes_per_s": int((self._network.bytes_recv - before.bytes_recv) / elapsed_s),
             "sent_bytes_per_s": int((self._network.bytes_sent - before.bytes_sent) / elapsed_s),
-            "daemon_percent": round(self._own.cpu_percent(interval=None) / (psutil.cpu_count() or 1), 1),
+            "daemon_percent": round(daemon_percent, 1),
         }
         if self._data_dir is not None:
             # On error, omit the disk figures; a failing disk is reported when a write fails.

@@ -17,6 +17,11 @@ def test_load_figures_are_in_range() -> None:
     assert 0 < load["memory_percent"] <= 100
 
 
+def test_daemon_cpu_is_capped_when_a_tick_falls_in_a_short_interval(monkeypatch) -> None:
+    monkeypatch.setattr("psutil.Process.cpu_percent", lambda self, interval: 1e6)
+    assert LoadSampler().load()["daemon_percent"] == 100
+
+
 def test_load_returns_a_copy_of_the_last_sample() -> None:
     probe = LoadSampler()
     probe.load()["tasks_running"] = 7

@@ -303,7 +303,7 @@ def test_damage_scan_retries_in_the_new_file(
     """Errors from the old file while it is being removed are not reported as corruption."""
     looked = []
 
-    def look(path: Path, table: str) -> str | None:
+    def look(path: Path, table: str, pace: object = None) -> str | None:
         looked.append((path.name, table))
         if len(looked) > 1:
             return None
