@@ -74,7 +74,11 @@ _decode_holder = msgspec.json.Decoder(Holder).decode
 
 
 def holder_of(item: Item) -> Holder:
-    """Decode a lock's holder. Other programs may store plain text; a key without a TTL gives "unknown"."""
+    """Decode a lock's holder from the value of its key.
+
+    Other programs may store plain text, which becomes the holder's name. If such a key has no TTL, it may not
+    be a lock at all, so the holder is named "unknown".
+    """
     try:
         return _decode_holder(item.value)
     except (msgspec.MsgspecError, UnicodeDecodeError):

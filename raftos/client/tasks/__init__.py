@@ -354,7 +354,8 @@ class AsyncTasks:
         """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
         done = await self._core.command(Retry(task), _decode_retried)
         count = done.count
-        with suppress(Conflict):  # Conflict means that the previous batch already retried the last task.
+        # Each command retries a limited number of tasks. Conflict means that none were left to retry.
+        with suppress(Conflict):
             while done.more:
                 done = await self._core.command(Retry(task), _decode_retried)
                 count += done.count

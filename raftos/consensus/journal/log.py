@@ -69,7 +69,7 @@ class Log:
         self._terms = array("Q")
         self._places = array("Q")
         self._totals = array("Q")
-        """For each log entry, the cumulative size of the payloads up to it; subtract two to size a range."""
+        """The cumulative payload size up to each entry. A range's size is the difference of two totals."""
         self._total_before = 0
         """The cumulative size in bytes of the entry payloads that precede the log's first entry."""
         self._cache: dict[int, bytes] = {}

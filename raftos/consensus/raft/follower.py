@@ -1,8 +1,8 @@
 """The follower role: accepts appends and snapshots from the leader and acknowledges them.
 
-An append passes through the guard to PySyncObj, which responds through `FollowerRole.send`. The response
-acknowledges only what the append proved to match, carries this member's term, and is sent after the journal
-is synced.
+An append passes the safety checks in `guard.py` and then goes to PySyncObj, which responds through
+`FollowerRole.send`. The response acknowledges only what the append proved to match, carries this member's
+term, and is sent after the journal is synced.
 
 Entries that the leader has compacted arrive as a snapshot: `handle_snapshot_offer` queues the offer, the
 snapshot manager downloads and restores the file in the background, and `installed` then resets the log and

@@ -64,7 +64,8 @@ class Quarantine:
         if self._file is None or not self._file.exists():
             return None
         reason = "an earlier run found it damaged"
-        with suppress(OSError, msgspec.MsgspecError):  # Even an unreadable file means a corrupt state.
+        # The marker file's existence is what quarantines the member; its content only gives the reason.
+        with suppress(OSError, msgspec.MsgspecError):
             reason = msgspec.json.decode(self._file.read_bytes(), type=Record).reason
         return _message(reason)
 

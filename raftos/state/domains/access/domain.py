@@ -70,8 +70,8 @@ CREATE INDEX IF NOT EXISTS tokens_by_user ON tokens (user, created) WHERE user I
 CREATE INDEX IF NOT EXISTS tokens_by_source ON tokens (source, created) WHERE source IS NOT NULL;
 CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms IS NOT NULL;
 """
-"""The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the names that used
-the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
+"""The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the nodes that joined
+with the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
 itself.
 """
 

@@ -73,7 +73,11 @@ class List(Query, frozen=True, tag="audit.list"):
 
 
 class Entry(msgspec.Struct, frozen=True, rename={"address": "from"}):
-    """An audit entry: an action that needs at least `operator`, a login, or a minute of denied requests."""
+    """An audit entry.
+
+    It records a login, an action that requires the `operator` role or higher, or a summary of the requests
+    that were denied within one minute.
+    """
 
     number: int
     at_ms: int
