@@ -55,7 +55,7 @@ PARTS = {
     REST: Part(
         "clusters of real daemons, and every nightly test that no other part names",
         # Only the s3 environment has s3fs, which needs its own version of botocore.
-        modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "fsspec"),),
+        modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "s3fs"),),
         packages=("fuse3", "rclone", "restic", "s3cmd"),
     ),
     "backup": Part(
