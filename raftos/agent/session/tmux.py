@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
-
 from raftos.agent.attempts import Allocation
 from raftos.agent.supervisor.run import Order
+from raftos.agent.supervisor.user_names import shell
 
 MAX_PROCESSES = 4_096
 CLIENT = ("tmux", "-N", "-u", "-S", ".tmux")
@@ -70,10 +69,9 @@ ACTIVITY = (*CLIENT, "list-windows", "-a", "-F", "#{window_activity}")
 def server_order(order: Order, taken: Allocation) -> Order:
     """The order of a task, changed to run its session."""
     assert taken.session is not None
-    shell = "/bin/bash" if os.access("/bin/bash", os.X_OK) else "/bin/sh"
     return order._replace(
         argv=["/bin/sh", "-c", _PRELUDE + _APPS[taken.session.app] + _SERVER],
-        environment={"SHELL": shell, **order.environment, "RAFTOS_TASK_PASSWORD": taken.password},
+        environment={"SHELL": shell(), **order.environment, "RAFTOS_TASK_PASSWORD": taken.password},
         cpu_limit=taken.needs["cpu"],
         max_processes=order.max_processes or MAX_PROCESSES,
         enforced=not taken.session.unenforced,

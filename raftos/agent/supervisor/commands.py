@@ -11,6 +11,7 @@ import resource
 import secrets
 import selectors
 import stat
+import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -18,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from raftos.agent.output import STDERR, STDOUT
-from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor import procfs, user_names
 from raftos.agent.supervisor.containment import MARK, Containment, Group
 from raftos.agent.supervisor.record import Record
 from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
@@ -97,9 +98,7 @@ class Commands:
         if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
             raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
         account, mark = account_of(order), secrets.token_hex(8)
-        own = {**order.environment, MARK: mark}
-        if order.uid is not None:
-            own.setdefault("SHELL", "/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
+        own = {**order.environment, **_identity(order, account), MARK: mark}
         if order.scratch is not None:
             make_scratch(order.scratch, account)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
@@ -246,6 +245,18 @@ def account_of(order: Order) -> User:
     os.chown(order.home, order.uid, order.uid, follow_symlinks=False)
     _lock_other_homes(order.home, order.uid)
     return account
+
+
+def _identity(order: Order, account: User) -> dict[str, str]:
+    """The variables that replace the passwd entry of an account that has none."""
+    shell = {} if order.uid is None else {"SHELL": order.environment.get("SHELL", user_names.shell())}
+    parent = "." if order.home is None else os.path.dirname(order.home)
+    try:
+        return shell | user_names.variables(account, parent, order.environment)
+    except OSError as error:  # Most commands need no name, so a full disk must not stop them.
+        with suppress(OSError):
+            print(f"cannot give uid {account.uid} a name: {error}", file=sys.stderr)  # noqa: T201
+        return shell
 
 
 def _lock_other_homes(home: str, uid: int) -> None:
