@@ -59,12 +59,11 @@ def dashboard(run: Invocation, only_print: bool) -> None:
     with run.client() as client:
         alive = [node.endpoint for node in client.status().nodes if node.state == "alive" and node.endpoint]
         fragment = f"/#enter={client.access.code()}"
-    if not alive:
-        raise Unreachable("no member advertises an endpoint; see `raftos status`")
-    if all(endpoint.startswith("https://") for endpoint in alive):
-        asyncio.run(_run_proxy(run, alive, fragment, only_print=only_print))
+        reached = client.access.endpoint()
+    if reached.startswith("https://"):
+        asyncio.run(_run_proxy(run, [reached, *alive], fragment, only_print=only_print))
     else:
-        _show(run, alive[0] + fragment, only_print=only_print)
+        _show(run, reached + fragment, only_print=only_print)
 
 
 def _show(run: Invocation, address: str, *, only_print: bool) -> None:

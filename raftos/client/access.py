@@ -209,8 +209,23 @@ class AsyncAccess:
         return await self._core.ask(JWT, GetJwt(int(ttl_s * 1000)))
 
     async def s3_keys(self) -> S3Keys:
-        """Return the S3 access key pair of this client's token. Raises Denied."""
-        return await self._core.ask(S3_KEYS, GetS3Keys())
+        """Return the S3 access key pair of this client's token. Raises Denied.
+
+        Its endpoint is the address at which this client reached the cluster. S3 clients verify host names,
+        so if the member's certificate lacks that name, it is the member's advertised address instead.
+        """
+        found = await self._core.ask(S3_KEYS, GetS3Keys())
+        reached = self._core.open_pool().pick().address
+        if reached.url == found.endpoint or (
+            reached.trust and not await reached.trust.covers(reached.host, reached.port)
+        ):
+            return found
+        return msgspec.structs.replace(found, endpoint=reached.url)
+
+    async def endpoint(self) -> str:
+        """Return the URL at which this client reaches the cluster now, such as a tunnel's."""
+        await self.whoami()
+        return self._core.open_pool().pick().address.url
 
     async def logout(self) -> None:
         """Revoke this client's token, unless it is the administrator token."""
@@ -222,6 +237,7 @@ class BlockingAccess(Blocking):
 
     whoami = blocking(AsyncAccess.whoami)
     authority = blocking(AsyncAccess.authority)
+    endpoint = blocking(AsyncAccess.endpoint)
     create_token = blocking(AsyncAccess.create_token)
     revoke_token = blocking(AsyncAccess.revoke_token)
     tokens = blocking(AsyncAccess.tokens)

@@ -22,6 +22,7 @@ from raftos.security import keys, tls
 
 PATH = "/authority.pem"
 REFRESH_TIMEOUT_S = 1.0
+NAME_CHECK_TIMEOUT_S = 3.0
 REFRESH_INTERVAL_S = 60.0
 """How often a client that trusts several CA certificates checks whether all are still in use."""
 _LONGEST_BYTES = 64 * 1024
@@ -89,6 +90,18 @@ class Trust:
                 self._trust(certificates)
                 _successors[before] = certificates
                 self.on_change()
+
+    async def covers(self, host: str, port: int) -> bool:
+        """Whether the member's certificate names `host`, as other HTTPS clients require. True if unknown."""
+        context = tls.trusting(self.authority)
+        context.check_hostname = True
+        try:
+            async with asyncio.timeout(NAME_CHECK_TIMEOUT_S):
+                _, writer = await asyncio.open_connection(host, port, ssl=context)
+        except OSError as error:
+            return not isinstance(error, ssl.SSLCertVerificationError)
+        writer.transport.abort()
+        return True
 
     def _trust(self, authority: str) -> ssl.SSLContext:
         self.authority, self._context = authority, tls.trusting(authority)

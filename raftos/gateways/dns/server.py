@@ -9,10 +9,10 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import Any, cast
 
 from raftos.config import split_address
 from raftos.errors import NotReady, StartupError
+from raftos.gateways.dns.udp import bind_udp, reply_once
 from raftos.gateways.dns.zone import respond
 from raftos.levels import SERVICES_SINCE
 from raftos.member.member import Member
@@ -33,11 +33,10 @@ async def serve_dns(member: Member, address: str) -> AsyncIterator[None]:
     with ExitStack() as stack:
         stack.callback(server.close)
         try:
-            transport, _ = await loop.create_datagram_endpoint(lambda: server, (host or ALL_INTERFACES, port))
-            stack.callback(transport.close)
-            listener = await asyncio.start_server(
-                server.serve_stream, *transport.get_extra_info("sockname")[:2]
-            )
+            udp = stack.enter_context(bind_udp(host or ALL_INTERFACES, port))
+            loop.add_reader(udp, reply_once, udp, MAX_QUERY_BYTES, server.serve_datagram)
+            stack.callback(loop.remove_reader, udp)
+            listener = await asyncio.start_server(server.serve_stream, *udp.getsockname()[:2])
             stack.callback(listener.close)
         except OSError as error:
             raise StartupError(
@@ -46,7 +45,7 @@ async def serve_dns(member: Member, address: str) -> AsyncIterator[None]:
         yield
 
 
-class _Server(asyncio.DatagramProtocol):
+class _Server:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._streams: set[asyncio.StreamWriter] = set()
@@ -57,12 +56,8 @@ class _Server(asyncio.DatagramProtocol):
         for writer in self._streams:
             writer.transport.abort()
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.DatagramTransport", transport)
-
-    def datagram_received(self, data: bytes, addr: Any) -> None:
-        if not self._is_overloaded() and (response := self._respond(data, is_tcp=False)):
-            self._transport.sendto(response, addr)
+    def serve_datagram(self, packet: bytes) -> bytes | None:
+        return None if self._is_overloaded() else self._respond(packet, is_tcp=False)
 
     async def serve_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         is_admitted = len(self._streams) < MAX_CONNECTIONS
