@@ -22,6 +22,13 @@ def main() -> int:
         return run()
     except KeyboardInterrupt:
         return 130
+    except ModuleNotFoundError as error:
+        from raftos.common.system import describe_missing_module
+
+        if (message := describe_missing_module(error)) is None:
+            raise
+        sys.stderr.write(f"raftos: {message}\n")
+        return 1
 
 
 if __name__ == "__main__":

@@ -234,6 +234,17 @@ PARTS = {
             ("tox", "run", "-e", "security", "--", "-n", "2", "tests/unit/security/test_schemathesis.py"),
         ),
     ),
+    "install": Part(
+        "the README's command, pipx and uv, and TLS clusters on conda-forge's newest Python",
+        ("tests/install",),
+        packages=("gcc", "libc6-dev"),
+        workers=0,
+    ),
+    "newest": Part(
+        "the unit tests on conda-forge's newest Python",
+        modules=(("tests.install.conda",), ("tox", "run", "-e", "conda", "--")),
+        packages=("gcc", "libc6-dev"),
+    ),
     "pythons": Part(
         "the unit tests on Python 3.12 and 3.13, and the documentation as pages",
         modules=(("tox", "run", "-e", "py312,py313,site", "--"),),

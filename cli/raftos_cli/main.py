@@ -197,6 +197,11 @@ def _report_os_error(error: OSError, *, as_json: bool) -> int:
 
 
 def _report_bug(error: Exception, *, as_json: bool) -> int:
+    from raftos.common.system import describe_missing_module
+
+    if message := describe_missing_module(error):
+        report_error(ErrorBody("failed", message), as_json=as_json)
+        return 1
     message = f"unexpected {type(error).__name__}: {error}; this is a bug, please report it to {REPORT_TO}"
     if not as_json:
         import traceback

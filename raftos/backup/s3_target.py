@@ -22,6 +22,7 @@ from obstore.store import S3Store
 
 from raftos.backup.results import TargetError
 from raftos.backup.target import LOCK, locked_error
+from raftos.common.system import TRUST_STORE_REMEDY
 from raftos.errors import InvalidInput, NotFound, RaftosError
 
 if TYPE_CHECKING:
@@ -62,7 +63,10 @@ class S3Target:
                 disable_bulk_delete=True,
             )
         except (BaseError, OSError, ValueError) as error:
-            raise InvalidInput(f"cannot use {url}: {_cause(error)}") from error
+            cause = _cause(error)
+            if "No CA certificates" in str(error):  # The HTTP client needs them even for an http:// endpoint.
+                cause = f"this host has no CA certificates; {TRUST_STORE_REMEDY}"
+            raise InvalidInput(f"cannot use {url}: {cause}") from error
 
     def __str__(self) -> str:
         return self._url

@@ -40,6 +40,7 @@ from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
 from raftos.client import lan
 from raftos.client.contexts import Target
+from raftos.common.system import TRUST_STORE_REMEDY, has_trust_store
 from raftos.config import Config, Start, is_loopback, load, load_agent
 from raftos.config.env import apply_overrides
 from raftos.consensus.base import Expelled, Role
@@ -119,6 +120,7 @@ def _serve_configured(file: Path) -> None:
     key = unlock_node(file)
     if (agent := load_agent(file)) is not None:
         configure_logs(apply_overrides(agent).log_level, agent.name)
+        _check_trust_store()
         with protected(file, agent, key):
             uvloop.run(serve_tasks(agent, file.resolve() if key else file))
     else:
@@ -143,8 +145,16 @@ def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Fo
     configure_logs(config.log_level, config.name)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
+    _check_trust_store()
     with protected(file, config, key):
         uvloop.run(run(config, JournalMarker(file, config), port, folder, key))
+
+
+def _check_trust_store() -> None:
+    if not has_trust_store():
+        _log.warning(
+            f"this host has no CA certificates, so tasks cannot verify servers; {TRUST_STORE_REMEDY}"
+        )
 
 
 def _allow_many_connections() -> None:

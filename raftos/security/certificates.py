@@ -37,6 +37,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from raftos.common.system import memfd_create
 from raftos.config import is_host
 from raftos.security import tls
 from raftos.security.keys import base32, derive
@@ -203,7 +204,7 @@ def load_chain(context: ssl.SSLContext, chain: str) -> None:
             (path := Path(directory, "chain.pem")).write_text(chain, "ascii")
             context.load_cert_chain(path)
         return
-    file = os.memfd_create("certificate")
+    file = memfd_create("certificate")
     try:
         with open(file, "w", encoding="ascii", closefd=False) as opened:
             opened.write(chain)

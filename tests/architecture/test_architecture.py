@@ -39,6 +39,7 @@ FOUNDATION = {
     "errors",
     "common.home",
     "common.portable",
+    "common.system",
     "common.textinput",
 }
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
@@ -55,7 +56,7 @@ MAY_IMPORT = {
     "common.health": {"config", "state.domains"},
     "agent": {
         "common.health", "launcher.layout", "client", "rpc", "state", "common.durable", "levels", "config",
-        "errors",
+        "common.system", "errors",
     },
     "client": {
         "bundled.catalog", "launcher.layout",
@@ -116,7 +117,7 @@ MAY_IMPORT = {
         "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
     },
     "state": {"common.cron", "levels", "config", "common.durable", "errors"},
-    "security.certificates": {"config", "security.keys", "security.tls"},
+    "security.certificates": {"common.system", "config", "security.keys", "security.tls"},
     "security.acceptor": {"config", "security.tls"},
     "security.jwt": {"security.keys"},
     "security.keys": set(),
@@ -142,6 +143,7 @@ MAY_IMPORT = {
     "errors": set(),
     "common.histogram": set(),
     "common.home": set(),
+    "common.system": set(),
     "common.body_reader": set(),
 }  # fmt: skip
 
@@ -505,7 +507,7 @@ def test_raft_core_has_no_io_or_async_code(file: Path) -> None:
 
 
 def test_the_supervisor_needs_the_standard_library_alone() -> None:
-    """The supervisor starts without site-packages, and shares only `output` and `levels` with the daemon."""
+    """The supervisor starts without site-packages, and shares only three modules with the daemon."""
     agent = ROOT / "raftos" / "agent"
     wrong = [
         f"{short(file)}:{line} imports {module}"
@@ -513,10 +515,13 @@ def test_the_supervisor_needs_the_standard_library_alone() -> None:
             *sorted((agent / "supervisor").glob("*.py")),
             agent / "output.py",
             agent.parent / "levels.py",
+            agent.parent / "common" / "system.py",
         )
         for line, module in imports(file)
         if module.split(".")[0] not in sys.stdlib_module_names
-        and not module.startswith(("raftos.agent.supervisor", "raftos.agent.output", "raftos.levels"))
+        and not module.startswith(
+            ("raftos.agent.supervisor", "raftos.agent.output", "raftos.levels", "raftos.common.system")
+        )
     ]
     assert not wrong, "\n".join(wrong)
 

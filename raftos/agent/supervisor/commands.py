@@ -24,6 +24,7 @@ from raftos.agent.supervisor.containment import MARK, Containment, Group
 from raftos.agent.supervisor.record import Record
 from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
 from raftos.agent.supervisor.spawn import CannotRun, DescriptorReserve, User, environment, launch, user
+from raftos.common.system import memfd_create
 
 MEASURE_S = 1.0
 EMPTY_S = 0.02
@@ -110,7 +111,7 @@ class Commands:
             argv = order.argv
             if order.container_env is not None:
                 argv = [*argv[:2], f"--cgroup-parent={group.container_parent()}", *argv[2:]]
-                variables = always.enter_context(os.fdopen(os.memfd_create("environment"), "wb"))
+                variables = always.enter_context(os.fdopen(memfd_create("environment"), "wb"))
                 variables.write(order.container_env.encode())
                 variables.seek(0)
                 stdio = [variables.fileno()]

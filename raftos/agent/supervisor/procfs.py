@@ -10,8 +10,8 @@ import os
 import re
 import signal
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from functools import cache
+from contextlib import ExitStack, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -88,14 +88,16 @@ def belongs_to(pid: int, user: int) -> bool:
 
 def kill_exact(pid: int, started_ticks: int) -> None:
     """Kill the process with this pid and start time, unless the pid has been reused."""
-    with suppress(OSError):
-        handle = os.pidfd_open(pid)
-        try:
-            # The pidfd refers to one process, so the pid cannot be reused between check and signal.
-            if (found := read_stat(pid)) is not None and found.started_ticks == started_ticks:
-                signal.pidfd_send_signal(handle, signal.SIGKILL)
-        finally:
-            os.close(handle)
+    with suppress(OSError), ExitStack() as stack:
+        kill = partial(os.kill, pid)
+        # A pidfd refers to one process, so the pid cannot be reused between check and signal. Some Python
+        # builds, kernels and seccomp profiles have none, and the process must be killed there too.
+        with suppress(AttributeError, OSError):
+            handle = os.pidfd_open(pid)
+            stack.callback(os.close, handle)
+            kill = partial(signal.pidfd_send_signal, handle)
+        if (found := read_stat(pid)) is not None and found.started_ticks == started_ticks:
+            kill(signal.SIGKILL)
 
 
 def read(path: str) -> str:

@@ -1,0 +1,47 @@
+"""Features that some Python builds and hosts lack: fallbacks, and errors that name the remedy."""
+
+from __future__ import annotations
+
+import os
+
+TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"
+
+_OPTIONAL_MODULES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
+"""Standard modules that are left out when Python is compiled without their library."""
+
+
+def describe_missing_module(error: BaseException) -> str | None:
+    """Return an error message if `error` comes from an incomplete Python build."""
+    if not isinstance(error, ModuleNotFoundError) or error.name not in _OPTIONAL_MODULES:
+        return None
+    library = _OPTIONAL_MODULES[error.name]
+    return (
+        f"this Python was built without {library}, so it lacks the module {error.name.lstrip('_')}; use a "
+        f"distribution's or conda-forge's Python, or rebuild it with the development files of {library}"
+    )
+
+
+def has_trust_store() -> bool:
+    """Whether Python's default TLS context has any CA certificates."""
+    import ssl
+
+    paths = ssl.get_default_verify_paths()
+    try:
+        return bool(paths.cafile and os.stat(paths.cafile).st_size) or bool(  # noqa: PTH116
+            paths.capath and os.listdir(paths.capath)  # noqa: PTH208
+        )
+    except OSError:
+        return False
+
+
+def memfd_create(name: str) -> int:
+    """Like `os.memfd_create`, which builds for old C libraries, such as conda-forge's, lack."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    import ctypes
+
+    close_on_exec = 1
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), close_on_exec)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
