@@ -153,7 +153,9 @@ class SmallFile:
 
     def _connect(self, timeout_s: float = 5.0) -> sqlite3.Connection:
         uri = f"{self._path.absolute().as_uri()}?mode=rw"
-        return sqlite3.connect(uri, timeout_s, isolation_level=None, check_same_thread=False, uri=True)
+        return sqlite3.connect(
+            uri, timeout=timeout_s, isolation_level=None, check_same_thread=False, uri=True
+        )
 
     def _pragma(self, pragma: str) -> int:
         return int(self._writer.execute(f"PRAGMA {pragma}").fetchall()[0][0])
