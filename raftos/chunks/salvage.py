@@ -12,6 +12,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO
 
 from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, Content, name_of, unpacked
 
@@ -27,22 +28,52 @@ _WAL_HEADER_BYTES = 32
 _FRAME = struct.Struct(">II8s8x")
 
 
+class _RawFile:
+    """A file that may be missing, cut off or unreadable; those bytes read as zeros."""
+
+    def __init__(self, path: Path) -> None:
+        self.size_bytes = path.stat().st_size if path.exists() else 0
+        self._file: BinaryIO | None = None
+        with suppress(OSError):
+            self._file = path.open("rb", buffering=0)
+
+    def read(self, offset: int, size_bytes: int) -> bytes:
+        found = b""
+        if self._file is not None:
+            with suppress(OSError):
+                found = os.pread(self._file.fileno(), size_bytes, offset)
+        return found.ljust(size_bytes, b"\0")
+
+    def close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
+
+
 class DamagedFile:
-    """The database in `folder`. Opening it reads all of it. Not thread-safe."""
+    """The database in `folder`. Opening it reads all of it. Not thread-safe.
+
+    Its files stay open until `close`: a chunk that cannot be read is forgotten, so a read must not depend on
+    a free descriptor.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self._database, self._wal = folder / DATABASE, folder / f"{DATABASE}-wal"
+        self._database, self._wal = _RawFile(folder / DATABASE), _RawFile(folder / f"{DATABASE}-wal")
         self._frames = self._committed_frames()
         self.chunks: dict[bytes, tuple[int, int]] = {}
         """The position and stored size of each intact chunk that the owner still needs."""
-        pages = -(-_size_of(self._database) // PAGE_BYTES)
+        pages = -(-self._database.size_bytes // PAGE_BYTES)
         for number in sorted({*range(1, pages + 1), *self._frames}):
             page = self._page(number)
             for match in _HEADER.finditer(page):
                 if found := self._record(page, match):
                     self.chunks[found[0]] = (number * PAGE_BYTES + match.start(), _body_bytes(match[1]))
         self.stored_bytes = sum(size_bytes for _, size_bytes in self.chunks.values())
+
+    def close(self) -> None:
+        self._database.close()
+        self._wal.close()
 
     def forget(self, name: bytes) -> None:
         self.stored_bytes -= self.chunks.pop(name, (0, 0))[1]
@@ -65,8 +96,8 @@ class DamagedFile:
         pending: dict[int, int] = {}
         first_salt = b""
         frame_bytes = _FRAME.size + PAGE_BYTES
-        for offset in range(_WAL_HEADER_BYTES, _size_of(self._wal) - frame_bytes + 1, frame_bytes):
-            number, is_commit, salt = _FRAME.unpack(_read(self._wal, offset, _FRAME.size))
+        for offset in range(_WAL_HEADER_BYTES, self._wal.size_bytes - frame_bytes + 1, frame_bytes):
+            number, is_commit, salt = _FRAME.unpack(self._wal.read(offset, _FRAME.size))
             first_salt = first_salt or salt
             if salt == first_salt:  # Other frames are left from before the log was restarted.
                 pending[number] = offset + _FRAME.size
@@ -77,8 +108,8 @@ class DamagedFile:
 
     def _page(self, number: int) -> bytes:
         if number in self._frames:
-            return _read(self._wal, self._frames[number], PAGE_BYTES)
-        return _read(self._database, (number - 1) * PAGE_BYTES, PAGE_BYTES)
+            return self._wal.read(self._frames[number], PAGE_BYTES)
+        return self._database.read((number - 1) * PAGE_BYTES, PAGE_BYTES)
 
     def _record(self, page: bytes, match: re.Match[bytes]) -> tuple[bytes, Content] | None:
         header = match[1]
@@ -112,15 +143,3 @@ def _body_bytes(header: bytes) -> int:
     for byte in header[3:]:
         serial_type = serial_type << 7 | byte & 0x7F
     return (serial_type - 12) // 2
-
-
-def _size_of(file: Path) -> int:
-    return file.stat().st_size if file.exists() else 0
-
-
-def _read(file: Path, offset: int, size_bytes: int) -> bytes:
-    """Bytes that are cut off or unreadable are zeros."""
-    found = b""
-    with suppress(OSError), file.open("rb", buffering=0) as opened:
-        found = os.pread(opened.fileno(), size_bytes, offset)
-    return found.ljust(size_bytes, b"\0")

@@ -151,6 +151,7 @@ class Small:
                 shutil.rmtree(file.folder)
                 with self._reading:
                     self._damaged.remove(file)
+                    file.close()
 
         self._thread.submit(discard).result()
 
@@ -160,6 +161,8 @@ class Small:
         with self._reading:
             for file in self._files:
                 file.close()
+            for damaged in self._damaged:
+                damaged.close()
 
     def _search(
         self,

@@ -1,9 +1,11 @@
 """Small-chunk files: their size, their salvage, and the space that both need."""
 
 import os
+import resource
 import shutil
 import signal
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -35,6 +37,10 @@ def maintain(disk):
 
 def used_bytes(folder):
     return sum(file.stat().st_size for file in folder.glob("small/*/*"))
+
+
+def open_files(folder):
+    return [each for each in Path("/proc/self/fd").iterdir() if each.resolve().is_relative_to(folder)]
 
 
 def everything(disk):
@@ -85,6 +91,24 @@ def test_salvage_without_room_writes_nothing_and_serves_in_place(tmp_path):
         disk.remove(list(CONTENTS)[20:])
         assert disk.small.maintain(before // 2)
         assert everything(disk).keys() == set(list(CONTENTS)[:20])
+
+
+def test_descriptor_exhaustion_loses_no_salvaged_chunk(tmp_path):
+    file = fill(tmp_path)
+    file.write_bytes(HEADER_DAMAGE["zeroed header"](file.read_bytes()))
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with opened(tmp_path) as disk:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+        try:
+            found = {name: disk.small.peek(name) for name in CONTENTS}
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        assert found == everything(disk) == CONTENTS
+    assert not open_files(tmp_path)
+    with opened(tmp_path) as disk:
+        maintain(disk)
+        disk.small.discard_damaged(disk.small.damaged_files)
+    assert not open_files(tmp_path)
 
 
 def test_restart_after_a_salvage_needs_no_room_to_finish(tmp_path):
