@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -36,13 +37,15 @@ async def replayed_digest(opened: Opened, cluster_id: str, index: int) -> bytes 
     bases = [each for each in opened.snapshots.all() if first_index - 1 <= each.header.index <= index]
     if first_index > 1 and not bases:
         return None
+    stopped = threading.Event()
     try:
         machine = await asyncio.to_thread(_open, opened, bases[-1] if first_index > 1 else None, cluster_id)
         with closing(machine):
-            return (
-                await asyncio.to_thread(_digest, machine) if await _replay(opened, machine, index) else None
-            )
+            if not await _replay(opened, machine, index):
+                return None
+            return await asyncio.to_thread(_digest, machine, stopped)
     finally:
+        stopped.set()
         shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -70,10 +73,16 @@ async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
     return True
 
 
-def _digest(machine: Machine) -> bytes:
+def _digest(machine: Machine, stopped: threading.Event) -> bytes:
+    """Ends early once `stopped` is set: a large state takes minutes, and the process's exit waits for it."""
+
+    def check() -> None:
+        if stopped.is_set():
+            raise InterruptedError("the replay was cancelled")
+
     views: list[Viewed] = []
     machine.request_view(machine.applied_index, views.append)
     if not isinstance(view := views[0], StateView):
         raise view
     with closing(view):
-        return view.digest()
+        return view.digest(check)

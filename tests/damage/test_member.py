@@ -8,6 +8,7 @@ import asyncio
 import random
 import re
 import shutil
+import threading
 import time
 from contextlib import ExitStack, closing
 
@@ -24,6 +25,7 @@ from raftos.member.health import content_check
 from raftos.member.member import Member
 from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
+from raftos.state import view
 from raftos.state.domains import chat, kv
 from raftos.state.machine import CannotApply
 from tests.cluster.harness.daemons import running_cluster
@@ -136,6 +138,35 @@ def test_undamaged_member_raises_no_alarm(killed, tmp_path, members):
     data, config = killed
     first, *others = (shutil.copytree(data, tmp_path / f"n{number}") for number in range(members))
     assert asyncio.run(outcome(first, config, others)) is None
+
+
+def test_cancelled_replay_stops_hashing(killed, tmp_path, monkeypatch):
+    """A stopping daemon waits for the thread."""
+    data, config = killed
+    batches, hashing, cancelled = [], threading.Event(), threading.Event()
+
+    def hold(*arguments):
+        batches.append(arguments)
+        hashing.set()
+        cancelled.wait(10)
+
+    async def cancel(opened):
+        index = opened.machine.applied_index
+        task = asyncio.create_task(replay.replayed_digest(opened, config.cluster_id, index))
+        assert await asyncio.to_thread(hashing.wait, 30)
+        task.cancel()
+        await asyncio.wait([task])
+        cancelled.set()
+
+    async def scenario():
+        with ExitStack() as stack:
+            _, opened = start(stack, shutil.copytree(data, tmp_path / "n1"), config, MemoryCluster(), "n1")
+            await cancel(opened)
+            assert not replay.scratch_folder(opened).exists()
+
+    monkeypatch.setattr(view, "require_room", hold)  # Called after each batch of rows.
+    asyncio.run(scenario())
+    assert len(batches) == 1
 
 
 @pytest.mark.parametrize("members", [1, 3])
