@@ -141,6 +141,16 @@ def test_failure_propagates_to_all_dependents(cluster: Feeder) -> None:
     assert rejection_code(cluster, Submit(TRUE, after=("99999",))) == "not_found"
 
 
+@pytest.mark.parametrize("count", [None, 3])
+def test_dependent_of_a_failed_task_waits_for_nothing(cluster: Feeder, count: int | None) -> None:
+    first = cluster.ok(Submit(TRUE))["id"]
+    second = cluster.ok(Submit(TRUE, count=count, after=(first,)))["id"]
+    run(cluster, first, exit_code=1)
+    assert cluster.ask(Show(second)).waits_for in {None, f"{first} to succeed"}
+    settle(cluster)
+    assert cluster.ask(Show(second)).waits_for is None
+
+
 def test_cancelled_running_task_ends_when_its_node_reports(cluster: Feeder) -> None:
     """A pending task is cancelled immediately, and cancelling a finished one is a conflict."""
     name = cluster.ok(Submit(TRUE, count=2))["id"]

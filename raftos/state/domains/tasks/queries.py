@@ -163,7 +163,7 @@ def _task(
     if state == PENDING and waits:
         waits_for = _unfinished(db, number, kept)
     elif state == PENDING:
-        waits_for = explained or ("the end of a pause, because it failed" if failures else None)
+        waits_for = explained or ("its retry backoff to end" if failures else None)
     has_node = state != PENDING and node is not None
     return TaskDetail(
         id=name_of(task),
@@ -202,9 +202,10 @@ def _attempts(db: sqlite3.Connection, row: tuple[Any, ...], *, has_node: bool) -
     return found
 
 
-def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str:
+def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str | None:
+    """The dependencies that are still awaited; None after a failed one was the last."""
     names = [name for name in kept.after if db.execute(_STILL_AFTER, (int(name), number)).fetchone()]
-    return f"{', '.join(names)} to succeed"
+    return f"{', '.join(names)} to succeed" if names else None
 
 
 def _submission_fields(kept: Kept) -> dict[str, Any]:
