@@ -110,7 +110,7 @@ def _read_step(table: dict[str, Any]) -> Step:
     for name, key in match_keys(table, [*own, *_OPTIONS], repeatable, aliases).items():
         value = table[key]
         if name in own:
-            fields[own[name]] = [value] if name == "inputs" and isinstance(value, str) else value
+            fields[own[name]] = [value] if name in {"inputs", "after"} and isinstance(value, str) else value
             continue
         if numeric := _NUMERIC_KEYS.get(key.replace("_", "-")):
             with _prefixed(f"`{key}`"):

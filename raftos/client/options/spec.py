@@ -54,7 +54,19 @@ def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
             except (TypeError, ValueError):
                 raise InvalidInput(f"`{option.argument}` must be a mapping of names to values") from None
         changes[option.field] = value
-    return replace(base, **changes)
+    spec = replace(base, **changes)
+    if not spec.image:  # A container starts despite such a name, so existing programs may pass one.
+        check_port_names(spec.ports)
+    return spec
+
+
+def check_port_names(names: Sequence[str]) -> None:
+    """Raises InvalidInput for `NAME=NUMBER`, which the node could not turn into a variable."""
+    for name in names:
+        if "=" in str(name):
+            raise InvalidInput(
+                f"the port {name!r} has a number, which only a service can set; give only a name"
+            )
 
 
 def given_options(known: type, argv: Sequence[str], options: Mapping[str, Any]) -> dict[str, Any]:

@@ -106,13 +106,16 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
     secrets = {name: secret for name, secret in spec.secrets.items() if name not in replaced}
     where = {name: value for name, value in spec.where.items() if name not in given.get("unset_labels", ())}
     spec = build_spec("service", replace(spec, env={}, secrets=secrets, where=where), given)
+    settings = _settings(base.settings, given)
+    if spec.lost_after_ms and settings.mode != "singleton":
+        raise InvalidInput("--lost-after needs --singleton; for other services, use --replace-after")
     return replace(
         base,
         spec=spec,
         check=_check(base.check, spec, given),
         fixed_ports=fixed_ports,
         tls=_tls(base.tls, given),
-        settings=_settings(base.settings, given),
+        settings=settings,
         keep_env=tuple(name for name in base.keep_env if name not in replaced),
     )
 

@@ -12,6 +12,7 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking, blocking_handle
 from raftos.client.core import Core
+from raftos.client.options.spec import check_port_names
 from raftos.client.sessions.streams import AsyncPortForward, AsyncSessionStream, PortForward, SessionStream
 from raftos.client.tasks import AsyncTasks
 from raftos.errors import Conflict, NotFound
@@ -57,6 +58,7 @@ class AsyncSessions:
 
         Raises Conflict if no node could ever run it, InvalidInput, Denied.
         """
+        check_port_names(ports)
         command = OpenSession(
             dict(needs or {}),
             dict(where or {}),

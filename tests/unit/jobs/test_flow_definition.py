@@ -36,6 +36,10 @@ def test_step_accepts_the_keys_of_apply(keys, same):
     assert plan(A + keys) == plan(A + same) != plan(A)
 
 
+def test_after_may_name_one_step():
+    assert plan(f'{A}after = "b"{B}') == plan(f'{A}after = ["b"]{B}')
+
+
 def test_step_has_an_output_limit():
     assert plan(f'{A}output-limit = "1GiB"')[0].arguments["output_limit_bytes"] == 1 << 30
 
@@ -52,6 +56,7 @@ def test_step_has_an_output_limit():
         (f'{A}script = "x"', "step a.*either"),
         (f"{A}{B}priority = 101", "step b.*priority"),
         (f"{A}cpu = nan", "cpu"),
+        (f'{A}port = "http=80"', "step a.*only a service"),
         (f"{A}cpu = 0.0001", "cpu"),
         (f"{A}memory = 512", "`memory`.*add a unit"),
         (f'{A}memory = "1GiB"\nmemory_mib = 5', "`memory` and `memory_mib`"),

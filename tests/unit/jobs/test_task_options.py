@@ -4,10 +4,12 @@ import pytest
 
 from raftos.client.options.spec import build_spec
 from raftos.client.options.table import OPTIONS, options_of
-from raftos.client.services.definition import ServiceOptions
+from raftos.client.services.definition import ServiceOptions, with_options
 from raftos.client.sessions import AsyncSessions
 from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import TriggerOptions
+from raftos.errors import InvalidInput
+from raftos.state.domains.services.types import PutService
 from raftos.state.domains.tasks import Spec
 
 DECLARED = {
@@ -37,3 +39,18 @@ def test_build_spec_merges_mappings_and_converts_units():
     assert build_spec("task", base, arguments) == Spec(
         ("true",), needs={"cpu": 2, "gpu": 1}, image="redis", time_limit_ms=1500, secrets={"DB_KEY": "db/key"}
     )
+
+
+def test_only_a_service_has_fixed_ports():
+    with pytest.raises(InvalidInput, match="only a service"):
+        build_spec("task", Spec(("true",)), {"ports": ["http=80"]})
+    assert build_spec("task", Spec(()), {"ports": ["http=80"], "image": "nginx"}).ports == ("http=80",)
+    service = with_options(PutService("web", Spec(())), ["true"], {"ports": ["http=80"]})
+    assert (service.spec.ports, service.fixed_ports) == (("http",), {"http": 80})
+
+
+def test_lost_after_needs_a_singleton():
+    base = PutService("web", Spec(()))
+    with pytest.raises(InvalidInput, match="--lost-after needs --singleton"):
+        with_options(base, ["true"], {"lost_after_s": 5})
+    assert with_options(base, ["true"], {"lost_after_s": 5, "singleton": True}).spec.lost_after_ms == 5000
