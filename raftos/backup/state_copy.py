@@ -11,6 +11,7 @@ from typing import IO, NamedTuple
 
 from raftos.backup.results import DamagedBackup
 from raftos.common.portable import IS_LINUX
+from raftos.common.sqlite_features import require_sqlite
 from raftos.consensus.snapshots.errors import CorruptSnapshot, NewerSnapshot
 from raftos.consensus.snapshots.format import Decoder, Header, Summary
 from raftos.errors import InvalidInput, RaftosError
@@ -32,7 +33,11 @@ def require_restorable(db: sqlite3.Connection, header: Header) -> None:
 
 @contextmanager
 def open_state_copy(snapshot: IO[bytes]) -> Iterator[StateCopy]:
-    """Raises DamagedBackup, InvalidInput. On Linux the copy has no name, so a kill leaves nothing behind."""
+    """Raises DamagedBackup, InvalidInput, StartupError.
+
+    On Linux the copy has no name, so a kill leaves nothing behind.
+    """
+    require_sqlite()
     with ExitStack() as stack:
         directory = tempfile.TemporaryDirectory(prefix="raftos-backup-")
         path = Path(stack.enter_context(directory), "state")

@@ -40,6 +40,7 @@ from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
 from raftos.client import lan
 from raftos.client.contexts import Target
+from raftos.common.sqlite_features import require_sqlite, sqlite_warning
 from raftos.common.system import TRUST_STORE_REMEDY, has_trust_store
 from raftos.config import Config, Start, is_loopback, load, load_agent
 from raftos.config.env import apply_overrides
@@ -124,12 +125,14 @@ def _serve_configured(file: Path) -> None:
         with protected(file, agent, key):
             uvloop.run(serve_tasks(agent, file.resolve() if key else file))
     else:
+        require_sqlite()
         config = apply_overrides(load(file))
         _serve(file, config, key, Port(config.api_address))
 
 
 def _find_and_serve(start: Start) -> None:
     """Discover or bootstrap the cluster, then run the member. Raises StartupError."""
+    require_sqlite()
     folder = Folder(start)
     key = NodeStorage(folder.data, NodeStorage.of(folder.config_file).source).unlock()
     preview = folder.preview()
@@ -143,6 +146,8 @@ def _find_and_serve(start: Start) -> None:
 
 def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Folder | None = None) -> None:
     configure_logs(config.log_level, config.name)
+    if warning := sqlite_warning():
+        _log.warning(warning)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
     _check_trust_store()

@@ -34,6 +34,7 @@ import msgspec
 from raftos.backup.results import DamagedBackup
 from raftos.backup.state_copy import require_restorable, use_rollback_journal, verify_snapshot
 from raftos.common.durable import DRAFT, sync_folder
+from raftos.common.sqlite_features import require_sqlite
 from raftos.config import Config, load
 from raftos.consensus import snapshots
 from raftos.consensus.configuration import decode, encode
@@ -96,6 +97,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run an offline command. Returns the exit code."""
     options = _parser().parse_args(arguments)
     try:
+        require_sqlite()
         value = options.run(options)
     except RaftosError as error:
         sys.stderr.write(f"raftos: {error.message}\n")

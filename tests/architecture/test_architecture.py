@@ -39,6 +39,7 @@ FOUNDATION = {
     "errors",
     "common.home",
     "common.portable",
+    "common.sqlite_features",
     "common.system",
     "common.textinput",
 }
@@ -132,6 +133,7 @@ MAY_IMPORT = {
     "config.env": {"config", "errors"},
     "config": {"common.durable", "common.textinput", "errors"},
     "common.portable": {"errors"},
+    "common.sqlite_features": {"errors"},
     "common.cron": {"errors"},
     "common.textinput": {"errors"},
     "bundled": {"launcher.api"},

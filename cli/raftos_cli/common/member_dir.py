@@ -344,8 +344,11 @@ class Home:
         purge: bool = False,
     ) -> Plan:
         """Generate an id, choose ports and persist them before contacting the cluster. Raises
-        InvalidInput.
+        InvalidInput, StartupError.
         """
+        from raftos.common.sqlite_features import require_sqlite  # Most commands never load SQLite.
+
+        require_sqlite()  # The cluster must not add a member that cannot start.
         make_private_folder(self.folder)
         if replaces is None and self.data.exists() and any(self.data.iterdir()):
             raise InvalidInput(
