@@ -69,7 +69,9 @@ class Agent:
         self.output_store = OutputStore(folder / "output")
         self.output_names = OutputNames(folder / "output-clusters.json")
         self._ports = PortReservations(pick_ports)
-        self._attempts = Attempts(self, settings.about.capacity, settings.gpus, self._ports.reserve)
+        self._attempts = Attempts(
+            self, settings.about.capacity, range(len(settings.gpus)), self._ports.reserve
+        )
         self._due = asyncio.Event()
         """Set when the next heartbeat is due, because its interval has passed or there are updates."""
         self._background: set[asyncio.Task[None]] = set()
@@ -166,7 +168,7 @@ class Agent:
         variables = environment(
             assigned,
             allocation,
-            has_gpus=bool(self._settings.gpus),
+            gpus=self._settings.gpus,
             node=self._settings.about.name,
             address=self.heartbeats.address,
             endpoints=self.heartbeats.endpoints,

@@ -1,4 +1,4 @@
-"""The CPUs, memory and GPUs that this node offers to tasks.
+"""The CPUs and memory that this node offers to tasks.
 
 A container, unit or slice may have less than the host: the lowest limit of the daemon's cgroup and its
 ancestors applies, in cgroup v1 and v2.
@@ -7,7 +7,6 @@ ancestors applies, in cgroup v1 and v2.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -16,23 +15,14 @@ import psutil
 from raftos.agent.supervisor.procfs import cgroups, read
 from raftos.state.domains.tasks import CORE
 
-_GPU = re.compile(r"nvidia([0-9]+)")
-
 
 def capacity(more: Mapping[str, int], process: Path = Path("/proc/self")) -> dict[str, int]:
-    """The node's `cpu` in millicores, `memory` in bytes and `gpu` count, if any. `more` overrides them."""
+    """The node's `cpu` in millicores and `memory` in bytes. `more` adds to or overrides them."""
     detected = {
         "cpu": min([len(os.sched_getaffinity(0)) * CORE, *_cpu_limits(process)]),
         "memory": min([psutil.virtual_memory().total, *_memory_limits(process)]),
     }
-    if cards := gpus():
-        detected["gpu"] = len(cards)
     return {**detected, **more}
-
-
-def gpus() -> list[int]:
-    """The indexes of the NVIDIA GPUs that have a device file on this host or in this container."""
-    return sorted(int(found[1]) for file in Path("/dev").iterdir() if (found := _GPU.fullmatch(file.name)))
 
 
 def _cpu_limits(process: Path) -> Iterator[int]:

@@ -11,9 +11,11 @@ import re
 import subprocess
 from collections.abc import Callable, Sequence
 
+import psutil
 import structlog
 
 from raftos.agent.supervisor.run import RESULT, Order
+from raftos.agent.supervisor.spawn import oom_score
 
 PODMAN_TIMEOUT_S = 60
 RETRY_S = 5
@@ -45,13 +47,17 @@ class ContainerEngine:
             "workdir": order.folder,
             "memory": order.memory_bytes,
             "memory-swap": order.memory_bytes,
-            "pids-limit": order.max_processes,
+            # These replace podman's defaults: 2,048 processes, 64 MB, and no OOM score adjustment.
+            "pids-limit": order.max_processes or -1,
+            "shm-size": order.memory_bytes or psutil.virtual_memory().total,
+            "oom-score-adj": oom_score(),
         }
+        # `Z` relabels a directory for this container; SELinux would otherwise deny access to it.
         argv = [
             self._podman, "run", "--rm", "--quiet", f"--name={self._prefix}{order.run}", "--network=host",
             "--cgroup-manager=cgroupfs", "--cgroups=no-conmon", "--log-driver=none", "--http-proxy=false",
-            "--no-healthcheck", "--env-file=/dev/stdin", f"--volume={order.scratch}:{order.scratch}",
-            *(f"--volume={path}:{path}:ro" for path in read_only),
+            "--no-healthcheck", "--env-file=/dev/stdin", f"--volume={order.scratch}:{order.scratch}:Z",
+            *(f"--volume={path}:{path}:ro,Z" for path in read_only),
             *(f"--env={name}" for name in inherited),
             *(f"--{name}={value}" for name, value in optional.items() if value),
             "--", image, *order.argv,

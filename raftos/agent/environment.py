@@ -13,7 +13,7 @@ def environment(
     assigned: Assigned,
     taken: Allocation,
     *,
-    has_gpus: bool,
+    gpus: Sequence[str],
     node: str = "",
     address: str = "",
     endpoints: Sequence[str] = (),
@@ -31,8 +31,8 @@ def environment(
         own["RAFTOS_TASK_ITEM"] = assigned.item
     if assigned.head is not None:
         own["RAFTOS_TASK_HEAD"] = assigned.head
-    if has_gpus:
-        own["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, taken.gpus))
+    if gpus:
+        own["CUDA_VISIBLE_DEVICES"] = ",".join(gpus[index] for index in taken.gpus)
     if assigned.service is not None:
         own["RAFTOS_TASK_SERVICE"] = assigned.service.name
         own["RAFTOS_TASK_SERVICE_VERSION"] = str(assigned.service.version)

@@ -11,6 +11,7 @@ from raftos.state.domains.tasks import MAX_REASON_BYTES, RESULT_DROPPED, Usage
 
 TIME_LIMIT_CODE = 124
 KILLED_CODE = 137
+NODE_OOM = "the node ran out of memory, and the kernel killed a process of this task"
 
 
 def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
@@ -48,5 +49,9 @@ def _outcome(end: End) -> tuple[int | None, str]:
             return end.exit_code or KILLED_CODE, "it used more memory than it requested"
         case "exited" if end.exit_code == 0:
             return 0, ""
+        case "exited" if end.node_oom and end.exit_code == KILLED_CODE:
+            return KILLED_CODE, NODE_OOM
+        case "exited" if end.node_oom:  # It survived the kill, and may have failed for another cause.
+            return end.exit_code, "; ".join(filter(None, (NODE_OOM, end.message)))
         case _:
             return end.exit_code, end.message

@@ -18,7 +18,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     about: About
-    gpus: tuple[int, ...] = ()
+    gpus: tuple[str, ...] = ()
+    """The GPUs' names in `CUDA_VISIBLE_DEVICES`. An allocation refers to them by index."""
     user: str | None = None
     """The system user that commands run as; None for the daemon's own user."""
     work: Path

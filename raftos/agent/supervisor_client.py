@@ -74,6 +74,8 @@ class End(msgspec.Struct, frozen=True):
     result: Any = None
     result_error: str = ""
     """Why the command's result was dropped."""
+    node_oom: bool = False
+    """Whether the kernel killed one of its processes because the node ran out of memory."""
 
 
 class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):

@@ -17,11 +17,13 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import msgspec
+import structlog
 
 from raftos.agent import capacity
 from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent
 from raftos.agent.containers import ContainerEngine
+from raftos.agent.gpus import detect_gpus
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import CallAgent, NodeRouter
@@ -40,6 +42,8 @@ MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
 MAX_PROCESSES = 2**22
 HEARTBEAT_TIMEOUT_S = 3.5
 """The timeout of one heartbeat, including failover to other members."""
+
+_log = structlog.get_logger(__name__)
 
 
 class LocalAgent:
@@ -96,16 +100,20 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         raise StartupError(
             f"task_memory_bytes must be at least 0, and task_max_processes 0 to {MAX_PROCESSES}"
         )
+    takes_tasks = isinstance(config, AgentConfig) or config.tasks
+    if takes_tasks:
+        _check_delegation(containers=config.containers)
+    gpus = detect_gpus()
     return Settings(
         id=config.member_id,
         about=About(
             config.name,
             endpoint,
             version("raftos-cluster"),
-            capacity.capacity(config.resources),
+            capacity.capacity(({"gpu": len(gpus)} if gpus else {}) | config.resources),
             _labels(config, isolated=user is not None),
         ),
-        gpus=tuple(capacity.gpus()),
+        gpus=gpus,
         user=user,
         work=work,
         task_env=config.task_env,
@@ -118,6 +126,17 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         accounts=_accounts(config, isolated=user is not None),
         advertised=config.task_address or urlsplit(endpoint).hostname or "",
     )
+
+
+def _check_delegation(*, containers: bool) -> None:
+    own = containment.writable_cgroup()
+    if own is None or not containment.needs_delegation(own):
+        return
+    remedy = "add `Delegate=yes` and `KillMode=process` to the daemon's systemd unit"
+    if containers:
+        raise StartupError(f"the setting `containers` needs a delegated cgroup, and {own} is not; {remedy}")
+    if own.suffix == ".service":
+        _log.warning(f"systemd stops this unit if one of its tasks runs out of memory; {remedy}")
 
 
 def _container_engine(node_id: str) -> ContainerEngine:

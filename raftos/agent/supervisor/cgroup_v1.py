@@ -15,12 +15,16 @@ from raftos.agent.supervisor.containment import (
     Containment,
     Group,
     Limits,
+    OomCause,
     base_name,
     counters,
     remove_group,
     writable_cgroup,
 )
 from raftos.agent.supervisor.procfs import cgroups, read, write
+
+CHARGE_BYTES = 2**20
+"""The allocation that fails may be several pages, so the peak usage can stay this far below the limit."""
 
 
 def writable_groups() -> dict[str, Path]:
@@ -95,10 +99,15 @@ class V1Group:
     def cpu_s(self) -> float | None:
         return self._inner.cpu_s()
 
-    def hit_memory_limit(self) -> bool:
-        if path := self._paths.get("memory"):
-            return counters(f"{path}/memory.oom_control").get("oom_kill", 0) > 0
-        return self._inner.hit_memory_limit()
+    def oom_cause(self) -> OomCause | None:
+        if not (path := self._paths.get("memory")):
+            return self._inner.oom_cause()
+        if not counters(f"{path}/memory.oom_control").get("oom_kill"):
+            return None
+        # cgroup v1 does not count OOM events by cause, so check whether the usage ever reached the limit.
+        peak = max(int(read(f"{path}/{kind}.max_usage_in_bytes") or 0) for kind in ("memory", "memory.memsw"))
+        limit = int(read(f"{path}/memory.limit_in_bytes") or 0)
+        return "limit" if peak + CHARGE_BYTES >= limit else "node"
 
     def remove(self) -> bool:
         return self._inner.remove() and all(

@@ -24,7 +24,7 @@ import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.procfs import read, write
@@ -36,6 +36,9 @@ LEAF = "daemon"
 CONTROLLERS = ("cpu", "memory", "pids")
 CPU_PERIOD_US = 100_000
 EMPTY_WITHIN_S = 0.5
+
+OomCause = Literal["limit", "node"]
+"""What was exhausted: the command's own memory limit, or the memory of the host or of an ancestor cgroup."""
 
 
 class Limits(NamedTuple):
@@ -84,7 +87,8 @@ class Group(Protocol):
     def cpu_s(self) -> float | None:
         """CPU seconds of all the command's processes, including exited ones; None if not tracked."""
 
-    def hit_memory_limit(self) -> bool: ...
+    def oom_cause(self) -> OomCause | None:
+        """Why the kernel's OOM killer killed one of the processes; None if it did not, or that is unknown."""
 
     def remove(self) -> bool:
         """Remove the command's cgroup. Return False if processes are still exiting; the caller retries."""
@@ -162,10 +166,12 @@ class Cgroup:
         used_us = counters(f"{self._path}/cpu.stat").get("usage_usec")
         return None if used_us is None else used_us / 1e6
 
-    def hit_memory_limit(self) -> bool:
-        return (
-            "memory" in self._controllers and counters(f"{self._path}/memory.events").get("oom_kill", 0) > 0
-        )
+    def oom_cause(self) -> OomCause | None:
+        # `oom_kill` counts kills for any cause, and `oom` the times that a limit in this subtree was reached.
+        events = counters(f"{self._path}/memory.events") if "memory" in self._controllers else {}
+        if not events.get("oom_kill"):
+            return None
+        return "limit" if events.get("oom") else "node"
 
     def remove(self) -> bool:
         return remove_group(self._path)
@@ -261,6 +267,17 @@ def delegated_controllers(own: Path | None) -> set[str]:
     if own is None or not _is_delegated(own):
         return set()
     return set(CONTROLLERS).intersection(read(f"{own}/cgroup.controllers").split())
+
+
+def needs_delegation(own: Path) -> bool:
+    """Whether the cgroup has controllers that its children cannot get, because it holds processes.
+
+    That rule exempts the root cgroup, which has no `cgroup.type`. In a delegated cgroup, the supervisor moves
+    the processes to a leaf.
+    """
+    has_controllers = not set(CONTROLLERS).isdisjoint(read(f"{own}/cgroup.controllers").split())
+    is_occupied = (own / "cgroup.type").exists() and bool(read(f"{own}/cgroup.procs"))
+    return has_controllers and is_occupied and not _is_delegated(own)
 
 
 def base_name(folder: Path) -> str:
@@ -382,8 +399,8 @@ class Branch:
     def cpu_s(self) -> float | None:
         return None
 
-    def hit_memory_limit(self) -> bool:
-        return False
+    def oom_cause(self) -> OomCause | None:
+        return None
 
     def remove(self) -> bool:
         self._tree.forget(self)

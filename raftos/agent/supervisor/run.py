@@ -26,7 +26,7 @@ from typing import Any, Literal, NamedTuple
 
 from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
-from raftos.agent.supervisor.containment import Group, Limits
+from raftos.agent.supervisor.containment import Group, Limits, OomCause
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
 from raftos.levels import PRINCIPALS_SINCE, SESSIONS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 
@@ -43,6 +43,8 @@ MAX_RESULT_BYTES = 64 * 1024
 STDERR_TAIL_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
 RESULT = ".raftos-result"
+ENGINE_BYTES, ENGINE_PROCESSES = 128 * 2**20, 128
+"""The allowance for podman, which shares a task's cgroup. The container's own cgroup has the exact limits."""
 
 Reason = Literal[
     "exited", "stopped", "time_limit", "memory_limit", "lease", "lost", "not_started", "unenforced"
@@ -83,7 +85,10 @@ class Order(NamedTuple):
 
     @property
     def limits(self) -> Limits:
-        return Limits(self.cpu_limit, self.memory_bytes, self.max_processes, self.cpu_weight)
+        memory, pids = self.memory_bytes, self.max_processes
+        if self.container_env is not None:
+            memory, pids = memory and memory + ENGINE_BYTES, pids and pids + ENGINE_PROCESSES
+        return Limits(self.cpu_limit, memory, pids, self.cpu_weight)
 
     @property
     def level(self) -> int:
@@ -146,6 +151,7 @@ class Run:
         self._warn_s = self._kill_s = NEVER_S
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0
+        self._oom_cause: OomCause | None = None
         if order.until_s is not None:
             self.until_s = 0.0
             self.cover(order.until_s)
@@ -195,11 +201,11 @@ class Run:
         """Sample the command's memory usage, and kill it if that exceeds its limit."""
         held = sum(map(procfs.private_bytes, self.group.pids()))
         self.usage.measure(held, now_s, self.began_s)
-        limit = self.order.memory_bytes
+        limit = self.order.limits.memory
         if limit is None or self.state != "running":
             return
         # Kill all of the command's processes: with cgroup v1, the kernel's OOM killer kills only one.
-        if self.group.hit_memory_limit() or (held > limit and not self.group.limits_memory):
+        if self.group.oom_cause() == "limit" or (held > limit and not self.group.limits_memory):
             self._reason = self._reason or "memory_limit"
             self.group.kill()
 
@@ -210,7 +216,8 @@ class Run:
         self.was_killed = True
         self._status = status
         self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
-        if self.group.hit_memory_limit():
+        self._oom_cause = self.group.oom_cause()
+        if self._oom_cause == "limit":
             self.usage.peak_bytes = max(self.usage.peak_bytes, self.order.memory_bytes or 0)
             self._reason = self._reason or "memory_limit"
         self.state = "closing"
@@ -245,6 +252,7 @@ class Run:
             "reason": self._reason or "exited",
             "exit_code": exit_code,
             "message": message,
+            "node_oom": self._oom_cause == "node",
             "result": result,
             "result_error": result_error,
             "began_ms": self.began_ms,

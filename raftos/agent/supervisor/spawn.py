@@ -182,7 +182,7 @@ def launch(
     # Keep `Popen` from waiting for the child, because the supervisor reaps all its children itself.
     process.returncode = 0
     with suppress(OSError):
-        write(f"/proc/{process.pid}/oom_score_adj", str(_oom_score()))
+        write(f"/proc/{process.pid}/oom_score_adj", str(oom_score()))
     return process.pid
 
 
@@ -198,7 +198,7 @@ def _first_in_path(command: str, search_path: str) -> str | None:
     return None
 
 
-def _oom_score() -> int:
+def oom_score() -> int:
     """A command's `oom_score_adj`: above the daemon's if possible; the kubelet may set that to 1000."""
     own = int(read("/proc/self/oom_score_adj") or 0)
     return min(max(own, 0) + OOM_MARGIN, MAX_OOM_SCORE)

@@ -1,0 +1,30 @@
+"""GPU detection, with a script in place of nvidia-smi."""
+
+import pytest
+
+from raftos.agent import gpus
+from tests.unit.agent.test_gpu_sampler import install_nvidia_smi
+
+TWO = "echo 'WARNING: infoROM'; echo GPU-a-1; echo GPU-b-2"
+
+
+@pytest.mark.parametrize(
+    ("minors", "script", "expected"),
+    [
+        ("0 1", TWO, ("0", "1")),
+        ("3", "echo GPU-a-1", ("GPU-a-1",)),
+        ("0 1 2 3", TWO, ("GPU-a-1", "GPU-b-2")),  # The device cgroup allows only two.
+        ("", f"touch $DEVICES/nvidia0 $DEVICES/nvidia1; {TWO}", ("0", "1")),
+        ("3 5", "exit 9", ("0", "1")),
+        ("3", "exec sleep 600", ("0",)),
+        ("", "echo No devices were found; exit 6", ()),
+    ],
+)
+def test_gpus_have_names_that_cuda_accepts(tmp_path, monkeypatch, minors, script, expected):
+    install_nvidia_smi(tmp_path, monkeypatch, script)
+    monkeypatch.setenv("DEVICES", str(tmp_path))
+    if "sleep" in script:
+        monkeypatch.setattr(gpus, "TIMEOUT_S", 0.1)
+    for name in ("ctl", "-uvm", *minors.split()):
+        (tmp_path / f"nvidia{name}").touch()
+    assert gpus.detect_gpus(tmp_path) == expected
