@@ -189,10 +189,10 @@ PARTS = {
         workers=0,
     ),
     "systemd": Part(
-        "restarts of the shipped units under systemd and cgroup v2, in QEMU",
+        "restarts, containers and OOM kills under the systemd units and cgroup v2, in QEMU",
         ("tests/deploy/test_systemd.py",),
-        # The test downloads and unpacks the kernel and BusyBox itself.
-        packages=("python3", "qemu-system-x86", "systemd", "tmux"),
+        # The test downloads and unpacks the kernel, BusyBox, crun and an image itself.
+        packages=("libnss-wrapper", "podman", "python3", "qemu-system-x86", "systemd", "tmux"),
         workers=0,
     ),
     "simulator": Part(

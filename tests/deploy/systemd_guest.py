@@ -1,12 +1,18 @@
-"""Runs inside the guest of `test_systemd.py`: installs the shipped units and restarts the agent."""
+"""Runs inside the guest of `test_systemd.py`: installs a unit as the manual says, and runs tasks under it.
+
+The argument is `agent` for the two units in `deploy/systemd`, or `member` for the unit in the manual.
+"""
 
 import os
+import re
 import secrets
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 import time
+import traceback
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,7 +23,16 @@ AGENT = "raftos-agent"
 CONFIG = Path("/etc/raftos")
 UNITS = Path("/etc/systemd/system")
 SHARED = Path(tempfile.gettempdir())
+MANUAL = Path("/source/docs/operations/install.md")
 MIB = 2**20
+ARCHIVE, IMAGE = "docker-archive:/unpacked/debian.tar", "localhost/debian:test"
+OWN_LIMIT, NODE_LIMIT = "it used more memory than it requested", "the node ran out of memory"
+GREEDY = "tail /dev/zero"
+# Like NVIDIA's program, this creates the device file only if it may gain privileges.
+NVIDIA_SMI = """#!/bin/sh
+[ -e /dev/nvidia3 ] || { grep -q 'NoNewPrivs:.0' /proc/self/status && mknod -m 666 /dev/nvidia3 c 1 3; }
+[ -e /dev/nvidia3 ] && echo GPU-1234
+"""
 ALLOCATE = """
 import os, sys, time
 held = [b"x" * 40 * 2**20]
@@ -44,16 +59,35 @@ def wait_for(what, condition):
     raise TimeoutError(what)
 
 
-def show(name):
-    return run("systemctl", "show", "--value", "--property", name, AGENT)
+def show(name, unit=AGENT):
+    return run("systemctl", "show", "--value", "--property", name, unit)
 
 
 def cgroup(pid):
     return Path("/sys/fs/cgroup" + Path(f"/proc/{pid}/cgroup").read_text().strip().removeprefix("0::"))
 
 
-def install():
-    """Follow docs/operations/install.md, and return a client."""
+def configure(unit):
+    (UNITS / f"{unit}.service.d").mkdir()
+    (UNITS / f"{unit}.service.d/test.conf").write_text(
+        "[Service]\nMemoryMax=500M\nCPUQuota=90%\nEnvironment=RAFTOS_CONTAINERS=true\n"
+    )
+
+
+def install_member():
+    """Follow "One host at a time" in the manual, and return a client."""
+    [unit] = re.findall(r"```ini\n(.*?ExecStart=.*?)```", MANUAL.read_text(), re.DOTALL)
+    (UNITS / "raftos.service").write_text(unit)
+    configure("raftos")
+    os.environ["RAFTOS_HOME"] = "/var/lib/raftos"
+    run("raftos", "init", "--prepare", "--name", "worker", "--advertise", "vm")
+    run("systemctl", "start", "raftos")
+    wait_for("the member", lambda: socket.create_connection(("vm", 4001))).close()
+    return raftos.Client(timeout_s=120, attempt_timeout_s=30)
+
+
+def install_agent():
+    """Follow "systemd" and "Agents" in the manual, and return a client."""
     run("useradd", "--system", "--user-group", "raftos")
     CONFIG.mkdir()
     (CONFIG / "environment").write_text("RAFTOS_SEEDS=vm\n")
@@ -62,8 +96,7 @@ def install():
     (CONFIG / "secret").chmod(0o400)
     shutil.chown(CONFIG / "secret", "raftos")
     shutil.copytree("/source/deploy/systemd", UNITS, dirs_exist_ok=True)
-    (UNITS / f"{AGENT}.service.d").mkdir()
-    (UNITS / f"{AGENT}.service.d/limits.conf").write_text("[Service]\nMemoryMax=500M\nCPUQuota=90%\n")
+    configure(AGENT)
     run("systemctl", "start", "raftos")
     wait_for("the member", lambda: socket.create_connection(("vm", 4001))).close()
     os.environ.update(RAFTOS_SEEDS="vm", RAFTOS_SECRET_FILE=str(CONFIG / "secret"))
@@ -91,7 +124,7 @@ def has_limit(pid):
 def exceed_limit(client, task, name):
     (SHARED / f"{name}.grow").touch()
     wait_for(f"task {name} to fail", lambda: client.tasks.show(task).state == "failed")
-    assert "memory" in client.tasks.show(task).reason
+    assert client.tasks.show(task).reason == OWN_LIMIT
 
 
 def check_session(client):
@@ -107,9 +140,87 @@ def check_session(client):
     assert "memory" in client.sessions.show(session).reason
 
 
-def main():
-    assert "--unit=test.service" in Path("/proc/1/cmdline").read_text(), "run only by test_systemd.py"
-    client = install()
+def submit(client, script, memory_mib=0, image=None, **needs):
+    needs |= {"memory": memory_mib * MIB} if memory_mib else {}
+    return client.tasks.submit(["sh", "-c", script], image=image, needs={"cpu": 100, **needs}, losses=0).id
+
+
+def ended(client, task):
+    wait_for(f"task {task}", lambda: client.tasks.show(task).state in {"succeeded", "failed"})
+    return client.tasks.show(task)
+
+
+def printed(client, command, **options):
+    """Run a command as a task, and return the words that it printed."""
+    found = ended(client, submit(client, f'set -e; a=$({command}); echo \\"$a\\" >$RAFTOS_RESULT', **options))
+    assert found.state == "succeeded", found
+    return found.result.split()
+
+
+def check_containers(client, _unit):
+    # The unit unpacks the image, which has a setuid file.
+    probe = "cat /etc/debian_version /sys/fs/cgroup/pids.max /proc/self/oom_score_adj"
+    version, *rest = printed(client, f"test -u /usr/bin/passwd && {probe}", image=ARCHIVE)
+    assert re.fullmatch(r"\d+\.\d+", version), version
+    assert rest == ["max", "500"], rest
+    assert printed(client, "cat /sys/fs/cgroup/memory.max", image=IMAGE, memory_mib=12) == [str(12 * MIB)]
+    fill = "head -c 70M /dev/zero >/dev/shm/file && echo filled"
+    assert printed(client, fill, image=IMAGE, memory_mib=100) == ["filled"]
+    found = ended(client, submit(client, GREEDY, 32, IMAGE))
+    assert (found.exit_code, found.reason) == (137, OWN_LIMIT), found
+
+
+def check_memory(client, unit):
+    """Each kill has its true reason, and spares the daemon and the other tasks."""
+    bystander = submit(client, f"touch {SHARED}/bystander; sleep 900", 16)
+    wait_for("the bystander", (SHARED / "bystander").exists)
+    daemon = show("MainPID", unit)
+    found = ended(client, submit(client, GREEDY))
+    assert show("MainPID", unit) == daemon
+    assert (found.exit_code, found.reason.startswith(NODE_LIMIT)) == (137, True), found
+    found = ended(client, submit(client, GREEDY, 64))
+    assert (found.exit_code, found.reason) == (137, OWN_LIMIT), found
+    found = ended(client, submit(client, f"{GREEDY}; exit 0"))
+    assert (found.state, found.exit_code, found.reason) == ("succeeded", 0, ""), found
+
+    # The kernel kills the largest task, although it is within its limit.
+    hold = f"import time; held = b'x' * 280 * 2**20; open('{SHARED}/large', 'w'); time.sleep(900)"
+    large = submit(client, f'python3 -c "{hold}"', 400)
+    wait_for("the large task", (SHARED / "large").exists)
+    ended(client, submit(client, GREEDY))
+    found = ended(client, large)
+    assert (found.exit_code, found.reason.startswith(NODE_LIMIT)) == (137, True), found
+    assert found.usage.peak_memory < 320 * MIB, found
+
+    found = client.tasks.show(bystander)
+    assert (found.state, found.attempt, show("MainPID", unit)) == ("running", 1, daemon), found
+    client.tasks.cancel(bystander)
+
+
+def check_host(client, unit):
+    assert show("TasksMax", unit) == "infinity"
+    assert (show("DevicePolicy", unit), show("DeviceAllow", unit)) == ("auto", "")
+    assert printed(client, "cat /dev/nvidia3 && echo $CUDA_VISIBLE_DEVICES", gpu=1) == ["GPU-1234"]
+    [name] = printed(client, "whoami")
+    assert re.fullmatch(r"raftos-\d+" if unit == AGENT else "nobody", name), name
+
+
+def check_restart(client, unit):
+    task, pid = start_task(client, "kept")
+    run("systemctl", "restart", unit)
+    assert printed(client, "echo back") == ["back"]
+    assert has_limit(pid)
+    exceed_limit(client, task, "kept")
+
+
+def check_without_delegation(_client, unit):
+    (UNITS / f"{unit}.service.d/z.conf").write_text("[Service]\nDelegate=no\nKillMode=mixed\n")
+    run("systemctl", "daemon-reload")
+    run("systemctl", "restart", unit)
+    wait_for("the error", lambda: re.search("`containers`.*Delegate=yes", run("journalctl", "--unit", unit)))
+
+
+def check_agent_restarts(client, _unit):
     task, pid = start_task(client, "first")
     group = cgroup(pid)
     weight = (group / "cpu.weight").read_text()
@@ -136,8 +247,29 @@ def main():
     assert "219/CGROUP" not in run("journalctl", "--unit", AGENT)
 
     node = client.machines.show("worker")
-    assert node.capacity == {"cpu": 900, "memory": 500 * MIB}, node
-    print(PASSED)
+    assert node.capacity == {"cpu": 900, "memory": 500 * MIB, "gpu": 1}, node
+
+
+SETUPS = {
+    "agent": (install_agent, AGENT, [check_agent_restarts]),
+    "member": (install_member, "raftos", [check_restart, check_without_delegation]),
+}
+
+
+def main():
+    assert "--unit=test.service" in Path("/proc/1/cmdline").read_text(), "run only by test_systemd.py"
+    Path("/usr/local/bin/raftos").symlink_to("/opt/raftos/bin/raftos")
+    Path("/usr/local/bin/nvidia-smi").write_text(NVIDIA_SMI)
+    Path("/usr/local/bin/nvidia-smi").chmod(0o755)
+    install, unit, own_checks = SETUPS[sys.argv[1]]
+    client, failed = install(), []
+    for check in (check_memory, check_containers, check_host, *own_checks):
+        try:
+            check(client, unit)
+        except Exception:  # noqa: BLE001 - a boot takes minutes, so report every failure
+            traceback.print_exc()
+            failed.append(check.__name__)
+    print(f"failed: {failed}" if failed else PASSED)
 
 
 if __name__ == "__main__":

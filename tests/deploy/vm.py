@@ -1,11 +1,13 @@
 """Boots Debian's kernel and this host's systemd in QEMU, with cgroup v2 and no network device.
 
 The guest's root is a tmpfs. It mounts the host's `/usr`, the repository and the installed Python packages
-read-only. The kernel and BusyBox are unpacked, never installed, so the host's boot setup is not changed.
+read-only. The kernel, BusyBox and crun are unpacked, never installed, so the host's setup is not changed.
 """
 
 from __future__ import annotations
 
+import hashlib
+import json
 import re
 import shutil
 import subprocess
@@ -15,25 +17,31 @@ from pathlib import Path
 from tests.deploy.tools import output, program
 
 ROOT = Path(__file__).parents[2]
-CACHE = ROOT / ".tox" / "vm"
-MODULES = ("drivers/virtio", "net/9p", "fs/9p", "fs/netfs", "fs/fscache")
+CACHE = ROOT / ".tox" / "qemu"
+MODULES = ("drivers/virtio", "net/9p", "fs/9p", "fs/netfs", "fs/fscache", "fs/overlayfs")
+IMAGE_PACKAGES = ("base-files", "coreutils", "dash", "libc6", "passwd")
+"""A part of Debian that is small enough to unpack in an emulator. `passwd` has setuid programs."""
 PYTHON = "/usr/bin/python3"
 
 INIT = f"""#!/bin/busybox sh
 set -e
 /bin/busybox --install -s /bin
 depmod
-modprobe -a virtio_pci 9pnet_virtio 9p
+modprobe -a virtio_pci 9pnet_virtio 9p overlay
 mkdir /new
 mount -t tmpfs -o mode=755 root /new
 cd /new
-mkdir -p dev proc sys run var/lib etc/systemd/system opt/raftos/bin
+mkdir -p dev proc sys run var/lib etc/systemd/system etc/containers opt/raftos/bin
 mkdir -m 1777 tmp var/tmp
-for name in usr source packages; do
+for name in usr source packages unpacked; do
     mkdir $name
     mount -t 9p -o ro,trans=virtio,cache=loose,msize=512000 $name $name
 done
 ln -s usr/bin usr/sbin usr/lib usr/lib64 .
+mount -t tmpfs -o mode=755 local usr/local
+mkdir usr/local/bin
+cp /crun usr/local/bin/
+echo '{{"default": [{{"type": "insecureAcceptAnything"}}]}}' >etc/containers/policy.json
 cp usr/share/base-passwd/passwd.master etc/passwd
 cp usr/share/base-passwd/group.master etc/group
 echo 127.0.0.1 localhost vm >etc/hosts
@@ -50,6 +58,9 @@ RAFTOS = """#!/opt/raftos/bin/python
 from raftos_cli.entry import main
 raise SystemExit(main())
 """
+CRUN = """#!/bin/sh
+LD_LIBRARY_PATH=/unpacked/usr/lib/x86_64-linux-gnu exec /unpacked/usr/bin/crun "$@"
+"""
 UNIT = """[Unit]
 SuccessAction=poweroff-immediate
 FailureAction=poweroff-immediate
@@ -62,10 +73,13 @@ StandardOutput=tty
 
 
 def run_module(module: str, folder: Path, timeout_s: float) -> str:
-    """Run a Python module as root in a new guest, and return the console output."""
+    """Run `python -m MODULE [ARGUMENT]` as root in a new guest, and return the console output."""
     qemu = program("qemu-system-x86_64", "qemu-system-x86")
     program("systemctl", "systemd")
+    program("podman", "podman")
     _download()
+    # The guest cannot write bytecode, and would compile each module again in every process.
+    output(PYTHON, "-m", "compileall", "-q", ROOT / "raftos", ROOT / "cli")
     [kernel] = CACHE.glob("boot/vmlinuz-*")
     console = folder / "console"
     command = [
@@ -75,7 +89,8 @@ def run_module(module: str, folder: Path, timeout_s: float) -> str:
         "-serial", f"file:{console}", "-kernel", kernel, "-initrd", _build_initrd(module, folder),
         "-append", "console=ttyS0 quiet panic=-1 mitigations=off systemd.show_status=0",
     ]  # fmt: skip
-    for tag, path in {"usr": "/usr", "source": ROOT, "packages": sysconfig.get_path("purelib")}.items():
+    shares = {"usr": "/usr", "source": ROOT, "packages": sysconfig.get_path("purelib"), "unpacked": CACHE}
+    for tag, path in shares.items():
         options = "security_model=none,readonly=on,multidevs=remap"
         command += ["-virtfs", f"local,path={path},mount_tag={tag},{options}"]
     try:
@@ -93,11 +108,33 @@ def _download() -> None:
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(parents=True)
     [kernel] = re.findall(r"Depends: (linux-image-\S+)", output("apt-cache", "depends", "linux-image-amd64"))
-    subprocess.run(["apt-get", "download", kernel, "busybox-static"], cwd=staging, check=True, timeout=120)
-    for package in list(staging.glob("*.deb")):
-        output("dpkg-deb", "--extract", package, staging)
-        package.unlink()
+    _unpack(staging, kernel, "busybox-static", "crun", "libyajl2")
+    _build_image(staging / "image", staging / "debian.tar")
     staging.rename(CACHE)
+
+
+def _unpack(directory: Path, *packages: str) -> None:
+    subprocess.run(["apt-get", "download", *packages], cwd=directory, check=True, timeout=120)
+    for package in list(directory.glob("*.deb")):
+        output("dpkg-deb", "--extract", package, directory)
+        package.unlink()
+
+
+def _build_image(directory: Path, archive: Path) -> None:
+    """Write an image in the format of `docker save`."""
+    root, layer = directory / "root", directory / "layer.tar"
+    root.mkdir(parents=True)
+    _unpack(root, *IMAGE_PACKAGES)
+    output(
+        "tar", "-C", root, "--owner=0", "--group=0", "--exclude=share", "--exclude=gconv", "-cf", layer, "."
+    )
+    layers = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer.read_bytes()).hexdigest()}"]}
+    config = {"architecture": "amd64", "os": "linux", "config": {}, "rootfs": layers}
+    manifest = {"Config": "config.json", "RepoTags": ["localhost/debian:test"], "Layers": [layer.name]}
+    (directory / "config.json").write_text(json.dumps(config))
+    (directory / "manifest.json").write_text(json.dumps([manifest]))
+    output("tar", "-C", directory, "-cf", archive, "manifest.json", "config.json", layer.name)
+    shutil.rmtree(directory)
 
 
 def _build_initrd(module: str, folder: Path) -> Path:
@@ -110,6 +147,7 @@ def _build_initrd(module: str, folder: Path) -> Path:
     for name, text, mode in (
         ("init", INIT, 0o755),
         ("raftos", RAFTOS, 0o755),
+        ("crun", CRUN, 0o755),
         ("raftos.pth", "/source\n/source/cli\n/packages\n", 0o644),
         ("test.service", UNIT.format(module=module), 0o644),
     ):
