@@ -17,6 +17,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | usage, budgets, the ledger, variable-size chunks, file attributes                 |
 |       |         | node addresses, group retries, containers, sessions, longer S3 keys               |
 | 5     | 0.4.0   | `files.purge`, counters raised by a recovery, tokens named like a user            |
+|       |         | chat search in every script, changing and deleting rooms                          |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -133,6 +134,12 @@ TOKEN_NAMES_SINCE = 5
 """The feature level from which a token may share a user's name, and queued tasks outlive their token's
 expiry.
 """
+
+SEARCH_TERMS_SINCE = 5
+"""The feature level from which chat is indexed by raftos's own terms, which cover every script."""
+
+ROOM_CHANGES_SINCE = 5
+"""The feature level from which a chat room can be deleted, and its retention changed."""
 
 
 def unknown(level: int) -> str:

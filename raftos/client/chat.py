@@ -18,9 +18,10 @@ from __future__ import annotations
 
 import asyncio
 import getpass
+import logging
 import os
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TypeAlias
 
 import msgspec
@@ -29,12 +30,13 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News, following
-from raftos.errors import Compacted, InvalidInput, RaftosError
+from raftos.errors import Compacted, InvalidInput, NotFound, RaftosError
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.chat import (
     MAX_FOUND,
     Archive,
     Create,
+    Delete,
     Edit,
     FoundPage,
     History,
@@ -51,10 +53,12 @@ from raftos.state.domains.chat import (
     Readers,
     Redact,
     RoomChanged,
+    RoomDeleted,
     RoomInfo,
     RoomPage,
     Rooms,
     Search,
+    SetRetention,
 )
 from raftos.state.limits import MAX_INTEGER
 
@@ -68,8 +72,31 @@ _decode_readers = msgspec.msgpack.Decoder(Readers).decode
 
 _POSTED = tag_of(MessagePosted)
 _CHANGED = (tag_of(MessageEdited), tag_of(MessageRedacted))
+_DELETED = tag_of(RoomDeleted)
+_log = logging.getLogger(__name__)
 
 Heard: TypeAlias = News[Message]
+
+
+class Gap(msgspec.Struct, frozen=True):
+    """The messages `first` to `last` of a room, which retention deleted before a reader got them."""
+
+    room: str
+    first: int
+    last: int
+
+    def __str__(self) -> str:
+        missed = f"#{self.first}" if self.first == self.last else f"#{self.first} to #{self.last}"
+        return f"{self.room}: missed {missed}, deleted by the room's retention"
+
+
+OnGap: TypeAlias = Callable[[Gap], None] | None
+
+
+def _report_gap(page: Messages, after: int, on_gap: OnGap, before: int | None = None) -> None:
+    last = min(page.first, before or MAX_INTEGER) - 1
+    if last > after:
+        (on_gap or _log.warning)(Gap(page.room, after + 1, last))
 
 
 class _RoomBookmark(Bookmark, frozen=True):
@@ -105,6 +132,17 @@ class AsyncChat:
         Raises NotFound, Conflict (it is archived).
         """
         return await self._core.command(Archive(room), _decode_room)
+
+    async def set_retention(
+        self, room: str, *, keep_messages: int | None = None, keep_s: float | None = None
+    ) -> RoomChanged:
+        """Replace both retention limits of a room; None removes one. Raises NotFound, Denied, NotEnabled."""
+        keep_ms = None if keep_s is None else _milliseconds(keep_s)
+        return await self._core.command(SetRetention(room, keep_messages, keep_ms), _decode_room)
+
+    async def delete(self, room: str) -> RoomChanged:
+        """Delete a room with all its messages. Raises NotFound, Denied, NotEnabled."""
+        return await self._core.command(Delete(room), _decode_room)
 
     async def rooms(self, *, stale: bool = False) -> list[RoomInfo]:
         """List rooms by name, including archived rooms."""
@@ -148,15 +186,24 @@ class AsyncChat:
         last: int | None = None,
         limit: int | None = None,
         stale: bool = False,
+        on_gap: OnGap = None,
     ) -> AsyncIterator[Message]:
         """Iterate over up to `limit` messages of a room in order, fetching pages as needed.
 
         Selects sequences greater than `since` and less than `before`, sent at or after `since_ms` (Unix time
         in milliseconds). `last` keeps only the newest N. `stale` reads one member's local state, which may be
-        out of date. Raises NotFound.
+        out of date. If retention deleted messages after `since`, `on_gap` is called with a `Gap`; by default
+        a warning is logged. Raises NotFound.
         """
         pages = self.pages(
-            room, since=since, before=before, since_ms=since_ms, last=last, limit=limit, stale=stale
+            room,
+            since=since,
+            before=before,
+            since_ms=since_ms,
+            last=last,
+            limit=limit,
+            stale=stale,
+            on_gap=on_gap,
         )
         async for page in pages:
             for message in page:
@@ -172,17 +219,21 @@ class AsyncChat:
         last: int | None = None,
         limit: int | None = None,
         stale: bool = False,
+        on_gap: OnGap = None,
     ) -> AsyncIterator[Sequence[Message]]:
         """Iterate over a room's history in pages."""
         after = since or 0
         if last is not None:
             after = await self._sequence_before_last(room, last, after, before, stale=stale)
-        left = limit
+        left, has_position = limit, since is not None
         while left is None or left > 0:
             size = MAX_ROWS if left is None else min(left, MAX_ROWS)
             page = await self.page(
                 room, since=after, before=before, since_ms=since_ms, limit=size, stale=stale
             )
+            if has_position:
+                _report_gap(page, after, on_gap, before)
+            has_position = True
             yield page.items
             if not page.more:
                 return
@@ -215,13 +266,20 @@ class AsyncChat:
         return await self._core.query(query, _decode_messages, stale=stale)
 
     async def search(
-        self, text: str, *, room: str | None = None, limit: int = MAX_FOUND, stale: bool = False
+        self,
+        text: str,
+        *,
+        room: str | None = None,
+        limit: int = MAX_FOUND,
+        stale: bool = False,
+        cursor: int | None = None,
     ) -> FoundPage:
         """Return up to 100 of the newest messages that match a query: `words "a phrase" pre* -not`.
 
-        Raises InvalidInput (invalid query), NotFound (no such room).
+        Pass a page's `cursor` for older ones. Raises InvalidInput (invalid query), NotFound (no such room).
         """
-        return await self._core.query(Search(text, room, limit), _decode_found, stale=stale)
+        query = Search(text, room, limit, msgspec.UNSET if cursor is None else cursor)
+        return await self._core.query(query, _decode_found, stale=stale)
 
     async def mark_read(self, room: str, sequence: int, *, reader: str | None = None) -> Marked:
         """Advance the read marker; 0 removes it. Raises NotFound, LimitReached."""
@@ -238,15 +296,19 @@ class AsyncChat:
         since: int | None = None,
         changes: bool = False,
         give_up_s: float | None = None,
+        on_gap: OnGap = None,
     ) -> AsyncFollowing[Message]:
         """Follow a room: an async iterator of its messages, and a context manager.
 
         Starts after the sequence `since`, or by default with the next new message. With `changes`, edited and
         redacted messages are delivered again in their current form. Fails over without losing, reordering or
         repeating messages, and retries indefinitely or until no member has been reachable for `give_up_s`
-        seconds. Raises NotFound and, with `give_up_s`, NoQuorum and Unreachable.
+        seconds. `on_gap` is as for `history`. Raises NotFound, also when the room is deleted, and with
+        `give_up_s`, NoQuorum and Unreachable.
         """
-        source = RoomSource(self._core, self, room, since, changes=changes, give_up_s=give_up_s)
+        source = RoomSource(
+            self._core, self, room, since, changes=changes, give_up_s=give_up_s, on_gap=on_gap
+        )
         return AsyncFollowing(self._core, source)
 
 
@@ -262,11 +324,13 @@ class RoomSource:
         *,
         changes: bool,
         give_up_s: float | None,
+        on_gap: OnGap = None,
     ) -> None:
+        self._on_gap = on_gap
+        self._topics = (_POSTED, _DELETED, *(_CHANGED if changes else ()))
         self._core = core
         self._chat = chat
         self._room = room
-        self._changes = changes
         self._give_up_s = give_up_s
         self._last = since
         """The sequence of the last delivered message; None until the starting point is known."""
@@ -314,13 +378,21 @@ class RoomSource:
         except Compacted:
             self._events, self._began = self._follow(), False
             return []
+        except InvalidInput:
+            if _DELETED not in self._topics:
+                raise
+            # A member older than 0.4.0 rejects this topic.
+            self._topics = tuple(each for each in self._topics if each != _DELETED)
+            self._events, self._began = self._follow(), False
+            if self._entering:
+                self._events.begin(self._core.timeout_s)
+            return []
         for item in updates:
             self._on_event(item)
         return []
 
     def _follow(self) -> EventSource[Event]:
-        topics = (_POSTED, *(_CHANGED if self._changes else ()))
-        subscription = Wanted(topics=topics, subject=self._room, give_up_s=self._give_up_s)
+        subscription = Wanted(topics=self._topics, subject=self._room, give_up_s=self._give_up_s)
         return EventSource(self._core, subscription, lambda event: event)
 
     def _on_event(self, item: Event | Bookmark | Interruption) -> None:
@@ -331,6 +403,8 @@ class RoomSource:
             self._began = self._behind = True
         if isinstance(item, Bookmark | Interruption):
             self._markers.append(item)
+        elif item.type == _DELETED:
+            raise NotFound(f"the room {self._room!r} was deleted")
         elif item.type != _POSTED:
             self._changed.add(item.fields["sequence"])
         elif self._last is None or item.fields["sequence"] > self._last:
@@ -343,6 +417,8 @@ class RoomSource:
             page = await self._read_new() if self._behind else None
         except RaftosError as error:
             return self._on_read_error(error)
+        if page is not None and self._last is not None:
+            _report_gap(page, self._last, self._on_gap)
         # Update the state only after the last await, so that cancellation loses nothing.
         self._changed.clear()
         self._failing_since_s = None
@@ -396,6 +472,8 @@ class BlockingChat(Blocking):
 
     create = blocking(AsyncChat.create)
     archive = blocking(AsyncChat.archive)
+    set_retention = blocking(AsyncChat.set_retention)
+    delete = blocking(AsyncChat.delete)
     rooms = blocking(AsyncChat.rooms)
     send = blocking(AsyncChat.send)
     edit = blocking(AsyncChat.edit)

@@ -52,7 +52,7 @@ _ADDED: dict[Role, str] = {
     "operator": """
         services.register services.deregister
         files.set files.drop files.purge leader.transfer cluster.promote cluster.remove quota.set snapshot
-        cluster.compact
+        cluster.compact chat.retain chat.delete
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """

@@ -17,12 +17,14 @@ would the segments on disk. Every function here that changes an index therefore 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Any
 
 from raftos.state.domain import Context
+from raftos.state.limits import MAX_INTEGER
 from raftos.state.search_query import SearchQuery, parse_search
+from raftos.state.search_terms import index_text
 
 STEP_TEXTS = 500
 STEP_BYTES = 256 * 1024
@@ -53,6 +55,9 @@ INSERT INTO {name} ({name}, rank) SELECT 'crisismerge', 64
 """
 _TALLY = "SELECT value FROM tallies WHERE name = ?"
 
+Row = tuple[int, int, str]
+"""A text with its id and part."""
+
 
 class FullText:
     """The FTS5 index `name` over `texts`, a SELECT of the columns `id`, `part`, `place` and `text`.
@@ -60,9 +65,15 @@ class FullText:
     `part` is a partition, such as a chat room, and `place` is the text's position in it, which grows with
     `id`. SQLite must have an index on `(part, place)`. The replicated counter named `tally` holds the id up
     to which all texts are indexed. The SQL is built from names that the domain chose, never from user input.
+
+    SQLite splits the texts into words. From level 5, chat replaces this index with a `FoldedText`.
     """
 
+    is_folded = False
+    _tokens = _TOKENS
+
     def __init__(self, name: str, texts: str, tally: str) -> None:
+        self._name = name
         self.tally = tally
         self.schema = _SCHEMA.format(name=name, texts=texts, tally=tally, tokens=_TOKENS)
         self._add = (
@@ -75,7 +86,10 @@ class FullText:
             f"SELECT id, length(CAST(text AS BLOB)) FROM ({texts}) "  # noqa: S608
             "WHERE id > ? AND id <= ? ORDER BY id LIMIT ?"
         )
-        self._find = f"SELECT rowid FROM {name} WHERE {name} MATCH ? ORDER BY rowid DESC LIMIT ?"  # noqa: S608
+        self._find = (
+            f"SELECT rowid FROM {name} WHERE {name} MATCH ? AND rowid > ? AND rowid < ? "  # noqa: S608
+            "ORDER BY rowid DESC LIMIT ?"
+        )
         self._newest = f"SELECT id, part, text FROM ({texts}) ORDER BY id DESC LIMIT {MAX_TAIL}"  # noqa: S608
         self._newest_of_part = (
             f"SELECT id, part, text FROM ({texts}) WHERE part = ? "  # noqa: S608
@@ -89,13 +103,13 @@ class FullText:
             text = db.execute(self._text, (at,)).fetchone() if at <= context.counts[self.tally] else None
             # Avoid `INSERT ... SELECT`: FTS5 writes a segment after each one, which is slow for 500 texts.
             if text is not None:
-                context.run(self._remove, text)
+                context.run(self._remove, self._prepared(text))
         _flush(context)
 
     def restore(self, context: Context, at: int) -> None:
         """Reindex the changed text with the id `at`, unless indexing has not reached it yet."""
         if at <= context.counts[self.tally]:
-            context.run(self._add, (at - 1, at))
+            self._insert(context, at - 1, at)
             _flush(context)
 
     def advance(self, db: sqlite3.Connection, context: Context, through: int) -> bool:
@@ -104,14 +118,30 @@ class FullText:
         last = self._step(db, after, through)
         if last is None:
             return False
-        context.run(self._add, (after, last))
+        self._insert(context, after, last)
         _flush(context)
         context.counts[self.tally] = last
         return True
 
+    def _prepared(self, row: Row) -> Row:
+        return row
+
+    def _insert(self, context: Context, after: int, through: int) -> None:
+        context.run(self._add, (after, through))
+
+    def clear(self, context: Context) -> None:
+        """Empty the index."""
+        context.run(f"INSERT INTO {self._name} ({self._name}) VALUES ('delete-all')")  # noqa: S608
+        _flush(context)
+        context.counts[self.tally] = 0
+
+    def indexed(self, db: sqlite3.Connection) -> int:
+        """The id up to which all texts are indexed."""
+        return int(db.execute(_TALLY, (self.tally,)).fetchone()[0])
+
     def steps(self, db: sqlite3.Connection) -> Iterator[tuple[int, int]]:
         """Yield the next batches of texts to index, each as the id range `(after, through)`."""
-        (after,) = db.execute(_TALLY, (self.tally,)).fetchone()
+        after = self.indexed(db)
         for _ in range(MAX_STEPS):
             through = self._step(db, after, 2**62)
             if through is None:
@@ -119,39 +149,77 @@ class FullText:
             yield after, through
             after = through
 
-    def find(self, db: sqlite3.Connection, text: str, part: int | list[int] | None, limit: int) -> list[int]:
-        """The ids of the texts that match, the newest first. Raises InvalidInput, TooLarge."""
-        query = parse_search(text, part)
-        found = self._scan_newest(db, query, part if isinstance(part, int) else None, limit)
+    def find(
+        self,
+        db: sqlite3.Connection,
+        text: str,
+        part: int | list[int] | None,
+        limit: int,
+        *,
+        before: int = MAX_INTEGER,
+        skipped: Sequence[int] = (),
+        previous: FullText | None = None,
+    ) -> list[int]:
+        """The ids below `before` of the texts that match, the newest first. Raises InvalidInput, TooLarge.
+
+        `previous` is the index that this one replaces; it serves the texts that this one has not reached.
+        """
+        query = parse_search(text, part, folded=self.is_folded, skipped=skipped)
+        reached = self.indexed(db)
+        indexed = max(reached, previous.indexed(db) if previous else 0)
+        # Indexing may advance meanwhile. Texts only move from earlier lookups here to later ones, so none is
+        # missed, and the set removes duplicates.
+        rows = (
+            db.execute(self._newest_of_part, (part,)) if isinstance(part, int) else db.execute(self._newest)
+        )
+        with closing(rows):
+            found = self._scan(rows, query, range(indexed + 1, before), limit)
         if len(found) < limit:
-            # A text that was indexed after the scan of unindexed texts is found twice; the set removes
-            # duplicates.
-            found.update(at for (at,) in db.execute(self._find, (query.expression, limit)))
+            if previous and indexed > reached:
+                expression = parse_search(text, part, skipped=skipped).expression
+                found.update(previous.look_up(db, expression, reached, before, limit))
+            found.update(self.look_up(db, query.expression, 0, before, limit))
         return sorted(found, reverse=True)[:limit]
 
-    def _scan_newest(
-        self, db: sqlite3.Connection, query: SearchQuery, part: int | None, limit: int
-    ) -> set[int]:
-        """Scan the unindexed texts and, for a prefix search, the newest ones; return the matching ids."""
-        rows = db.execute(self._newest) if part is None else db.execute(self._newest_of_part, (part,))
-        (indexed,) = db.execute(_TALLY, (self.tally,)).fetchone()
+    def look_up(
+        self, db: sqlite3.Connection, expression: str, after: int, before: int, limit: int
+    ) -> list[int]:
+        return [at for (at,) in db.execute(self._find, (expression, after, before, limit))]
+
+    def _scan(self, newest: Iterable[Row], query: SearchQuery, tail: range, limit: int) -> set[int]:
+        """Scan the unindexed ids `tail` and, for a prefix search, the newest texts; return the matches."""
         found: set[int] = set()
-        batch: list[tuple[int, int, str]] = []
+        batch: list[Row] = []
         characters = 0
-        for count, row in enumerate(rows):
+        for count, row in enumerate(newest):
             text_id, _, content = row
             characters += len(content)
-            is_tail = text_id > indexed or (query.has_prefix and count < NEWEST_TEXTS)
+            is_tail = text_id >= tail.start or (query.has_prefix and count < NEWEST_TEXTS)
             if not is_tail or characters > MAX_TAIL_CHARACTERS:
                 break
-            if query.may_match(content):
-                batch.append(row)
+            if text_id < tail.stop and query.may_match((prepared := self._prepared(row))[-1]):
+                batch.append(prepared)
             if len(batch) == BATCH_TEXTS:
-                found |= _matching(batch, query.expression)
+                found |= self._matching(batch, query.expression)
                 batch.clear()
                 if len(found) >= limit:
                     break
-        return found | _matching(batch, query.expression)
+        return found | self._matching(batch, query.expression)
+
+    def _matching(self, rows: list[Row], expression: str) -> set[int]:
+        if not rows:
+            return set()
+        with closing(self._in_memory(rows)) as memory:
+            return {
+                at for (at,) in memory.execute("SELECT rowid FROM tail WHERE tail MATCH ?", (expression,))
+            }
+
+    def _in_memory(self, rows: Iterable[Row]) -> sqlite3.Connection:
+        """Return a temporary database with the index `tail` of prepared rows."""
+        memory = sqlite3.connect(":memory:")
+        memory.execute(f"CREATE VIRTUAL TABLE tail USING fts5 (part, text, content = '', {self._tokens})")
+        memory.executemany("INSERT INTO tail (rowid, part, text) VALUES (?, ?, ?)", rows)
+        return memory
 
     def _step(self, db: sqlite3.Connection, after: int, through: int) -> int | None:
         """Return the last text id of the next batch to index after the id `after`; None if none is left."""
@@ -166,6 +234,41 @@ class FullText:
             if error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT_VTAB:
                 raise
             yield "the full-text index does not match its texts"
+
+
+class FoldedText(FullText):
+    """An index of the terms of `search_terms.py`. A migration creates its table, which stores no content."""
+
+    is_folded = True
+    _tokens = "columnsize = 0, tokenize = 'ascii'"
+
+    def __init__(self, name: str, texts: str, tally: str) -> None:
+        super().__init__(name, texts, tally)
+        self.schema = ""
+        self._range = f"SELECT id, part, text FROM ({texts}) WHERE id > ? AND id <= ? ORDER BY id"  # noqa: S608
+        self._add = f"INSERT INTO {name} (rowid, part, text) VALUES (?, ?, ?)"  # noqa: S608
+
+    def _prepared(self, row: Row) -> Row:
+        text_id, part, text = row
+        return text_id, part, index_text(text)
+
+    def _insert(self, context: Context, after: int, through: int) -> None:
+        rows = context.run(self._range, (after, through))
+        rows.executemany(self._add, [self._prepared(row) for row in rows])
+
+    def check(self, db: sqlite3.Connection) -> Iterator[str]:
+        rows = map(self._prepared, db.execute(self._range, (0, self.indexed(db))))
+        with closing(self._in_memory(rows)) as memory:
+            if _occurrences(db, self._name) != _occurrences(memory, "tail"):
+                yield "the full-text index does not match its texts"
+
+
+def _occurrences(db: sqlite3.Connection, index: str) -> list[Any]:
+    db.execute(f"CREATE VIRTUAL TABLE temp.occurrences USING fts5vocab (main, {index}, instance)")
+    try:
+        return db.execute("SELECT * FROM temp.occurrences").fetchall()
+    finally:
+        db.execute("DROP TABLE temp.occurrences")
 
 
 def _flush(context: Context) -> None:
@@ -184,13 +287,3 @@ def until(max_bytes: int, rows: Iterable[Any]) -> list[Any]:
         if size_bytes >= max_bytes:
             break
     return taken
-
-
-def _matching(texts: list[tuple[int, int, str]], expression: str) -> set[int]:
-    """Return the ids of the `(id, part, text)` rows that match, using a temporary in-memory FTS5 index."""
-    if not texts:
-        return set()
-    with closing(sqlite3.connect(":memory:")) as memory:
-        memory.execute(f"CREATE VIRTUAL TABLE tail USING fts5 (part, text, content = '', {_TOKENS})")
-        memory.executemany("INSERT INTO tail (rowid, part, text) VALUES (?, ?, ?)", texts)
-        return {at for (at,) in memory.execute("SELECT rowid FROM tail WHERE tail MATCH ?", (expression,))}

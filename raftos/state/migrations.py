@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import format12
+from raftos.state import format12, format13
 
 Action = str | Callable[[sqlite3.Connection], None]
 """One SQL statement, or a deterministic function."""
@@ -50,7 +50,7 @@ MIGRATIONS: Sequence[Migration] = (
         ),
     ),
     Migration(12, 4, format12.ACTIONS),
-    Migration(13, 5, ()),
+    Migration(13, 5, format13.ACTIONS),
 )
 
 FROM_FIRST_RELEASE = """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from raftos.errors import InvalidInput
@@ -25,11 +26,13 @@ class SearchQuery(NamedTuple):
     words: list[str]
     """The lower-case alphanumeric words that an ASCII text must contain to match."""
     has_prefix: bool
+    is_folded: bool = False
+    """Whether the query is for texts that went through `index_text`; `words` then apply to all of them."""
 
     def may_match(self, text: str) -> bool:
         """Whether `text` could match: a cheap filter that spares FTS5 most texts."""
         if not text.isascii():
-            return True
+            return not self.is_folded or all(word in text for word in self.words)
         lower = text.lower()
         return all(word in lower for word in self.words)
 
@@ -41,31 +44,50 @@ class _Term(NamedTuple):
     is_prefix: bool
     leave_out: bool
 
+    def folded(self) -> _Term:
+        from raftos.state.search_terms import query_terms  # Clients only validate, and need no tables.
+
+        terms, is_prefix = query_terms(self.words)
+        return _Term(" ".join(terms), is_prefix or self.is_prefix, self.leave_out)
+
     def quoted(self) -> str:
         return f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
 
 
-def parse_search(text: str, part: int | list[int] | None = None) -> SearchQuery:
-    """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge."""
+def parse_search(
+    text: str, part: int | list[int] | None = None, *, folded: bool = False, skipped: Sequence[int] = ()
+) -> SearchQuery:
+    """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge.
+
+    `folded` makes it a query for an index of `search_terms`. The parts `skipped` never match.
+    """
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:
         raise InvalidInput('a quotation mark is not closed; write "a phrase" with both, or leave it out')
     terms = [_term(*match.groups()) for match in _TERM.finditer(text)]
-    included = [term for term in terms if not term.leave_out]
-    excluded = [term.quoted() for term in terms if term.leave_out]
-    if not included:
+    if all(term.leave_out for term in terms):
         raise InvalidInput("there is nothing to search for; give at least one word without a - before it")
     if len(terms) > MAX_TERMS or sum(term.is_prefix for term in terms) > MAX_PREFIXES:
         raise InvalidInput(
             f"a search has at most {MAX_TERMS} words and phrases, and {MAX_PREFIXES} that end in *; "
             "leave some out"
         )
+    terms = [term.folded() for term in terms] if folded else terms
+    included = [term for term in terms if not term.leave_out]
+    excluded = [term.quoted() for term in terms if term.leave_out]
     without = f" NOT ({' OR '.join(excluded)})" if excluded else ""
     parts = f"({' OR '.join(map(str, part))})" if isinstance(part, list) else f'"{part}"'
     within = "" if part is None else f"{{part}}: {parts} AND "
     expression = f"{within}{{text}}: (({' AND '.join(term.quoted() for term in included)}){without})"
-    plain = [word for term in included if term.words.isascii() for word in _PLAIN.findall(term.words.lower())]
-    return SearchQuery(expression, plain, any(term.is_prefix for term in terms))
+    if skipped:
+        expression = f"({expression}) NOT {{part}}: ({' OR '.join(map(str, skipped))})"
+    if folded:
+        words = [word for term in included for word in term.words.split()]
+    else:
+        words = [
+            word for term in included if term.words.isascii() for word in _PLAIN.findall(term.words.lower())
+        ]
+    return SearchQuery(expression, words, any(term.is_prefix for term in terms), folded)
 
 
 def _term(minus: str, phrase: str | None, word: str | None) -> _Term:

@@ -24,6 +24,7 @@ from raftos.errors import StartupError
 from raftos.levels import unknown, unreadable
 from raftos.state import db_files
 from raftos.state.clock import wall_of
+from raftos.state.erasure import erase_removed_words
 from raftos.state.integrity import find_damage
 from raftos.state.space import page_usage, require_room
 from raftos.state.storage import connect_reader, is_damage
@@ -88,6 +89,7 @@ def copy_state(source: Path, target: Path) -> Copied:
             state.execute("PRAGMA query_only = OFF")
             state.execute("PRAGMA synchronous = OFF")
             state.execute("VACUUM INTO ?", (str(target.resolve()),))
+        erase_removed_words(target)
         return copied(target)
     except BaseException:  # Never leave a partial copy of the database on disk.
         db_files.remove(target)

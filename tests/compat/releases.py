@@ -13,6 +13,8 @@ ROOT = Path(__file__).parents[2]
 RECORDS = Path(__file__).parent / "records"
 RECORDED = sorted(folder.name for folder in RECORDS.glob("*"))
 FIRST, SECOND = "107aaaf", "14b60f5"
+VARIABLES = {}
+"""Settings for every program that an installation runs; tests patch it."""
 
 
 @dataclass(frozen=True)
@@ -27,7 +29,7 @@ class Installation:
         done = subprocess.run(
             [self.bin / program, *map(str, arguments)],
             cwd=self.source,  # `python -m raftos` imports from the working directory first.
-            env={**environment, "RAFTOS_HOME": str(home), "RAFTOS_USER": "test"},
+            env={**environment, **VARIABLES, "RAFTOS_HOME": str(home), "RAFTOS_USER": "test"},
             input=stdin,
             capture_output=True,
             check=False,

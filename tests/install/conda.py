@@ -1,5 +1,6 @@
 """Installs conda-forge's newest Python, which `tox -e conda` and the installation tests use."""
 
+import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -15,6 +16,15 @@ def newest_python():
         subprocess.run((*create, "python"), check=True, stdout=subprocess.DEVNULL, timeout=300)
         (PREFIX / "installed").touch()
     return PREFIX / "bin" / "python3"
+
+
+def shell(script, directory, **variables):
+    environment = {**os.environ, **{name: str(value) for name, value in variables.items()}}
+    done = subprocess.run(
+        ["bash", "-euc", script], cwd=directory, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
+    return done.stdout
 
 
 if __name__ == "__main__":

@@ -1,58 +1,14 @@
 """The documented ways to install raftos, on conda-forge's newest Python."""
 
-import os
-import re
-import shutil
-import subprocess
 import sys
-from pathlib import Path
 
 import psutil
 import pytest
 
 from tests.cluster.harness.daemons import running_cluster, wait_until
-from tests.install.conda import newest_python
+from tests.install.conda import shell
 
-ROOT = Path(__file__).parents[2]
-pytestmark = [
-    pytest.mark.nightly,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba"),
-]
-
-
-def shell(script, directory, **variables):
-    environment = {**os.environ, **{name: str(value) for name, value in variables.items()}}
-    done = subprocess.run(
-        ["bash", "-euc", script], cwd=directory, env=environment, capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
-    return done.stdout
-
-
-@pytest.fixture(scope="module")
-def clone(tmp_path_factory):
-    """A repository with the working tree's files."""
-    made = tmp_path_factory.mktemp("clone")
-    shell(f"git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t {made}", ROOT)
-    shell("git init -q && git add . && git -c user.name=test -c user.email=test@test commit -qm all", made)
-    return made
-
-
-@pytest.fixture(scope="module")
-def installed(clone):
-    """Runs a script against the TLS cluster that the README's first command starts."""
-    (command,) = re.findall(r"^python3 .*dev start --detach$", (ROOT / "README.md").read_text(), re.MULTILINE)
-    path = f"{clone}/.venv/bin:{newest_python().parent}:{os.environ['PATH']}"
-
-    def run(script):
-        return shell(script, clone, PATH=path, RAFTOS_HOME=clone / ".home", RAFTOS_DEV_TLS=1)
-
-    try:
-        assert "https://" in run(command)
-        yield run
-    finally:
-        run("raftos dev stop || true")
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 
 def test_job_runs_on_a_tls_cluster(installed, clone):

@@ -29,6 +29,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
+from raftos_cli.common.confirm import confirm
 from raftos_cli.common.follow import read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
@@ -63,9 +64,19 @@ sequence_argument = click.argument("sequence", type=WholeNumber(1))
 as_option = click.option(
     "--as", "name", type=Text(), metavar="NAME", help="User name.  [default: RAFTOS_USER, or your login]"
 )
+keep_messages_option = click.option(
+    "--keep-messages", type=WholeNumber(1), metavar="N", help="Retain only the newest N messages."
+)
+keep_option = click.option(
+    "--keep",
+    "keep_s",
+    type=Duration(),
+    metavar="DURATION",
+    help="Delete messages older than this, like 24h or 30d.",
+)
 
 
-# Commands that list, create and archive rooms.
+# Commands that list, create, change and delete rooms.
 
 
 @chat.command(
@@ -97,15 +108,15 @@ def _row(room: RoomInfo) -> list[Any]:
         room.first,
         room.last,
         posted,
-        _retention(room),
+        _retention(room.keep_messages, room.keep_ms and room.keep_ms / 1000),
         "archived" if room.archived else "open",
     ]
 
 
-def _retention(room: RoomInfo) -> str:
-    kept = [] if room.keep_messages is None else [f"last {room.keep_messages}"]
-    if room.keep_ms is not None:
-        kept.append(f"{room.keep_ms / 1000:g} s")
+def _retention(keep_messages: int | None, keep_s: float | None) -> str:
+    kept = [] if keep_messages is None else [f"last {keep_messages}"]
+    if keep_s is not None:
+        kept.append(f"{keep_s:g} s")
     return ", ".join(kept) or "all"
 
 
@@ -118,14 +129,8 @@ def _retention(room: RoomInfo) -> str:
     """,
 )
 @click.argument("room", type=Text())
-@click.option("--keep-messages", type=WholeNumber(1), metavar="N", help="Retain only the newest N messages.")
-@click.option(
-    "--keep",
-    "keep_s",
-    type=Duration(),
-    metavar="DURATION",
-    help="Delete messages older than this, like 24h or 30d.",
-)
+@keep_messages_option
+@keep_option
 @pass_invocation
 def create(run: Invocation, room: str, keep_messages: int | None, keep_s: float | None) -> None:
     """Create ROOM. By default it retains all messages.
@@ -153,6 +158,53 @@ def archive(run: Invocation, room: str) -> None:
     with run.client() as client:
         archived = client.chat.archive(room)
     run.output.data(archived, lambda: f"{room}: archived")
+
+
+@chat.command(
+    "set",
+    examples="""
+        raftos chat set alarms --keep 7d
+        raftos chat set alarms --keep-all
+        raftos chat set alarms --keep-all --keep-messages 1000     only this limit
+    """,
+)
+@room_argument
+@keep_messages_option
+@keep_option
+@click.option("--keep-all", is_flag=True, help="Remove the limits that are not given.")
+@pass_invocation
+def set_retention(
+    run: Invocation, room: str, keep_messages: int | None, keep_s: float | None, keep_all: bool
+) -> None:
+    """Change the retention of ROOM. Messages beyond the new limits are deleted.
+
+    A limit that is not given stays. Exits 3 if there is no such room.
+    """
+    if keep_messages is None and keep_s is None and not keep_all:
+        raise click.UsageError("Give --keep, --keep-messages or --keep-all.")
+    with run.client() as client:
+        for old in () if keep_all else client.chat.rooms():
+            if old.room == room:
+                keep_messages = keep_messages or old.keep_messages
+                keep_s = old.keep_ms / 1000 if keep_s is None and old.keep_ms else keep_s
+        changed = client.chat.set_retention(room, keep_messages=keep_messages, keep_s=keep_s)
+    run.output.data(changed, lambda: f"{room}: keeps {_retention(keep_messages, keep_s)}")
+
+
+@chat.command("rm", examples="raftos chat rm general --yes")
+@room_argument
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@pass_invocation
+def remove(run: Invocation, room: str, yes: bool) -> None:
+    """Delete ROOM with all its messages, and free its name.
+
+    Existing backups still hold them. Exits 3 if there is no such room.
+    """
+    with run.client() as client:
+        page = client.chat.page(room, last=1)
+        confirm(f"Delete {room} and its {page.last - page.first + 1:,} messages?", yes=yes)
+        deleted = client.chat.delete(room)
+    run.output.data(deleted, lambda: f"{room}: deleted")
 
 
 # Sending messages.
@@ -220,7 +272,8 @@ def edit(run: Invocation, room: str, sequence: int, text: str, name: str | None)
 def redact(run: Invocation, room: str, sequence: int, name: str | None) -> None:
     """Permanently delete the text of your message number SEQUENCE.
 
-    Exits 3 if the message does not exist, 6 if another user sent it.
+    Later snapshots and backups lack the text; existing ones keep it, and so do members' disks until
+    `raftos node compact`. Exits 3 if the message does not exist, 6 if another user sent it.
     """
     with run.client() as client:
         redacted = client.chat.redact(room, sequence, sender=name)
@@ -277,7 +330,9 @@ def history(
     Exits 3 if there is no such room.
     """
     with run.client() as client:
-        found = client.chat.history(room, since=since, since_ms=since_ms, last=last, limit=limit, stale=stale)
+        found = client.chat.history(
+            room, since=since, since_ms=since_ms, last=last, limit=limit, stale=stale, on_gap=_warner(run)
+        )
         if run.format == "table":
             _print(found)
         else:
@@ -306,7 +361,10 @@ def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None
     """
     from raftos.client.following import Bookmark
 
-    with run.client() as client, client.chat.follow(room, since=since, changes=changes) as stream:
+    with (
+        run.client() as client,
+        client.chat.follow(room, since=since, changes=changes, on_gap=_warner(run)) as stream,
+    ):
         for updates in read_updates(run, stream):
             for item in updates:
                 if not isinstance(item, Bookmark):
@@ -330,20 +388,22 @@ def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None
     metavar="N",
     help="Maximum number of results.  [default: 20]",
 )
+@click.option("--cursor", type=WholeNumber(1), metavar="N", help="Continue a search with older results.")
 @stale_option
 @pass_invocation
-def search(run: Invocation, text: str, room: str | None, limit: int, stale: bool) -> None:
+def search(run: Invocation, text: str, room: str | None, limit: int, cursor: int | None, stale: bool) -> None:
     """Search messages, newest first.
 
     TEXT consists of required words, "phrases", begin* for a prefix, and -word to exclude a word. Case and
-    accents are ignored. Chinese, Japanese and Thai text is not split into words: only the start of an
-    unspaced run can be found, with begin*.
+    accents are ignored. Chinese, Japanese and Thai words are found inside sentences.
     """
     with run.client() as client:
-        page = client.chat.search(text, room=room, limit=limit, stale=stale)
+        page = client.chat.search(text, room=room, limit=limit, stale=stale, cursor=cursor)
     run.output.data(page, lambda: _print(page.items, lambda message: f"{one_line(message.room)} "))
-    if page.more:
-        run.output.say("There are older matches; raise --limit to see them.")
+    if page.cursor is not None:
+        run.output.say(f"There are older matches; add --cursor {page.cursor} to see them.")
+    elif page.more:
+        run.output.say("There are older matches; narrow the search to see them.")
 
 
 @chat.command(
@@ -398,6 +458,10 @@ def readers(run: Invocation, room: str) -> None:
 def _print(messages: Iterable[Any], before: Callable[[Any], str] = lambda _: "") -> None:
     for message in messages:
         click.echo(before(message) + line_of(message))
+
+
+def _warner(run: Invocation) -> Callable[[object], None]:
+    return lambda gap: run.output.warn(str(gap))
 
 
 def _formatter(message: Message) -> Callable[[], str]:

@@ -91,7 +91,7 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "usage.budget_changed": Readable("ledger", "account"),
     "kv.written kv.deleted": Readable("kv", "key"),
     "kv.locked kv.unlocked": Readable("kv", "name", LOCKED),
-    "chat.created chat.archived chat.trimmed": Readable("chat", "room"),
+    "chat.created chat.archived chat.changed chat.deleted chat.trimmed": Readable("chat", "room"),
     "chat.posted chat.edited chat.redacted chat.marked": Readable("chat", "room"),
     "files.written files.removed files.made": Readable("files", "path"),
     "secrets.written secrets.removed": Readable("secret", "name"),

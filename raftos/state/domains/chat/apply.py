@@ -6,7 +6,7 @@ import sqlite3
 from itertools import takewhile
 from typing import Any, NamedTuple
 
-from raftos.levels import POLICIES_SINCE
+from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -16,6 +16,7 @@ from raftos.state.domains.chat.types import (
     ROOMS,
     Archive,
     Create,
+    Delete,
     Edit,
     Index,
     Indexed,
@@ -28,25 +29,36 @@ from raftos.state.domains.chat.types import (
     Post,
     Posted,
     Redact,
+    RetentionChanged,
     RoomArchived,
     RoomChanged,
     RoomCreated,
+    RoomDeleted,
     RoomTrimmed,
+    SetRetention,
+    Sweep,
+    Swept,
     Trim,
     Trimmed,
 )
-from raftos.state.fulltext import STEP_BYTES, FullText, until
-from raftos.state.limits import shown
+from raftos.state.fulltext import STEP_BYTES, FoldedText, FullText, until
+from raftos.state.limits import MAX_INTEGER, shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-FULL_TEXT = FullText(
-    name="chat_search",
-    texts="SELECT revision AS id, room AS part, sequence AS place, text FROM chat_messages WHERE text <> ''",
-    tally="chat.indexed",
-)
+_TEXTS = "SELECT revision AS id, room AS part, sequence AS place, text FROM chat_messages WHERE text <> ''"
+FULL_TEXT = FullText("chat_search", _TEXTS, tally="chat.indexed")
+TERMS = FoldedText("chat_terms", _TEXTS, tally="chat.terms")
+"""Replaces FULL_TEXT, which is kept current until this index has caught up with it, and then emptied."""
 ROOM_BY_NAME = "SELECT number, last, trimmed, archived, keep_messages, keep_ms FROM chat_rooms WHERE room = ?"
 
 _CREATE = "INSERT INTO chat_rooms VALUES (?, ?, 0, 0, 0, NULL, FALSE, ?, ?)"
+_LAST_NUMBER = """
+    SELECT max(
+        ifnull((SELECT max(number) FROM chat_rooms), 0), ifnull((SELECT max(number) FROM chat_deleted), 0)
+    )
+"""
+_RETAIN = "UPDATE chat_rooms SET keep_messages = ?, keep_ms = ? WHERE room = ?"
+_MARKER_BYTES = "SELECT count(*), total(length(CAST(reader AS BLOB))) FROM chat_markers WHERE room = ?"
 _ARCHIVE = "UPDATE chat_rooms SET archived = TRUE WHERE room = ?"
 # Allocates the next sequence number, if the room accepts the message. The SQL function `noted` passes the
 # room's number and, in the low 40 bits, the sequence back to Python; a separate SELECT would make a post 50 %
@@ -85,6 +97,11 @@ def missing(room: str) -> Rejected:
     return Rejected("not_found", f"there is no room {shown(room)}; create it, or look at the list of rooms")
 
 
+def indexes(level: int) -> tuple[FullText, ...]:
+    """The search indexes that exist at a feature level, the current one first."""
+    return (TERMS, FULL_TEXT) if level >= SEARCH_TERMS_SINCE else (FULL_TEXT,)
+
+
 def _is_full(context: Context) -> bool:
     return context.counts[STATE_BYTES] >= context.most[STATE_BYTES]
 
@@ -103,8 +120,10 @@ def apply_create(db: sqlite3.Connection, command: Create, context: Context) -> R
                 count=number - 1,
             ),
         )
+    if context.level >= ROOM_CHANGES_SINCE:
+        number = db.execute(_LAST_NUMBER).fetchone()[0] + 1
     context.run(_CREATE, (number, command.room, command.keep_messages, command.keep_ms))
-    context.counts[ROOMS] = number
+    context.counts[ROOMS] += 1
     context.counts[STATE_BYTES] += ROW_BYTES + len(command.room.encode())
     context.emit(RoomCreated(command.room))
     return Ok(RoomChanged(command.room, context.revision))
@@ -119,6 +138,29 @@ def apply_archive(db: sqlite3.Connection, command: Archive, context: Context) ->
         return Rejected("conflict", "the room is archived already")
     context.run(_ARCHIVE, (command.room,))
     context.emit(RoomArchived(command.room))
+    return Ok(RoomChanged(command.room, context.revision))
+
+
+def apply_set_retention(db: sqlite3.Connection, command: SetRetention, context: Context) -> Result:
+    if db.execute(ROOM_BY_NAME, (command.room,)).fetchone() is None:
+        return missing(command.room)
+    context.run(_RETAIN, (command.keep_messages, command.keep_ms, command.room))
+    context.emit(RetentionChanged(command.room))
+    return Ok(RoomChanged(command.room, context.revision))
+
+
+def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> Result:
+    room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
+    if room is None:
+        return missing(command.room)
+    number, *_ = room
+    markers, reader_bytes = db.execute(_MARKER_BYTES, (number,)).fetchone()
+    context.run("DELETE FROM chat_markers WHERE room = ?", (number,))
+    context.run("DELETE FROM chat_rooms WHERE number = ?", (number,))
+    context.run("INSERT INTO chat_deleted VALUES (?)", (number,))
+    context.counts[ROOMS] -= 1
+    context.counts[STATE_BYTES] -= (markers + 1) * ROW_BYTES + int(reader_bytes) + len(command.room.encode())
+    context.emit(RoomDeleted(command.room))
     return Ok(RoomChanged(command.room, context.revision))
 
 
@@ -224,9 +266,11 @@ def _replace_text(
 ) -> None:
     """Replace the text of `message`, given as `(revision, old text)`, and update the search index."""
     revision, old = message
-    FULL_TEXT.remove(db, context, [revision])
+    for index in indexes(context.level):
+        index.remove(db, context, [revision])
     context.run(_CHANGE, (text, edited_ms, revision))
-    FULL_TEXT.restore(context, revision)
+    for index in indexes(context.level):
+        index.restore(context, revision)
     context.counts[STATE_BYTES] += len(text.encode()) - len(old.encode())
 
 
@@ -310,18 +354,39 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
             "conflict", reworded("nothing_to_trim", "no message in the room is old enough to be trimmed")
         )
     through = trimmed_rows[-1].sequence
-    FULL_TEXT.remove(db, context, [row.revision for row in trimmed_rows])
-    context.run(_DELETE, (number, through))
+    _delete_oldest(db, context, number, trimmed_rows)
     context.run(_TRIM, (number, through))
-    context.counts[STATE_BYTES] -= sum(ROW_BYTES + row.sender_bytes + row.text_bytes for row in trimmed_rows)
     context.emit(RoomTrimmed(command.room, through + 1))
     return Ok(Trimmed(command.room, len(trimmed_rows), through + 1))
 
 
+def apply_sweep(db: sqlite3.Connection, command: Sweep, context: Context) -> Result:
+    number = command.number
+    if db.execute("SELECT 1 FROM chat_deleted WHERE number = ?", (number,)).fetchone() is None:
+        return Rejected("conflict", "the room's messages are already removed")
+    rows = until(STEP_BYTES, map(_OldMessage._make, db.execute(_OLDEST, (number, MAX_INTEGER, MAX_TRIM))))
+    if rows:
+        _delete_oldest(db, context, number, rows)
+    if db.execute(_OLDEST, (number, MAX_INTEGER, 1)).fetchone() is None:
+        context.run("DELETE FROM chat_deleted WHERE number = ?", (number,))
+    return Ok(Swept(len(rows)))
+
+
+def _delete_oldest(db: sqlite3.Connection, context: Context, number: int, rows: list[_OldMessage]) -> None:
+    for index in indexes(context.level):
+        index.remove(db, context, [row.revision for row in rows])
+    context.run(_DELETE, (number, rows[-1].sequence))
+    context.counts[STATE_BYTES] -= sum(ROW_BYTES + row.sender_bytes + row.text_bytes for row in rows)
+
+
 def apply_index(db: sqlite3.Connection, command: Index, context: Context) -> Result:
-    reached = context.counts[FULL_TEXT.tally]
+    index, *replaced = indexes(context.level)
+    reached = context.counts[index.tally]
     if command.after != reached:
         return Rejected("conflict", f"the index is at revision {reached}, not at {command.after}")
-    if not FULL_TEXT.advance(db, context, command.through):
+    if not index.advance(db, context, command.through):
         return Rejected("conflict", "there is no message to index")
-    return Ok(Indexed(context.counts[FULL_TEXT.tally]))
+    for old in replaced:
+        if 0 < context.counts[old.tally] <= context.counts[index.tally]:
+            old.clear(context)
+    return Ok(Indexed(context.counts[index.tally]))

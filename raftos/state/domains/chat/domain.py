@@ -5,17 +5,23 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
+from raftos.levels import ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.chat.apply import (
     FULL_TEXT,
+    TERMS,
     apply_archive,
     apply_create,
+    apply_delete,
     apply_edit,
     apply_index,
     apply_mark,
     apply_post,
     apply_redact,
+    apply_set_retention,
+    apply_sweep,
     apply_trim,
+    indexes,
 )
 from raftos.state.domains.chat.queries import due, history, list_rooms, markers, search
 from raftos.state.domains.chat.types import (
@@ -24,6 +30,7 @@ from raftos.state.domains.chat.types import (
     ROOMS,
     Archive,
     Create,
+    Delete,
     Edit,
     History,
     Index,
@@ -35,14 +42,18 @@ from raftos.state.domains.chat.types import (
     MessageRedacted,
     Post,
     Redact,
+    RetentionChanged,
     RoomArchived,
     RoomCreated,
+    RoomDeleted,
     Rooms,
     RoomTrimmed,
     Search,
+    SetRetention,
+    Sweep,
     Trim,
 )
-from raftos.state.tally import ROW_BYTES, Tally
+from raftos.state.tally import ROW_BYTES, Tally, enabled_level
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS chat_rooms (
@@ -94,7 +105,7 @@ _VIOLATIONS = {
         ) WHERE held <> last - first + 1 OR held AND (first, last, oldest_ms) <> (least, most, sent_ms)
     """,
     "messages belong to no room": """
-        SELECT count(*) FROM chat_messages WHERE room NOT IN (SELECT number FROM chat_rooms)
+        SELECT count(*) FROM chat_messages WHERE room NOT IN (SELECT number FROM chat_rooms {deleted})
     """,
     "messages are older than their predecessor": """
         SELECT count(*) FROM chat_messages AS later JOIN chat_messages AS earlier
@@ -117,11 +128,14 @@ def kept_bytes(db: sqlite3.Connection) -> int:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    level = enabled_level(db)
+    deleted = "UNION ALL SELECT number FROM chat_deleted" if level >= ROOM_CHANGES_SINCE else ""
     for message, statement in _VIOLATIONS.items():
-        (count,) = db.execute(statement).fetchone()
+        (count,) = db.execute(statement.format(deleted=deleted)).fetchone()
         if count:
             yield f"{count} {message}"
-    yield from FULL_TEXT.check(db)
+    for index in indexes(level):
+        yield from index.check(db)
 
 
 DOMAIN = Domain(
@@ -130,6 +144,9 @@ DOMAIN = Domain(
     commands={
         Create: apply_create,
         Archive: apply_archive,
+        SetRetention: apply_set_retention,
+        Delete: apply_delete,
+        Sweep: apply_sweep,
         Post: apply_post,
         Edit: apply_edit,
         Redact: apply_redact,
@@ -142,13 +159,15 @@ DOMAIN = Domain(
     events=(
         RoomCreated,
         RoomArchived,
+        RetentionChanged,
+        RoomDeleted,
         RoomTrimmed,
         MessagePosted,
         MessageEdited,
         MessageRedacted,
         MarkerMoved,
     ),
-    tallies={ROOMS: Tally(MAX_ROOMS), FULL_TEXT.tally: Tally()},
+    tallies={ROOMS: Tally(MAX_ROOMS), FULL_TEXT.tally: Tally(), TERMS.tally: Tally(since=SEARCH_TERMS_SINCE)},
     grows={Create: lambda _: True, Post: lambda _: True},
     due=due,
     kept_bytes=kept_bytes,

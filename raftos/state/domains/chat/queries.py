@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from typing import Any
@@ -11,10 +11,10 @@ from typing import Any
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import POLICIES_SINCE
+from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.command import Command
-from raftos.state.domains.chat.apply import FULL_TEXT, ROOM_BY_NAME, missing
+from raftos.state.domains.chat.apply import ROOM_BY_NAME, indexes, missing
 from raftos.state.domains.chat.types import (
     MAX_PAGE_BYTES,
     MAX_TRIM,
@@ -32,6 +32,7 @@ from raftos.state.domains.chat.types import (
     RoomPage,
     Rooms,
     Search,
+    Sweep,
     Trim,
 )
 from raftos.state.fulltext import MAX_STEPS, until
@@ -74,9 +75,11 @@ _MARKERS = """
     WHERE chat_rooms.room = ? ORDER BY reader
 """
 _FOUND = f"""
-    SELECT chat_rooms.room, {_COLUMNS} FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
+    SELECT revision, chat_rooms.room, {_COLUMNS}
+    FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
     WHERE revision IN (SELECT value FROM json_each(?)) AND text <> '' ORDER BY revision DESC
 """  # noqa: S608 - constants only
+_REMAINING = "SELECT count(*) FROM (SELECT 1 FROM chat_messages WHERE room = ? LIMIT ?)"
 _FULL = """
     SELECT room, trimmed, last - keep_messages FROM chat_rooms WHERE last - trimmed - keep_messages > 0
     ORDER BY last - trimmed - keep_messages DESC LIMIT ?
@@ -122,7 +125,7 @@ def _login_column(db: sqlite3.Connection) -> str:
     return "login" if enabled_level(db) >= POLICIES_SINCE else "NULL"
 
 
-def _fields(columns: tuple[Any, ...]) -> dict[str, Any]:
+def _fields(columns: Sequence[Any]) -> dict[str, Any]:
     """Convert a message's row, in the order of `_COLUMNS`, to keyword arguments for `Message`."""
     names = ("sequence", "sender", "text", "sent_at", "reply_to", "edited_at", "login")
     _, _, text, *_ = columns
@@ -149,18 +152,45 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         number = [each for each, name in db.execute("SELECT number, room FROM chat_rooms") if visible(name)]
         if not number:
             return FoundPage([], more=False)
-    found = FULL_TEXT.find(db, query.text, number, query.limit + 1)
+    index, *replaced = indexes(enabled_level(db))
+    found = index.find(
+        db,
+        query.text,
+        number,
+        query.limit + 1,
+        before=query.cursor or MAX_INTEGER,
+        skipped=_deleted_rooms(db) if number is None else (),
+        previous=next(iter(replaced), None),
+    )
     # A message that was redacted after the full-text lookup is omitted; an edited message is shown with its
     # new text.
     rows = db.execute(_FOUND.format(login=_login_column(db)), (str(found[: query.limit]),))
-    items = [Found(**_fields(row[1:]), room=row[0]) for row in until(MAX_PAGE_BYTES, rows)]
-    return FoundPage(items, more=len(found) > query.limit or rows.fetchone() is not None)
+    kept = until(MAX_PAGE_BYTES, rows)
+    items = [Found(**_fields(columns), room=room) for _, room, *columns in kept]
+    if rows.fetchone() is not None:
+        return FoundPage(items, more=True, cursor=kept[-1][0])
+    more = len(found) > query.limit
+    return FoundPage(items, more, found[query.limit - 1] if more else None)
+
+
+def _deleted_rooms(db: sqlite3.Connection) -> list[int]:
+    """The numbers of deleted rooms that still have messages."""
+    if enabled_level(db) < ROOM_CHANGES_SINCE:
+        return []
+    return [number for (number,) in db.execute("SELECT number FROM chat_deleted ORDER BY number")]
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the commands that enforce the rooms' retention and index new messages."""
-    steps = [Index(after, through) for after, through in FULL_TEXT.steps(db)]
-    return [*islice(_trims(db, now_ms), MAX_TRIMS), *steps]
+    """Return the commands that enforce retention, remove deleted rooms' messages and index new ones."""
+    index, *_ = indexes(enabled_level(db))
+    steps = [Index(after, through) for after, through in index.steps(db)]
+    return [*islice(_trims(db, now_ms), MAX_TRIMS), *islice(_sweeps(db), MAX_STEPS), *steps]
+
+
+def _sweeps(db: sqlite3.Connection) -> Iterator[Command]:
+    for number in _deleted_rooms(db):
+        (count,) = db.execute(_REMAINING, (number, MAX_STEPS * MAX_TRIM)).fetchone()
+        yield from [Sweep(number)] * max(1, -(-count // MAX_TRIM))
 
 
 def _trims(db: sqlite3.Connection, now_ms: int) -> Iterator[Command]:

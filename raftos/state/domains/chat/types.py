@@ -21,6 +21,9 @@ Retention deletes messages beyond the newest `keep_messages` or older than `keep
 first, so a room always holds the sequences `first` to `last`. The leader proposes `chat.trim`, which checks
 the room's retention again when it is applied.
 
+Deleting a room frees its name immediately. Its messages are then invisible, and the leader's `chat.sweep`
+removes them in batches.
+
 Messages are keyed by the revision of their post, which orders them across rooms; an index finds them by room
 and sequence. A post does not update the full-text index. The leader's `chat.index` adds new messages later,
 and a search also scans the unindexed ones (`state/fulltext.py`, docs/decisions/chat-search.md).
@@ -33,7 +36,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import POLICIES_SINCE
+from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
@@ -81,6 +84,10 @@ _TEXT = (
     "tab and line feed only."
 )
 Text = Annotated[str, described(_TEXT, minLength=1, maxLength=MAX_TEXT_BYTES)]
+KeepMessages = Annotated[int | None, described("Retain only the newest N messages.", **_KEEP_MESSAGES)]
+KeepMs = Annotated[
+    int | None, described("The maximum age of retained messages, in milliseconds.", **_KEEP_MS)
+]
 Limit = Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)]
 
 
@@ -92,6 +99,7 @@ _NUMBERS: dict[str, tuple[int, int]] = {
     "since": (0, MAX_INTEGER),
     "since_ms": (0, MAX_INTEGER),
     "after": (0, MAX_INTEGER),
+    "number": (1, MAX_INTEGER),
     **dict.fromkeys(("sequence", "before", "before_sequence", "through"), (1, MAX_INTEGER)),
 }
 
@@ -131,12 +139,8 @@ class Create(Command, frozen=True, tag="chat.create"):
     """Create a room. Rejected with `conflict` when there is one of this name, archived or not."""
 
     room: Room
-    keep_messages: Annotated[
-        int | None, described("Retain only the newest N messages.", **_KEEP_MESSAGES)
-    ] = None
-    keep_ms: Annotated[
-        int | None, described("The maximum age of retained messages, in milliseconds.", **_KEEP_MS)
-    ] = None
+    keep_messages: KeepMessages = None
+    keep_ms: KeepMs = None
 
     validate = _check_fields
 
@@ -146,6 +150,28 @@ class Archive(Command, frozen=True, tag="chat.archive"):
 
     Rejected with `not_found` when there is no such room, `conflict` when it is archived already.
     """
+
+    room: Room
+
+    validate = _check_fields
+
+
+class SetRetention(Command, frozen=True, tag="chat.retain"):
+    """Replace both retention limits of a room; a missing one is removed. `not_found` without such a room."""
+
+    since: ClassVar[int] = ROOM_CHANGES_SINCE
+
+    room: Room
+    keep_messages: KeepMessages = None
+    keep_ms: KeepMs = None
+
+    validate = _check_fields
+
+
+class Delete(Command, frozen=True, tag="chat.delete"):
+    """Delete a room with its messages and read markers. `not_found` when there is no such room."""
+
+    since: ClassVar[int] = ROOM_CHANGES_SINCE
 
     room: Room
 
@@ -232,6 +258,17 @@ class Trim(Command, frozen=True, tag="chat.trim"):
     validate = _check_fields
 
 
+class Sweep(Command, frozen=True, tag="chat.sweep"):
+    """Remove up to 500 messages of a deleted room. The leader proposes it; `conflict` if none is left."""
+
+    internal: ClassVar[bool] = True
+    since: ClassVar[int] = ROOM_CHANGES_SINCE
+
+    number: Annotated[int, described("The internal number that the room had.", minimum=1)]
+
+    validate = _check_fields
+
+
 class Index(Command, frozen=True, tag="chat.index"):
     """Add up to 500 messages to the full-text index.
 
@@ -297,8 +334,13 @@ class Search(Query, frozen=True, tag="chat.search"):
     ]
     room: Annotated[str | None, described("Only in this room.")] = None
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_FOUND)] = 20
+    cursor: Annotated[
+        int | msgspec.UnsetType, described("The `cursor` of the previous page, for older results.", minimum=1)
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
+        if self.cursor is not msgspec.UNSET:
+            check_number("cursor", self.cursor, 1)
         parse_search(self.text)
         check_number("limit", self.limit, 1, MAX_FOUND)
         if self.room is not None:
@@ -309,7 +351,7 @@ class Search(Query, frozen=True, tag="chat.search"):
 
 
 class RoomChanged(msgspec.Struct, frozen=True):
-    """A room that was created or archived."""
+    """A room that was created, changed or deleted."""
 
     room: str
     revision: int
@@ -345,6 +387,12 @@ class Trimmed(msgspec.Struct, frozen=True):
     room: str
     trimmed: int
     first: int
+
+
+class Swept(msgspec.Struct, frozen=True):
+    """How many messages of a deleted room were removed."""
+
+    removed: int
 
 
 class Indexed(msgspec.Struct, frozen=True):
@@ -414,11 +462,12 @@ class Found(Message, frozen=True, omit_defaults=True, kw_only=True):
     room: str
 
 
-class FoundPage(msgspec.Struct, frozen=True):
-    """Search results, newest first; `more` is true if there are older ones."""
+class FoundPage(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Search results, newest first. If there are older ones, `more` is true and `cursor` fetches them."""
 
     items: list[Found]
     more: bool
+    cursor: int | None = None
 
 
 class Readers(msgspec.Struct, frozen=True):
@@ -440,6 +489,18 @@ class RoomCreated(Event, frozen=True, tag="chat.created"):
 
 class RoomArchived(Event, frozen=True, tag="chat.archived"):
     """A room was archived."""
+
+    room: str
+
+
+class RetentionChanged(Event, frozen=True, tag="chat.changed"):
+    """A room's retention was changed."""
+
+    room: str
+
+
+class RoomDeleted(Event, frozen=True, tag="chat.deleted"):
+    """A room was deleted."""
 
     room: str
 
@@ -484,6 +545,9 @@ class RoomTrimmed(Event, frozen=True, tag="chat.trimmed"):
 ANSWERS: Answers = {
     Create: RoomChanged,
     Archive: RoomChanged,
+    SetRetention: RoomChanged,
+    Delete: RoomChanged,
+    Sweep: Swept,
     Post: Posted,
     Edit: Posted,
     Redact: Posted,

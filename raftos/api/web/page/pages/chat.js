@@ -61,8 +61,10 @@ function Room({ room }) {
     };
     more();
     const stop = on("chat.posted", (event) => { if (event.missed || event.room === room) more(); });
+    const forget = () => { last.current = 0; setItems([]); more(); };
+    const stopOthers = ["chat.deleted", "chat.redacted"].map((type) => on(type, (event) => { if (event.room === room) forget(); }));
     const later = setInterval(more, 5000); // Should an event be lost, a message is late, not missing.
-    return () => { gone = true; stop(); clearInterval(later); };
+    return () => { gone = true; stop(); stopOthers.forEach((each) => each()); clearInterval(later); };
   }, [room]);
   useLayoutEffect(() => { if (stays.current) list.current.scrollTop = list.current.scrollHeight; }, [items]);
   const say = async (event) => {
@@ -79,6 +81,15 @@ function Room({ room }) {
       setProblem(error.message);
     }
   };
+  const remove = async () => {
+    if (!confirm(`Delete ${room} with all its messages?`)) return;
+    try {
+      await command("chat/delete", { room });
+      location.hash = to("chat");
+    } catch (error) {
+      setProblem(error.message);
+    }
+  };
   const message = (each, at) => {
     const before = items[at - 1], goesOn = before?.sender === each.sender && before.login === each.login && Date.parse(each.sent_at) - Date.parse(before.sent_at) < SAME_MS;
     return html`
@@ -89,7 +100,7 @@ function Room({ room }) {
   };
   return html`
     <section class="card pane room">
-      <header><${Back} page="chat" /><h2>${room}</h2></header>
+      <header><${Back} page="chat" /><h2>${room}</h2>${may("operator") && html`<button class="quiet danger" onClick=${remove}>Delete</button>`}</header>
       <div class="scroll grow" role="log" aria-label="Messages" tabindex="0" ref=${list} onScroll=${({ target }) => { stays.current = target.scrollHeight - target.scrollTop - target.clientHeight < NEAR_END; }}>
         <ol class="messages">${items.map(message)}</ol>
       </div>

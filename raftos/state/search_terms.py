@@ -1,0 +1,107 @@
+"""Turns text into search terms, identically on every Python version.
+
+Case, accents and normal forms are folded, and symbols and emoji separate words. Scripts without spaces are
+split into overlapping pairs of characters, so `车站开会` has the terms `车站 站开 开会 会`.
+
+Removing a text from the index needs exactly the terms that added it, perhaps on another member or years
+later. So these rules are part of the storage format, and characters are classified by a frozen table. Only
+those of Unicode 14, the version of Python 3.11, are normalized and case-folded: Unicode's stability policy
+fixes their results for all later versions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from operator import add
+from unicodedata import normalize
+
+from raftos.state.unicode14 import SEPARATOR, UNASSIGNED, kind_of
+
+MAX_CACHED = 30_000
+
+_IGNORED = re.compile(
+    "[\u0300-\u036f\u1ab0-\u1ace\u1dc0-\u1dff\ufe20-\ufe2f\u0483-\u0489"  # Accents
+    "\u0591-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u06d6-\u06ed\u0730-\u074a\u08d3-\u08ff"  # Vowels
+    "\ufe00-\ufe0f\U000e0100-\U000e01ef]"  # Variation selectors
+)
+_JOINERS = "\u00ad\u200d"
+_EMOJI = re.compile("[\u2000-\u2070\u20a0-\u20ff\u2139\u2190-\u2bff\u2e00-\u2e7f\U0001f000-\U0001fbff]")
+"""Blocks of symbols, with their unassigned places, and the two emoji parts that count as letter or mark."""
+_IDEOGRAPHS = range(0x20000, 0x40000)
+_UNSPACED = re.compile(
+    "[\u0e01-\u0e4e\u0e81-\u0ecd\u1000-\u109f\u1780-\u17d3"  # Thai, Lao, Myanmar, Khmer
+    "\u3005-\u3007\u3041-\u312f\u31f0-\u31ff\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]+"
+)
+_UNDECOMPOSED = str.maketrans(
+    {
+        "ł": "l",
+        "ø": "o",
+        "đ": "d",
+        "ħ": "h",
+        "ŧ": "t",
+        "\u0131": "i",
+        "æ": "ae",
+        "œ": "oe",
+        "\u0671": "\u0627",
+    }
+)
+_TERM = re.compile(r"[a-z0-9\x80-\U0010ffff]+")
+
+
+class _Translation(dict[int, str]):
+    """A table for `str.translate` that computes its entries on first use."""
+
+    def __init__(self, compute: Callable[[str], str]) -> None:
+        self._compute = compute
+
+    def __missing__(self, code_point: int) -> str:
+        if len(self) >= MAX_CACHED:
+            self.clear()
+        self[code_point] = found = self._compute(chr(code_point))
+        return found
+
+
+def _sanitize(character: str) -> str:
+    """Replace what must not be normalized: separators, since `™` would become letters, and new characters."""
+    kind = kind_of(ord(character))
+    if character in _JOINERS:
+        return ""
+    if kind == SEPARATOR or _EMOJI.match(character):
+        return " "
+    return f"u{ord(character):x}" if kind == UNASSIGNED and ord(character) not in _IDEOGRAPHS else character
+
+
+def _fold(character: str) -> str:
+    if character in "йЙ":  # A letter of its own, although it decomposes.
+        return "й"
+    if kind_of(ord(character)) == SEPARATOR:  # Normalization can produce one, such as the slash of `½`.
+        return " "
+    plain = _IGNORED.sub("", normalize("NFD", character)).casefold()
+    return normalize("NFC", plain).translate(_UNDECOMPOSED)
+
+
+_SANITIZED, _FOLDED = _Translation(_sanitize), _Translation(_fold)
+
+
+def _pairs(found: re.Match[str]) -> str:
+    run = found[0]
+    return f" {' '.join(map(add, run, run[1:]))} {run[-1]} "
+
+
+def index_text(text: str) -> str:
+    """Return the text to give to FTS5's `ascii` tokenizer, which splits and folds only ASCII."""
+    if text.isascii():
+        return text
+    return _UNSPACED.sub(_pairs, normalize("NFKC", text.translate(_SANITIZED)).translate(_FOLDED))
+
+
+def query_terms(words: str) -> tuple[list[str], bool]:
+    """Return the phrase of terms that finds `words`, and whether its last term must match as a prefix."""
+    terms = _TERM.findall(index_text(words.lower() if words.isascii() else words))
+    if not terms or not _UNSPACED.match(terms[-1]):
+        return terms, False
+    # In a message the run may continue, so its last character alone is only the start of a term there.
+    if len(terms) > 1 and len(terms[-2]) == 2 and _UNSPACED.match(terms[-2]):
+        return terms[:-1], False
+    return terms, True

@@ -1,0 +1,79 @@
+"""Retention, deletion and redaction as readers, snapshots and backups see them."""
+
+import re
+import secrets
+import sqlite3
+import time
+from contextlib import closing
+
+import pytest
+
+from raftos.client.chat import Gap
+from raftos.errors import NotFound
+from tests.cluster.harness.daemons import wait_until
+
+
+def stored_secret(cluster):
+    (file,) = cluster.directory.rglob("state/*.sqlite3")
+    with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as db:
+        wait_until("it is saved", lambda: db.execute("SELECT 1 FROM secrets").fetchall())
+        return db.execute("SELECT ciphertext FROM secrets").fetchone()[0]
+
+
+def test_readers_are_told_of_expired_messages(node, caplog):
+    with node.client() as client:
+        client.chat.create("short")
+        for number in range(20):
+            client.chat.send("short", f"alert {number}", sender="ann")
+        hint = node.cli("chat", "search", "alert", "--limit", "15").output.splitlines()[-1]
+        older = node.cli("chat", "search", "alert", *re.search(r"--cursor \d+", hint)[0].split())
+        assert len(older.stdout.splitlines()) == 5
+        assert node.cli("chat", "set", "short", "--keep", "1d").exit_code == 0
+        assert "last 5, 86400 s" in node.cli("chat", "set", "short", "--keep-messages", "5").stdout
+        wait_until("retention has run", lambda: client.chat.page("short").first == 16)
+
+        shown = node.cli("chat", "history", "short", "--since", "3")
+        assert "missed #4 to #15" in shown.stderr
+        assert (shown.exit_code, len(shown.stdout.splitlines())) == (0, 5)
+        assert not node.cli("chat", "history", "short").stderr
+        assert not node.cli("chat", "history", "short", "--since", "15").stderr
+        assert not node.cli("chat", "history", "short", "--since", "3", "--last", "2").stderr
+        assert len(list(client.chat.history("short", since=3))) == 5
+        assert "missed #4 to #15" in caplog.text
+
+        gaps = []
+        with client.chat.follow("short", since=3, on_gap=gaps.append) as messages:
+            assert [next(messages).sequence for _ in range(5)] == [16, 17, 18, 19, 20]
+            assert gaps == [Gap("short", 4, 15)]
+            assert node.cli("chat", "rm", "short", stdin=b"n\n").exit_code == 1
+            assert node.cli("chat", "rm", "short", "--yes").exit_code == 0
+            with pytest.raises(NotFound):
+                next(messages)
+        assert node.cli("chat", "rm", "short", "--yes").exit_code == 3
+
+
+def test_later_snapshots_and_backups_lack_removed_data(node, tmp_path):
+    def copies(name):
+        """The bytes of a new snapshot's state, and of all files of a new backup."""
+        for command in (("snapshot", "save", f"{name}.snapshot"), ("backup", "create", name)):
+            result = node.cli(*command[:2], str(tmp_path / command[2]))
+            assert result.exit_code == 0, result.output
+        files = [tmp_path / f"{name}.snapshot", *(tmp_path / name).rglob("*")]
+        return b"".join(each.read_bytes() for each in files if each.is_file())
+
+    word, content = secrets.token_hex(16), secrets.token_bytes(64)
+    with node.client() as client:
+        client.chat.create("ops")
+        client.chat.send("ops", f"password {word}", sender="ann")
+        client.files.put("/private", content)
+        client.secrets.set("database", b"password")
+        sealed = stored_secret(node)
+        time.sleep(1)  # The leader indexes the message.
+        before = copies("before")
+        assert [each in before for each in (word[8:24].encode(), content, sealed)] == [True] * 3
+        client.chat.redact("ops", 1, sender="ann")
+        client.files.rm("/private")
+        assert node.cli("fs", "purge", "/private", "--yes").exit_code == 0
+        client.secrets.remove("database")
+    after = copies("after")
+    assert [each in after for each in (word[8:24].encode(), content, sealed)] == [False] * 3

@@ -1,0 +1,110 @@
+"""Chat search in every script, before, during and after the move to the level 5 index."""
+
+# ruff: noqa: RUF001
+import hashlib
+import random
+import sys
+import unicodedata
+
+import pytest
+
+from raftos.state import fulltext, unicode14
+from raftos.state.domains.chat import Create, Edit, Redact, Search
+from raftos.state.search_terms import index_text
+from tests.unit.enabling import enabled
+from tests.unit.state.test_chat import post, settle
+from tests.unit.state.test_chat_search import found
+
+CASES = [
+    # A message, queries that find it, and queries that do not.
+    ("thanks🙂", ["thanks"], ["thank"]),
+    ("deploy failed🤔", ["failed", '"deploy failed"'], []),
+    ("done🫩now 1️⃣ Acme™", ["done", "now", "1", "acme"], ["donenow", "acmetm"]),
+    ("Καλημέρα φίλος", ["ΚΑΛΗΜΕΡΑ", "ΦΙΛΟΣ", "καλη*"], []),
+    ("ёлка мой", ["елка", "МОЙ", unicodedata.normalize("NFD", "мой")], ["мои"]),
+    ("Łodzi Straße İzmir", ["lodzi", "STRASSE", "izmir"], []),
+    ("مَرْحَبًا", ["مرحبا"], []),
+    ("שָׁלוֹם", ["שלום"], []),
+    (unicodedata.normalize("NFD", "회의 시작"), ["회의", "회의*"], ["회"]),
+    ("दिन", ["दिन"], ["दान"]),
+    (
+        "我们明天在车站开会。",
+        ["车站", "会", "我", "站", "车站开会", "明天 开会"],
+        ["站车", "车会", "明天 -车站"],
+    ),
+    ("请重启nginx服务", ["nginx", "重启", "重启nginx", "nginx服", "启nginx服务"], ["重nginx"]),
+    ("駅で会議します ｶﾞｲﾄﾞ", ["会議", "ガイド", "駅で*"], ["カイト"]),
+    ("พรุ่งนี้ประชุมที่สถานี", ["ประชุม", "สถานี"], ["ประตู"]),
+    ("ＦＵＬＬ ﬁle", ["full", "file"], []),
+]
+
+
+@pytest.fixture
+def latest(feeder):
+    enabled(feeder.machine)
+    feeder.ok(Create("r"))
+    return feeder
+
+
+@pytest.mark.parametrize(("text", "hits", "misses"), CASES)
+def test_word_is_found_before_and_after_indexing(latest, monkeypatch, text, hits, misses):
+    latest.ok(post(text))
+    for _ in ("unindexed", "indexed"):
+        assert [query for query in (*hits, *misses) if found(latest, query)] == hits
+        settle(latest)
+        monkeypatch.setattr(fulltext, "NEWEST_TEXTS", 0)
+
+
+def test_characters_newer_than_the_table_are_searchable():
+    assert index_text("\U00031350\U00031351 \U0001e4d0\U0001e4d1").split() == [
+        "\U00031350\U00031351",
+        "\U00031351",
+        "u1e4d0u1e4d1",
+    ]
+
+
+def test_old_messages_stay_searchable_while_they_are_indexed_again(feeder, monkeypatch):
+    monkeypatch.setattr(fulltext, "STEP_TEXTS", 2)
+    feeder.do(Create("r"), *(post(f"common 车站开会 word{number}") for number in range(1, 8)))
+    settle(feeder)
+    assert found(feeder, "开会") == []
+    enabled(feeder.machine)
+    feeder.do(post("common new"), Redact("r", 6, "ann"), Edit("r", 7, "common 开会 edited", "ann"))
+    while steps := feeder.due():
+        assert [at for _, at in found(feeder, "common")] == [8, 7, 5, 4, 3, 2, 1]
+        assert found(feeder, "edited") == [("r", 7)]
+        feeder.ok(steps[0])
+        feeder.machine.check()
+    assert [at for _, at in found(feeder, "开会")] == [7, 5, 4, 3, 2, 1]
+    assert feeder.machine.tallies["chat.indexed"] == 0
+
+
+@pytest.mark.parametrize("query", ["alert", "ale*", "警"])
+@pytest.mark.parametrize("room", [None, "r"])
+def test_cursor_reaches_every_match(latest, query, room):
+    latest.do(*[post("alert 警报"), post("other")] * 100)
+    settle(latest)
+    latest.do(*[post("alert 警报"), post("other")] * 50)
+    pages = [latest.ask(Search(query, room, 40))]
+    while pages[-1].more:
+        pages.append(latest.ask(Search(query, room, 40, pages[-1].cursor)))
+    assert [each.sequence for page in pages for each in page.items] == list(range(299, 0, -2))
+
+
+@pytest.mark.skipif(unicodedata.unidata_version != "14.0.0", reason="needs Python 3.11's Unicode version")
+def test_table_matches_unicode_14():
+    for code_point in range(0, sys.maxunicode + 1, 7):
+        category = unicodedata.category(chr(code_point))
+        expected = "u" if category == "Cn" else "w" if category[0] in "LMN" or category == "Co" else "s"
+        assert unicode14.kind_of(code_point) == expected
+
+
+def test_terms_are_the_same_on_every_python():
+    """The digest is part of the storage format. Each character is tested alone and beside random others."""
+    characters = [
+        chr(each) for each in (*range(0x20, 0xD800), *range(0xF900, 0x20100), *range(0x2F800, 0x34000))
+    ]
+    source = random.Random(1)  # Only `random()` itself is stable across versions.
+    mixed = sorted(characters, key=lambda _: source.random())
+    text = index_text(" ".join(characters) + "".join(characters) + "".join(mixed))
+    assert hashlib.sha256(text.encode()).hexdigest()[:16] == "ae71b340f6c295a3"
