@@ -18,6 +18,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | node addresses, group retries, containers, sessions, longer S3 keys               |
 | 5     | 0.4.0   | `files.purge`, counters raised by a recovery, tokens named like a user            |
 |       |         | chat search in every script, changing and deleting rooms                          |
+|       |         | a size limit on the results of `etcd.txn`                                         |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -140,6 +141,9 @@ SEARCH_TERMS_SINCE = 5
 
 ROOM_CHANGES_SINCE = 5
 """The feature level from which a chat room can be deleted, and its retention changed."""
+
+RESPONSE_LIMIT_SINCE = 5
+"""The feature level from which an etcd transaction is rejected if its results would be too large."""
 
 
 def unknown(level: int) -> str:

@@ -34,7 +34,7 @@ from raftos.member.policy.rate import RateLimiter
 from raftos.member.reads import Consistency, StateReads
 from raftos.member.requests.admission import in_order
 from raftos.member.requests.feature_gate import BOOTSTRAPPING, not_enabled
-from raftos.member.requests.queries import Admitted, Guarded
+from raftos.member.requests.queries import Admitted, Budget, Guarded, Metered
 from raftos.member.roster import Roster
 from raftos.member.writes import WritePath
 from raftos.rpc.base import MEMBER, Identity
@@ -146,11 +146,17 @@ class Member:
         }
 
     async def query(
-        self, who: Identity, queries: Sequence[Query], consistency: Consistency, deadline: float
+        self,
+        who: Identity,
+        queries: Sequence[Query],
+        consistency: Consistency,
+        deadline: float,
+        budget: Budget | None = None,
     ) -> list[Any | RaftosError]:
         """Run queries, and return a result or an error for each, in order.
 
-        A linearizable query sees every write acknowledged before this call, or fails with NoQuorum.
+        A linearizable query sees every write acknowledged before this call, or fails with NoQuorum. With a
+        `budget`, each result is encoded or `DEFERRED`.
         """
         admitted: list[Admitted] = []
         rejected: dict[int, RaftosError] = {}
@@ -165,7 +171,8 @@ class Member:
                     raise not_enabled(
                         tag_of(type(query)), query.min_level, level, self.roster.records().values()
                     )
-                admitted.append(Guarded(query, who, rule) if rule.lookup or rule.answer else query)
+                checked = Guarded(query, who, rule) if rule.lookup or rule.answer else query
+                admitted.append(checked if budget is None else Metered(checked, budget))
             except RaftosError as error:
                 rejected[index] = error
         return in_order(

@@ -40,7 +40,18 @@ from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies
 class Context:
     """What a command's apply function can use: cluster time, revision, counters and emitted events."""
 
-    __slots__ = ("_db", "contents", "counts", "events", "most", "noted", "revision", "run", "time_ms")
+    __slots__ = (
+        "_db",
+        "contents",
+        "counts",
+        "events",
+        "most",
+        "noted",
+        "result_bytes",
+        "revision",
+        "run",
+        "time_ms",
+    )
 
     def __init__(
         self,
@@ -68,6 +79,8 @@ class Context:
         """
         self.most = tallies.most
         """The limit (quota) of each replicated counter; only the quota commands change it."""
+        self.result_bytes = 0
+        """The size of the current log entry's results, as far as commands with large results count it."""
         self.events: list[tuple[int, Event]] = []
         self.contents = contents
         """The content of each event, such as the new value, if a watcher wants contents. Never stored."""

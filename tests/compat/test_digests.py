@@ -10,6 +10,7 @@ from raftos.state.digest import digest_of
 from raftos.state.machine import Machine
 from tests.compat import logs
 from tests.compat.releases import RECORDED, RECORDS, build
+from tests.state_rows import all_rows
 
 APPLY = """
 import sys
@@ -26,9 +27,8 @@ for number, log in enumerate(logs.load(Path(sys.argv[2]))):
 
 def dump(folder):
     with closing(sqlite3.connect(folder / "state.sqlite3")) as db:
-        rows = {
-            line[:300] for line in db.iterdump() if line.startswith("INSERT") and "chat_search" not in line
-        }
+        tables = all_rows(db).items()
+        rows = {f"{name} {row}"[:300] for name, found in tables if "chat_search" not in name for row in found}
         return digest_of(db), rows
 
 

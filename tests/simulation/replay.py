@@ -23,11 +23,11 @@ from raftos.state.events import EventBatch
 from raftos.state.machine import Machine
 from tests.simulation.history import History, Violation
 from tests.simulation.ledger import Ledger
+from tests.state_rows import all_rows
 
 BATCH_ENTRIES = 97
 """Entries per apply batch in the replay, which differs from the members' batching."""
 
-_NAMES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite_%'"
 _decode_entry = msgspec.msgpack.Decoder(tuple[int, int, int, list[tuple[bytes, msgspec.Raw]]]).decode
 
 
@@ -105,9 +105,5 @@ class Replay:
 def _tables(folder: Path) -> Iterator[tuple[str, bytes]]:
     """Each table's name and a digest of its rows."""
     with closing(sqlite3.connect(current_file(folder))) as db:
-        for (name,) in db.execute(_NAMES).fetchall():
-            digest = blake2b(digest_size=16)
-            # The name comes from SQLite's schema
-            for row in db.execute(f'SELECT * FROM "{name}"'):  # noqa: S608
-                digest.update(repr(row).encode())
-            yield name, digest.digest()
+        for name, rows in all_rows(db, segments=False).items():
+            yield name, blake2b(repr(rows).encode(), digest_size=16).digest()

@@ -46,17 +46,25 @@ def _batch() -> dict[tuple[str, str], Schema]:
     request["properties"]["timeout_ms"] = {"type": ["integer", "null"], "minimum": 1, "maximum": 60_000}
     request["additionalProperties"] = False
     ok = {"type": "object", "required": ["ok"], "properties": {"ok": {}}}
-    result = {"oneOf": [ok, {"$ref": f"{FOLDER}Error"}]}
+    deferred = {"type": "object", "required": ["deferred"], "properties": {"deferred": {"const": True}}}
+    defer = {
+        "name": "defer",
+        "in": "query",
+        "schema": {"type": "boolean"},
+        "description": "Return the queries beyond about 2 MiB of results as `deferred`, to be sent again.",
+    }
+    result = {"oneOf": [ok, deferred, {"$ref": f"{FOLDER}Error"}]}
     return {
         ("POST", "/v1/batch"): operation(
             "batch",
             "batch",
             "Run up to 2000 commands and queries in one request. Items are independent, ordered and not "
             "atomic, with one result each; queries run after the commands complete. The response has the "
-            "request's content type. To write several keys atomically, use `kv.txn`.",
+            "request's content type. To write several keys atomically, use `kv.txn`. Without `defer`, a "
+            "large response is streamed.",
             ok_response(_object({"results": {"type": "array", "items": result}})),
             (400, 401, 403, 413, 415, 429, 500),
-            parameters=[TIMEOUT],
+            parameters=[TIMEOUT, defer],
             requestBody=body(request, example, MSGPACK),
         )
     }

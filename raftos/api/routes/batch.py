@@ -6,32 +6,51 @@ others, because a batch often combines the calls of unrelated callers.
 
 With msgpack this is the SDK's fast path: the whole batch is decoded directly into commands in one call, and
 successful results are passed through without re-encoding.
+
+A member holds about `RESULT_BYTES` of query results per batch. With `?defer=true`, the queries beyond that
+are returned as deferred, and the client sends them again. Otherwise they run as the response is read.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
-from functools import reduce
+from collections.abc import Iterable, Sequence
+from functools import cache, partial, reduce
+from itertools import islice
 from operator import or_
 from typing import Any
 
 import msgspec
 
 from raftos.api.http import codec
-from raftos.api.http.connection import Request
+from raftos.api.http.connection import Request, chunk
 from raftos.api.http.requests import checked_timeout_ms, content_type, timeout_ms
-from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json, encode_msgpack, error_body
+from raftos.api.http.responses import (
+    JSON,
+    MSGPACK,
+    Outlet,
+    Response,
+    StreamResponse,
+    encode_json,
+    encode_msgpack,
+    error_body,
+)
 from raftos.api.routes.domains import value_of
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, TooLarge
 from raftos.member.member import Member
 from raftos.member.reads import Consistency
 from raftos.member.requests.proposer import Write
+from raftos.member.requests.queries import DEFERRED, Budget
 from raftos.rpc.base import Identity
 from raftos.state.command import Query
 from raftos.state.domains.table import OFFERED, QUERIES
 
 MAX_ITEMS = 2_000
+RESULT_BYTES = 2 * 1024 * 1024
+REFILL_ITEMS = 64
+"""How many deferred queries a streamed response tries at a time."""
+COUNT_FIRST_BYTES = 256 * 1024
+"""The items of a larger body are counted before they are decoded."""
 
 AnyCommand: Any = reduce(or_, OFFERED.values())
 AnyQuery: Any = reduce(or_, QUERIES.values())
@@ -59,10 +78,11 @@ class _Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 _decode_plain = msgspec.msgpack.Decoder().decode
 
-Outcome = bytes | RaftosError | Any
-"""The result of a batch item: a command's encoded `Ok`, an error, or a query's typed value."""
-Leader = Callable[[], str | None]
-"""Returns the leader's name, which retryable errors include as a hint."""
+Outcome = bytes | RaftosError | object
+"""The result of a batch item: an encoded `{"ok": value}`, an error, or `DEFERRED`."""
+
+_DEFERRED = {"deferred": True}
+_TOO_MANY = f"a batch is limited to {MAX_ITEMS} items; send the rest in another one"
 
 
 class BatchRoute:
@@ -74,18 +94,22 @@ class BatchRoute:
     async def __call__(self, request: Request) -> Response:
         kind = content_type(request, JSON, MSGPACK)
         items, given_ms = _read(request.body, kind)
-        if len(items) > MAX_ITEMS:
-            raise TooLarge(f"a batch is limited to {MAX_ITEMS} items; send the rest in another one")
         self._member.rate_limiter.charge(request.who, max(0, len(items) - 1))
         default_ms = self._member.config.request_timeout_ms
         wait_ms = timeout_ms(request, default_ms) if given_ms is None else checked_timeout_ms(given_ms)
         until = time.monotonic() + wait_ms / 1000
-        outcomes = await self._run(request.who, items, until)
-        if kind == MSGPACK:
-            return Response(200, _render_msgpack(items, outcomes, self._member.roster.leader_name), MSGPACK)
-        return Response(200, _render_json(items, outcomes, self._member.roster.leader_name))
+        budget = _new_budget(kind)
+        outcomes = await self._run(request.who, items, until, budget)
+        if budget.left_bytes <= 0 and DEFERRED in outcomes and "defer=true" not in request.query.split("&"):
+            return StreamResponse(
+                200, b"", kind, run=partial(self._stream, request.who, items, outcomes, kind)
+            )
+        head, separator, end = _framing(kind, len(items))
+        return Response(200, b"".join((head, separator.join(self._encode(outcomes, kind)), end)), kind)
 
-    async def _run(self, who: Identity, items: Sequence[Item | RaftosError], until: float) -> list[Outcome]:
+    async def _run(
+        self, who: Identity, items: Sequence[Item | RaftosError], until: float, budget: Budget
+    ) -> list[Outcome]:
         outcomes: list[Outcome] = list(items)
         writes: dict[int, Write] = {}
         queries: dict[Consistency, dict[int, Query]] = {"linearizable": {}, "stale": {}}
@@ -99,12 +123,46 @@ class BatchRoute:
             elif item.command is not None:
                 writes[index] = (item.request_id, item.command)
         if writes:
-            _fill(outcomes, writes, await self._member.submit(who, list(writes.values()), until))
+            done = await self._member.submit(who, list(writes.values()), until)
+            if budget.encode is _json_result:  # The results of commands are stored as msgpack.
+                done = [
+                    each if isinstance(each, RaftosError) else _json_result(value_of(each)) for each in done
+                ]
+            _fill(outcomes, writes, done)
         for consistency, pending in queries.items():
             if pending:
-                results = await self._member.query(who, list(pending.values()), consistency, until)
+                results = await self._member.query(who, list(pending.values()), consistency, until, budget)
                 _fill(outcomes, pending, results)
         return outcomes
+
+    async def _stream(
+        self, who: Identity, items: Sequence[Any], outcomes: list[Outcome], kind: str, outlet: Outlet
+    ) -> None:
+        """Send the results in order. The batch has passed its read barrier, so later reads need no other."""
+        head, separator, end = _framing(kind, len(items))
+        for at in range(len(items)):
+            if outcomes[at] is DEFERRED:
+                await outlet.drained()
+                later = list(
+                    islice((n for n in range(at, len(items)) if outcomes[n] is DEFERRED), REFILL_ITEMS)
+                )
+                queries = [items[n].query for n in later]
+                _fill(
+                    outcomes, later, await self._member.query(who, queries, "stale", 0.0, _new_budget(kind))
+                )
+            outlet.write(chunk((separator if at else head) + self._encode([outcomes[at]], kind)[0]))
+            outcomes[at] = b""
+        if end:
+            outlet.write(chunk(end))
+
+    def _encode(self, outcomes: Sequence[Outcome], kind: str) -> list[bytes]:
+        encode, leader = encode_json if kind == JSON else encode_msgpack, self._member.roster.leader_name
+        return [
+            each
+            if isinstance(each, bytes)
+            else encode({"error": error_body(each, leader())} if isinstance(each, RaftosError) else _DEFERRED)
+            for each in outcomes
+        ]
 
 
 def _fill(outcomes: list[Outcome], indexes: Iterable[int], results: Sequence[Outcome]) -> None:
@@ -116,7 +174,9 @@ def _fill(outcomes: list[Outcome], indexes: Iterable[int], results: Sequence[Out
 
 
 def _read(body: bytes, kind: str) -> tuple[Sequence[Item | RaftosError], int | None]:
-    """Decode a batch into its items and its timeout. Raises InvalidInput if the body is not a batch."""
+    """Decode a batch into its items and its timeout. Raises InvalidInput, TooLarge."""
+    if len(body) > COUNT_FIRST_BYTES and _has_too_many(body, kind):
+        raise TooLarge(_TOO_MANY)
     if kind == JSON:
         return _read_one_by_one(codec.decode_object(body))
     try:
@@ -127,11 +187,30 @@ def _read(body: bytes, kind: str) -> tuple[Sequence[Item | RaftosError], int | N
             return _read_one_by_one(_decode_plain(body))
     except UNDECODABLE as error:
         raise InvalidInput(f"the body is not msgpack: {error}") from None
+    if len(batch.items) > MAX_ITEMS:
+        raise TooLarge(_TOO_MANY)
     return batch.items, batch.timeout_ms
+
+
+def _has_too_many(body: bytes, kind: str) -> bool:
+    decode = msgspec.json.decode if kind == JSON else msgspec.msgpack.decode
+    try:
+        return getattr(decode(body, type=_first_items()).items, f"i{MAX_ITEMS}") is not None
+    except UNDECODABLE:  # Decoding the batch reports it.
+        return False
+
+
+@cache
+def _first_items() -> Any:
+    """A batch type with one item more than the limit. msgspec skips further items without allocating."""
+    fields = [(f"i{number}", msgspec.Raw, None) for number in range(MAX_ITEMS + 1)]
+    return msgspec.defstruct("Counted", [("items", msgspec.defstruct("Items", fields, array_like=True))])
 
 
 def _read_one_by_one(value: Any) -> tuple[Sequence[Item | RaftosError], int | None]:
     envelope = codec.typed(value, _Envelope)
+    if len(envelope.items) > MAX_ITEMS:
+        raise TooLarge(_TOO_MANY)
     return [_read_item(item) for item in envelope.items], envelope.timeout_ms
 
 
@@ -148,37 +227,20 @@ def _read_item(item: dict[str, Any]) -> Item | RaftosError:
 # Encoding responses.
 
 
-def _render_msgpack(
-    items: Sequence[Item | RaftosError], outcomes: Sequence[Outcome], leader: Leader
-) -> bytes:
-    """Encode `{"results": [...]}` as msgpack. Command results are already encoded as `{"ok": value}`."""
-    parts = [_MSGPACK_HEAD, len(outcomes).to_bytes(4, "big")]
-    for item, outcome in zip(items, outcomes, strict=True):
-        if isinstance(outcome, RaftosError):
-            parts.append(encode_msgpack({"error": error_body(outcome, leader())}))
-        elif isinstance(item, Item) and item.query is not None:
-            parts.append(encode_msgpack({"ok": outcome}))
-        else:
-            parts.append(outcome)
-    return b"".join(parts)
+def _framing(kind: str, count: int) -> tuple[bytes, bytes, bytes]:
+    """What comes before, between and after the results in `{"results": [...]}`."""
+    if kind == JSON:
+        return b'{"results":[', b",", b"]}"
+    return b"\x81\xa7results\xdd" + count.to_bytes(4, "big"), b"", b""
 
 
-_MSGPACK_HEAD = b"\x81\xa7results\xdd"
+def _new_budget(kind: str) -> Budget:
+    return Budget(RESULT_BYTES, _json_result if kind == JSON else _msgpack_result)
 
 
-def _render_json(items: Sequence[Item | RaftosError], outcomes: Sequence[Outcome], leader: Leader) -> bytes:
-    results: list[dict[str, Any]] = []
-    for item, outcome in zip(items, outcomes, strict=True):
-        try:
-            results.append({"ok": codec.readable(_plain_value(item, outcome))})
-        except RaftosError as error:
-            results.append({"error": error_body(error, leader())})
-    return encode_json({"results": results})
+def _json_result(value: Any) -> bytes:
+    return encode_json({"ok": codec.readable(codec.plain(value))})
 
 
-def _plain_value(item: Item | RaftosError, outcome: Outcome) -> Any:
-    if isinstance(outcome, RaftosError):
-        raise outcome
-    if isinstance(item, Item) and item.query is not None:
-        return codec.plain(outcome)
-    return value_of(outcome)
+def _msgpack_result(value: Any) -> bytes:
+    return encode_msgpack({"ok": value})

@@ -9,6 +9,8 @@ resent to the next member with the same request ids. Cancelled and timed-out cal
 attempt usually succeeds, so on an idle connection it runs as a callback, and a task is created only for
 retries.
 
+A member defers the queries whose results would make its response too large, and the flight sends them again.
+
 A request id cannot change once an attempt may have applied it, and members reject an id that is not close to
 cluster time. So a flight reads cluster time first, unless the client has done so recently.
 """
@@ -51,12 +53,14 @@ _LINEARIZABLE = b"\xabconsistency" + _encode("linearizable")
 _STALE = b"\xabconsistency" + _encode("stale")
 
 
-Outcome = msgspec.Raw | RaftosError
+Outcome = msgspec.Raw | RaftosError | None
+"""None for a deferred query."""
 
 
 class _Result(msgspec.Struct, frozen=True):
     ok: msgspec.Raw = msgspec.Raw(b"\xc0")
     error: ErrorBody | None = None
+    deferred: bool = False
 
 
 class _Batch(msgspec.Struct, frozen=True):
@@ -76,6 +80,7 @@ class Call(Attempts, eq=False, kw_only=True):
     time. Set only if the command was never applied.
     """
     has_expired: bool = False
+    was_deferred: bool = False
 
     def fail(self, error: RaftosError) -> None:
         if not self.answer.done():
@@ -195,7 +200,7 @@ class Batcher:
             except Exception as error:
                 self._fail(flight, error)
                 raise
-            if served and not _need_ids(batch):
+            if served and not [call for call in batch if call.needs_id or call.was_deferred]:
                 self._end(flight)
             else:
                 flight.task = self._loop.create_task(self._run_flight(flight, failures=0 if served else 1))
@@ -298,6 +303,9 @@ class Batcher:
             if isinstance(outcome, RaftosError):
                 self._handle_error(call, outcome)
                 retryable_error = outcome if outcome.retryable else retryable_error
+            elif outcome is None:
+                # The timeout limits the time without progress, and the member has served other calls.
+                call.was_deferred, call.deadline = True, time.monotonic() + self._timeout_s
             elif not call.answer.done():
                 call.answer.set_result(outcome)
         return retryable_error
@@ -355,7 +363,7 @@ def _need_ids(batch: Sequence[Call]) -> list[Call]:
 
 def _request(batch: Sequence[Call]) -> Request:
     head = b"\x81\xa5items\xdd" + len(batch).to_bytes(4, "big")
-    return Request("POST", "/v1/batch", b"".join((head, *[call.item for call in batch])), MSGPACK)
+    return Request("POST", "/v1/batch?defer=true", b"".join((head, *[call.item for call in batch])), MSGPACK)
 
 
 def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:
@@ -368,4 +376,7 @@ def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:
         raise Broken(f"cannot decode the batch response: {error}") from error
     if len(results) != expected:
         raise Broken(f"a batch of {expected} requests returned {len(results)} results")
-    return [error_from(result.error) if result.error else result.ok for result in results]
+    return [
+        error_from(result.error) if result.error else None if result.deferred else result.ok
+        for result in results
+    ]

@@ -20,6 +20,7 @@ import hashlib
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -38,7 +39,7 @@ from raftos.errors import (
     Unauthorized,
     Unavailable,
 )
-from raftos.gateways.etcd import wire
+from raftos.gateways.etcd import ranges, wire
 from raftos.gateways.etcd.errors import NoToken, refusal
 from raftos.gateways.etcd.watch import Watches
 from raftos.member.auth.access import AccessService
@@ -70,7 +71,7 @@ OPEN_IDENTITY = Identity("etcd", "user", principal=ANONYMOUS)
 
 Json = dict[str, Any]
 Wanted = TypeVar("Wanted", bound=msgspec.Struct)
-Handler = Callable[[Any, Identity, float], Awaitable[Json]]
+Handler = Callable[[Any, Identity, float], Awaitable[Json | Response]]
 
 _log = structlog.get_logger(__name__)
 
@@ -155,7 +156,8 @@ class Gateway:
             renewed = await asyncio.gather(*(self._renew(lease, who, deadline) for lease in leases))
             return Response(200, b"".join(msgspec.json.encode({"result": each}) + b"\n" for each in renewed))
         kind, handler = self._routes[name]
-        return _json(await handler(wire.read(request.body, kind), who, deadline))
+        result = await handler(wire.read(request.body, kind), who, deadline)
+        return result if isinstance(result, Response) else _json(result)
 
     async def _identify(self, request: Request, name: str, deadline: float) -> Identity:
         """Authenticate a request. Raises InvalidInput if it has no token, Unauthorized or Denied."""
@@ -214,11 +216,13 @@ class Gateway:
 
     # Handlers of etcd's key-value API.
 
-    async def _range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Json:
-        found = await self._query(
-            who, etcd.Range(**wire.range_fields(request)), deadline, stale=request.serializable
-        )
-        return wire.outcome(found, self._header(found.revision))[1]
+    async def _range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Json | Response:
+        query = ranges.paged(etcd.Range(**wire.range_fields(request)))
+        found = await self._query(who, query, deadline, stale=request.serializable)
+        if not ranges.is_cut_short(query, found):
+            return wire.outcome(found, self._header(found.revision))[1]
+        read = partial(self._query, who, deadline=deadline, stale=True)
+        return StreamResponse(200, b"", run=ranges.streamer(query, found, self._header(found.revision), read))
 
     async def _put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Json:
         return await self._run_single_op(who, wire.put_step(request), deadline)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -33,15 +33,47 @@ class Guarded(NamedTuple):
         return self.rule.answer(db, self.who, self.query) if self.rule.answer else ask(db, self.query)
 
 
-Admitted = Query | Guarded
+DEFERRED = object()
+"""The result of a query that was not run, because its request had used up its budget."""
+
+
+class Budget:
+    """The bytes that the results of one request may take. The query that exceeds it is the last to run."""
+
+    def __init__(self, size_bytes: int, encode: Callable[[Any], bytes]) -> None:
+        self.left_bytes = size_bytes
+        self.encode = encode
+
+
+class Metered(NamedTuple):
+    """A query whose result is returned encoded, and charged to a budget."""
+
+    query: Query | Guarded
+    budget: Budget
+
+    @property
+    def point(self) -> bool:
+        return self.query.point
+
+    def answer(self, reader: Reader) -> Any:
+        if self.budget.left_bytes <= 0:
+            return DEFERRED
+        if isinstance(result := _answer(reader, self.query), RaftosError):
+            return result.with_traceback(None)
+        encoded = self.budget.encode(result)
+        self.budget.left_bytes -= len(encoded)
+        return encoded
+
+
+Admitted = Query | Guarded | Metered
 
 
 def answer_all(reader: Reader, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
     """The answer or the error of each query."""
-    return [_answer(reader, query) for query in queries]
+    return [each.answer(reader) if isinstance(each, Metered) else _answer(reader, each) for each in queries]
 
 
-def _answer(reader: Reader, query: Admitted) -> Any | RaftosError:
+def _answer(reader: Reader, query: Query | Guarded) -> Any | RaftosError:
     try:
         return reader.query(query.query, query.run) if isinstance(query, Guarded) else reader.query(query)
     except RaftosError as error:

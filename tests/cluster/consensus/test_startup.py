@@ -26,6 +26,7 @@ import pytest
 
 from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
 from tests.cluster.harness.disks import fill, mounted
+from tests.state_rows import all_rows
 
 pytestmark = pytest.mark.nightly
 
@@ -52,7 +53,7 @@ def content_of(state: Path) -> list[str]:
     with tempfile.TemporaryDirectory() as elsewhere:
         shutil.copytree(state, elsewhere, dirs_exist_ok=True)
         with closing(sqlite3.connect(Path(elsewhere) / "state.sqlite3")) as db:
-            return list(db.iterdump())
+            return [repr(each) for each in all_rows(db).items()]
 
 
 class Used:

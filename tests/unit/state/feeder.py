@@ -11,6 +11,7 @@ from raftos.state.command import Command, Ok, Query, Result, decode_result, enco
 from raftos.state.domain import Domain
 from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Machine
+from tests.state_rows import all_rows
 
 START_MS = 1_700_000_000_000
 
@@ -89,13 +90,11 @@ class Feeder:
         self.machine.close()
         self.machine = Machine(self.folder, **self._settings)
 
-    def rows(self) -> dict[str, list[tuple[Any, ...]]]:
+    def rows(self, *, segments: bool = True) -> dict[str, list[tuple[Any, ...]]]:
         """Return all rows of all tables, by table name."""
         db = storage.connect_reader(db_files.current_file(self.folder))
         try:
-            tables = [name for (name,) in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
-            everything = "SELECT * FROM {} ORDER BY 1"
-            return {table: db.execute(everything.format(table)).fetchall() for table in tables}
+            return all_rows(db, segments=segments)
         finally:
             db.close()
 

@@ -20,6 +20,7 @@ from raftos.state.adoption import adopt
 from raftos.state.domains import chat, etcd, kv, members
 from raftos.state.machine import CannotApply, Copied, Machine
 from raftos.state.snapshot import copied, restore_file
+from tests.state_rows import all_rows
 from tests.unit.enabling import enabled
 from tests.unit.filling import full_disk
 from tests.unit.state.feeder import START_MS, Feeder, request_id
@@ -33,10 +34,8 @@ def stands(machine: Machine) -> tuple[int, int, int, bytes]:
 def tables(path: Path) -> dict[str, list[tuple[object, ...]]]:
     """Return all rows of all tables in a closed state file, by table name."""
     db = sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)
-    names = [name for (name,) in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
     try:
-        everything = "SELECT * FROM {} ORDER BY 1"
-        return {name: db.execute(everything.format(name)).fetchall() for name in names}
+        return all_rows(db, segments=False)
     finally:
         db.close()
 
@@ -73,7 +72,7 @@ def test_copy_made_during_apply_equals_a_replay(feeders: Callable[..., Feeder], 
         replayed.apply(*log[: found.applied_index])
         assert found[:4] == stands(replayed.machine)
         assert found.size_bytes == path.stat().st_size
-        assert tables(path) == replayed.rows()
+        assert tables(path) == replayed.rows(segments=False)
     assert not list(tmp_path.glob("copy*-*"))
 
 

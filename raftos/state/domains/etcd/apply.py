@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from contextlib import closing
+from itertools import chain
 from operator import eq, gt, lt, ne
 from typing import Any
 
+from raftos.levels import RESPONSE_LIMIT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -18,13 +21,16 @@ from raftos.state.domains.etcd.types import (
     COMPACTED,
     IS_COMPACTED,
     IS_FUTURE,
+    LARGE_RESPONSE,
     LEASE_TAKEN,
     LEASES,
     LEAST_TTL_S,
     MAX_DELETED,
+    MAX_RESPONSE_BYTES,
     NEWEST,
     NO_KEY,
     NO_LEASE,
+    PAIR_BYTES,
     REVISION,
     Compact,
     Compare,
@@ -47,11 +53,14 @@ from raftos.state.domains.etcd.types import (
     Trim,
     Txn,
     Wrote,
+    holds,
 )
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 Row = tuple[bytes, int, int, int, bytes, int]
 """The columns of one version of a key: key, created, mod, version, value, lease."""
+
+SMALL_RESULT_BYTES = 16 * 1024
 
 COLUMNS = "key, created, mod, version, value, lease"
 CURRENT = f"until = {NEWEST} AND version > 0"
@@ -170,11 +179,12 @@ class _Writer:
 
     def remove(self, step: Remove) -> Removed:
         where, values = within(step.key, step.range_end)
+        columns = COLUMNS if step.prev else "key"
         rows = self.db.execute(
-            f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT} ORDER BY key",  # noqa: S608
+            f"SELECT {columns} FROM etcd_rows WHERE {where} AND {CURRENT} ORDER BY key",  # noqa: S608
             values,
         ).fetchall()
-        for key, _, _, _, _, _ in rows:
+        for key, *_ in rows:
             self.delete(key)
         return Removed(self.revision, len(rows), [pair_of(row) for row in rows] if step.prev else [])
 
@@ -183,10 +193,9 @@ class _Writer:
         [count] = self.db.execute(f"SELECT count(*) FROM etcd_rows WHERE {where}", values).fetchone()  # noqa: S608
         if step.count_only:
             return Found(self.revision, count=count)
-        rows = self.db.execute(select, values).fetchall()
-        more = 0 < step.limit < len(rows)
-        shown = rows[: step.limit] if more else rows
-        return Found(self.revision, [pair_of(row, bare=step.keys_only) for row in shown], count, more)
+        pairs = [pair_of(row, bare=step.keys_only) for row in self.db.execute(select, values)]
+        more = 0 < step.limit < len(pairs)
+        return Found(self.revision, pairs[: step.limit] if more else pairs, count, more)
 
 
 # Functions that evaluate and apply etcd transactions
@@ -198,17 +207,16 @@ def _holds(db: sqlite3.Connection, compare: Compare) -> bool:
     A missing key has no value, and 0 for its version, revisions and lease.
     """
     where, values = within(compare.key, compare.range_end)
-    rows = db.execute(
-        f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT}",  # noqa: S608
-        values,
-    ).fetchall()
-    if not rows:
-        if compare.target == "value":
-            return False
-        rows = [(compare.key, 0, 0, 0, b"", 0)]
     place, sign = _PLACES[compare.target], _SIGNS[compare.sign]
     expected = compare.value if compare.target == "value" else compare.number
-    return all(sign(row[place], expected) for row in rows)
+    select = f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT}"  # noqa: S608
+    with closing(db.execute(select, values)) as rows:
+        first = rows.fetchone()
+        if first is None and compare.target == "value":
+            return False
+        return all(
+            sign(row[place], expected) for row in chain([first or (compare.key, 0, 0, 0, b"", 0)], rows)
+        )
 
 
 def _choose_branches(db: sqlite3.Connection, txn: Txn, place: int = 0) -> dict[int, bool]:
@@ -260,12 +268,39 @@ def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected |
     return None
 
 
+def _response_bytes(writer: _Writer, steps: Sequence[Step]) -> int:
+    """An upper bound of the keys and values that these steps return, computed without loading them."""
+    size_bytes = 0
+    puts = [step for step in steps if isinstance(step, Put)]
+    for step in steps:
+        if isinstance(step, Find) and not step.count_only:
+            find = step
+        elif isinstance(step, Put | Remove) and step.prev:
+            find = Find(step.key, step.range_end if isinstance(step, Remove) else b"")
+        else:
+            continue
+        _, select, values = selection(find, revision=writer.before)
+        sizes = f"total({PAIR_BYTES} + length(key) + {0 if find.keys_only else 'length(value)'})"
+        size_bytes += int(writer.db.execute(f"SELECT {sizes} FROM ({select})", values).fetchone()[0])  # noqa: S608
+        size_bytes += sum(
+            len(put.key) + len(put.value) for put in puts if holds(find.key, find.range_end, put.key)
+        )
+        if size_bytes > MAX_RESPONSE_BYTES:
+            break
+    return size_bytes
+
+
 def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
     writer, taken = _Writer(db, context), _choose_branches(db, command)
-    if rejected := _check_steps(
-        writer, command, [step for place in taken for step in _chosen_steps(command, taken, place)]
-    ):
+    steps = [step for place in taken for step in _chosen_steps(command, taken, place)]
+    if rejected := _check_steps(writer, command, steps):
         return rejected
+    if context.level >= RESPONSE_LIMIT_SINCE:
+        # An entry holds the commands of many clients, so small results never fail because of large ones.
+        size_bytes = _response_bytes(writer, steps)
+        if size_bytes > max(SMALL_RESULT_BYTES, MAX_RESPONSE_BYTES - context.result_bytes):
+            return Rejected("too_large", LARGE_RESPONSE)
+        context.result_bytes += size_bytes
     outcomes: dict[int, Taken] = {}
 
     def take(place: int) -> None:

@@ -8,20 +8,25 @@ size of a page is found by scanning its rows in order.
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
+from itertools import chain
 from math import ceil
 
-from raftos.errors import InvalidInput
+from raftos.errors import InvalidInput, TooLarge
 from raftos.state.command import Command
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.etcd.apply import out_of_reach, pair_of, past, selection
 from raftos.state.domains.etcd.types import (
     COMPACTED,
+    LARGE_RESPONSE,
     MAX_DELETED,
     MAX_ENDING,
     MAX_FOUND,
     MAX_PAGE_BYTES,
+    MAX_RESPONSE_BYTES,
     MAX_TRIMS,
     NEWEST,
+    PAIR_BYTES,
     Change,
     Changes,
     Ending,
@@ -31,6 +36,7 @@ from raftos.state.domains.etcd.types import (
     Leases,
     ListLeases,
     Page,
+    Pair,
     Range,
     ShowLease,
     Trim,
@@ -82,49 +88,65 @@ def find(db: sqlite3.Connection, query: Range) -> Found:
         FROM now LEFT JOIN (SELECT * FROM ({select}) LIMIT ?) found ON 1
         """,  # noqa: S608
         (*values, *values, 0 if query.count_only else MAX_FOUND + 1),
-    ).fetchall()
-    revision, compacted, count = rows[0][:3]
-    if rejected := out_of_reach(query.revision, revision, compacted):
-        raise InvalidInput(rejected.message)
-    found = [row[3:] for row in rows if row[3] is not None]
-    if len(found) > MAX_FOUND:
-        raise InvalidInput(
-            reworded(
-                "range_limit",
-                "{count} keys match, and a response holds at most {limit}; set a limit",
-                count=count,
-                limit=MAX_FOUND,
-            )
-        )
-    more = 0 < query.limit < len(found)
-    shown = found[: query.limit] if more else found
-    return Found(revision, [pair_of(row, bare=query.keys_only) for row in shown], count, more)
+    )
+    pairs: list[Pair] = []
+    size_bytes = 0
+    with closing(rows):
+        first = rows.fetchone()
+        revision, compacted, count = first[:3]
+        if rejected := out_of_reach(query.revision, revision, compacted):
+            raise InvalidInput(rejected.message)
+        for row in chain([first], rows) if first[3] is not None else ():
+            if 0 < query.limit <= len(pairs) or (query.page_bytes and 0 < query.page_bytes <= size_bytes):
+                return Found(revision, pairs, count, more=True)
+            pairs.append(pair := pair_of(row[3:], bare=query.keys_only))
+            size_bytes += PAIR_BYTES + len(pair.key) + len(pair.value)
+            if size_bytes > MAX_RESPONSE_BYTES:
+                raise TooLarge(LARGE_RESPONSE)
+            if len(pairs) > MAX_FOUND:
+                raise InvalidInput(
+                    reworded(
+                        "range_limit",
+                        "{count} keys match, and a response holds at most {limit}; set a limit",
+                        count=count,
+                        limit=MAX_FOUND,
+                    )
+                )
+    return Found(revision, pairs, count)
 
 
 def changes(db: sqlite3.Connection, query: Changes) -> Page:
-    rows = db.execute(_CHANGES, (query.since, query.limit)).fetchall()
-    revision, compacted, last = rows[0][:3]
-    if query.since < compacted:
-        return Page([], revision, compacted)
-    found = [
-        Change(pair_of(row[3:9]), pair_of(row[9:]) if row[9] is not None else None)
-        for row in rows
-        if row[3] is not None
-    ]
+    found: list[Change] = []
+    size_bytes = 0
+    with closing(db.execute(_CHANGES, (query.since, query.limit))) as rows:
+        first = rows.fetchone()
+        revision, compacted, last = first[:3]
+        if query.since < compacted:
+            return Page([], revision, compacted)
+        for row in chain([first], rows) if first[3] is not None else ():
+            new, old = pair_of(row[3:9]), pair_of(row[9:]) if row[9] is not None else None
+            # The statement's own limit leaves out keys, and the values that puts replaced.
+            if size_bytes > 2 * MAX_PAGE_BYTES and new.mod > found[-1].pair.mod:
+                return Page(found, found[-1].pair.mod)
+            found.append(Change(new, old))
+            size_bytes += len(new.key) + len(new.value) + (len(old.value) if old else 0)
     # A page of key changes that was cut short covers revisions up to its last change; a complete page covers
     # them up to the current revision.
     return Page(found, last or revision)
 
 
 def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
-    rows = db.execute(_LEASE, (query.id, query.now_ms)).fetchall()
-    revision, now_ms, ttl_ms, expires_ms, _ = rows[0]
-    if not ttl_ms:
-        return Lease(query.id, -1, revision)
-    left_s = max(0, expires_ms - now_ms) // 1000
-    return Lease(
-        query.id, left_s, revision, ttl_ms // 1000, [key for _, _, _, _, key in rows if key is not None]
-    )
+    keys, size_bytes = [], 0
+    with closing(db.execute(_LEASE, (query.id, query.now_ms))) as rows:
+        first = rows.fetchone()
+        revision, now_ms, ttl_ms, expires_ms, first_key = first
+        if not ttl_ms:
+            return Lease(query.id, -1, revision)
+        for *_, key in chain([first], rows) if first_key is not None else ():
+            keys.append(key)
+            if (size_bytes := size_bytes + len(key)) > MAX_RESPONSE_BYTES:
+                raise TooLarge(f"etcdserver: the lease's keys exceed {MAX_RESPONSE_BYTES >> 20} MiB")
+    return Lease(query.id, max(0, expires_ms - now_ms) // 1000, revision, ttl_ms // 1000, keys)
 
 
 def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:

@@ -38,6 +38,11 @@ MAX_ENDING = 100
 MAX_TRIMS = 10
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2**20
+MAX_RESPONSE_BYTES = 64 * 2**20
+"""The limit on the keys and values in one response, and in the results of one log entry's transactions."""
+PAIR_BYTES = 64
+"""The overhead of one key in a response."""
+LARGE_RESPONSE = f"etcdserver: the response would exceed {MAX_RESPONSE_BYTES >> 20} MiB; request fewer keys"
 """A page of key changes ends after the revision at which its values add up to this many bytes."""
 
 EMPTY_KEY = "etcdserver: key is not provided"
@@ -324,6 +329,9 @@ class Range(Query, frozen=True, tag="etcd.range"):
     max_mod: Annotated[int, described("Only keys changed at this revision or earlier.")] = 0
     min_created: Annotated[int, described("Only keys created at this revision or later.")] = 0
     max_created: Annotated[int, described("Only keys created at this revision or earlier.")] = 0
+    page_bytes: Annotated[
+        int | msgspec.UnsetType, described("Stop after about this many bytes, and set `more`.")
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         if not self.key:

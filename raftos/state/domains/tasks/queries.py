@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import sqlite3
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -254,10 +255,11 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
     if query.state is not None:
         states = _RANGES.get(query.state, (_NUMBERS[query.state],) * 2)
     statement = _LIST.format(owned_by(principal))
-    rows = db.execute(statement, (first, last, *states, query.node, query.limit + 1)).fetchall()
+    rows = db.execute(statement, (first, last, *states, query.node, query.limit + 1))
     commands: dict[int, str] = {}
     items = []
-    for task, state, node, attempt, exit_code, reason, since_ms, kept in rows[: query.limit]:
+    # Each row holds its whole submission, so they are read one at a time.
+    for task, state, node, attempt, exit_code, reason, since_ms, kept in islice(rows, query.limit):
         command = commands.get(task >> NUMBER_BITS)
         if command is None:
             command = commands[task >> NUMBER_BITS] = shlex.join(decode_kept(kept).spec.argv)[
@@ -265,7 +267,7 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
             ]
         where = node if state else None
         items.append(Task(name_of(task), STATES[state], where, attempt, exit_code, reason, since_ms, command))
-    return Page(items, items[-1].id if len(rows) > query.limit else None)
+    return Page(items, items[-1].id if rows.fetchone() else None)
 
 
 # Maintenance commands that the leader proposes
