@@ -1,7 +1,8 @@
 """Turns text into search terms, identically on every Python version.
 
-Case, accents and normal forms are folded, and symbols and emoji separate words. Scripts without spaces are
-split into overlapping pairs of characters, so `车站开会` has the terms `车站 站开 开会 会`.
+Case, accents and normal forms are folded, and symbols and emoji separate words. Each Chinese character is a
+term, so a word is a phrase. Other scripts without spaces have few letters, and are split into overlapping
+pairs: `ガイド` has the terms `ガイ イド ド`.
 
 Removing a text from the index needs exactly the terms that added it, perhaps on another member or years
 later. So these rules are part of the storage format, and characters are classified by a frozen table. Only
@@ -28,11 +29,9 @@ _IGNORED = re.compile(
 _JOINERS = "\u00ad\u200d"
 _EMOJI = re.compile("[\u2000-\u2070\u20a0-\u20ff\u2139\u2190-\u2bff\u2e00-\u2e7f\U0001f000-\U0001fbff]")
 """Blocks of symbols, with their unassigned places, and the two emoji parts that count as letter or mark."""
-_IDEOGRAPHS = range(0x20000, 0x40000)
-_UNSPACED = re.compile(
-    "[\u0e01-\u0e4e\u0e81-\u0ecd\u1000-\u109f\u1780-\u17d3"  # Thai, Lao, Myanmar, Khmer
-    "\u3005-\u3007\u3041-\u312f\u31f0-\u31ff\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]+"
-)
+_IDEOGRAPH = re.compile("[\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]")
+_UNSPACED = re.compile("[\u0e01-\u0e4e\u0e81-\u0ecd\u1000-\u109f\u1780-\u17d3\u3041-\u312f\u31f0-\u31ff]+")
+"""Thai, Lao, Myanmar, Khmer, kana and bopomofo."""
 _UNDECOMPOSED = str.maketrans(
     {
         "ł": "l",
@@ -69,12 +68,14 @@ def _sanitize(character: str) -> str:
         return ""
     if kind == SEPARATOR or _EMOJI.match(character):
         return " "
-    return f"u{ord(character):x}" if kind == UNASSIGNED and ord(character) not in _IDEOGRAPHS else character
+    return f"u{ord(character):x}" if kind == UNASSIGNED and not _IDEOGRAPH.match(character) else character
 
 
 def _fold(character: str) -> str:
     if character in "йЙ":  # A letter of its own, although it decomposes.
         return "й"
+    if _IDEOGRAPH.match(character):
+        return f" {character} "
     if kind_of(ord(character)) == SEPARATOR:  # Normalization can produce one, such as the slash of `½`.
         return " "
     plain = _IGNORED.sub("", normalize("NFD", character)).casefold()

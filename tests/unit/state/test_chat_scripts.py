@@ -57,7 +57,7 @@ def test_word_is_found_before_and_after_indexing(latest, monkeypatch, text, hits
 
 def test_characters_newer_than_the_table_are_searchable():
     assert index_text("\U00031350\U00031351 \U0001e4d0\U0001e4d1").split() == [
-        "\U00031350\U00031351",
+        "\U00031350",
         "\U00031351",
         "u1e4d0u1e4d1",
     ]
@@ -107,4 +107,4 @@ def test_terms_are_the_same_on_every_python():
     source = random.Random(1)  # Only `random()` itself is stable across versions.
     mixed = sorted(characters, key=lambda _: source.random())
     text = index_text(" ".join(characters) + "".join(characters) + "".join(mixed))
-    assert hashlib.sha256(text.encode()).hexdigest()[:16] == "ae71b340f6c295a3"
+    assert hashlib.sha256(text.encode()).hexdigest()[:16] == "a3a119961e070efa"
