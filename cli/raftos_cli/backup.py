@@ -17,6 +17,7 @@ from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, one_line, print_table
+from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
 from raftos_cli.dev.commands import MAX_MEMBERS
 from raftos_cli.snapshot import RESUME, paused_option
@@ -69,6 +70,7 @@ passphrase_option = click.option(
 @click.option("--stale", is_flag=True, help="Back up one member's local state; works without a quorum.")
 @passphrase_option
 @pass_invocation
+@unwind_on_termination()
 def create(run: Invocation, target: str, stale: bool, passphrase: str | None) -> None:
     """Back up the cluster to TARGET, at one point in time.
 
@@ -188,6 +190,7 @@ def prune(
 @click.option("--force", is_flag=True, help="Replace existing local files.")
 @passphrase_option
 @pass_invocation
+@unwind_on_termination()
 def get(
     run: Invocation,
     target: str,
@@ -255,6 +258,7 @@ def _ask_for_backup(repository: Repository) -> str | None:
 @paused_option
 @passphrase_option
 @pass_invocation
+@unwind_on_termination()
 def restore(
     run: Invocation,
     target: str,

@@ -112,12 +112,20 @@ def _log_in_with_password(endpoint: str, user: str, *, yes: bool) -> Target:
 
 def _authority(endpoint: str, *, yes: bool) -> str:
     """Return the endpoint's CA certificate, if a saved context has it or the user confirms its pin."""
+    import ssl
+
     from raftos.client import contexts
     from raftos.client.http.trust import fetch_authorities
+    from raftos.security.tls import failure_reason
 
     parts = urlsplit(endpoint)
     try:
         found = asyncio.run(fetch_authorities(parts.hostname or "", parts.port or 0))
+    except ssl.SSLError as error:
+        raise Unreachable(
+            f"{endpoint} cannot be reached: {failure_reason(error)}. If the cluster runs without TLS, "
+            f"`raftos login http://{parts.netloc}` sends the password unencrypted"
+        ) from error
     except OSError as error:
         raise Unreachable(f"{endpoint} cannot be reached: {error.strerror or error}") from error
     if not found:

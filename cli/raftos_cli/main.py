@@ -135,6 +135,8 @@ class Root(Group):
             return _handle_broken_pipe()
         except OSError as error:
             return _report_os_error(error, as_json=as_json)
+        except UnicodeEncodeError as error:
+            return _report_encoding_error(error, arguments, as_json=as_json)
         except Exception as error:  # noqa: BLE001 - any other error is a bug, reported with its traceback
             return _report_bug(error, as_json=as_json)
         return code if isinstance(code, int) else 0
@@ -194,6 +196,20 @@ def _report_os_error(error: OSError, *, as_json: bool) -> int:
     remedy = "; free some space, or choose another path" if error.errno in FULL else ""
     report_error(ErrorBody("failed", f"{error.strerror or error}{where}{remedy}"), as_json=as_json)
     return 1
+
+
+def _report_encoding_error(error: UnicodeEncodeError, arguments: Sequence[str], *, as_json: bool) -> int:
+    """Name the input whose bytes are not UTF-8. Arguments and variables may be secret, so none is quoted."""
+    character = error.object[error.start : error.start + 1]
+    if not "\ud800" <= character <= "\udfff":
+        return _report_bug(error, as_json=as_json)
+    inputs = {f"argument {number}": each for number, each in enumerate(arguments, 1)}
+    inputs |= {
+        f"the variable {name}": each for name, each in os.environ.items() if name.startswith("RAFTOS_")
+    }
+    name = next((name for name, each in inputs.items() if character in each), "a file name or variable")
+    report_error(ErrorBody("invalid", f"{name} is not valid UTF-8; convert it"), as_json=as_json)
+    return InvalidInput.exit_code
 
 
 def _report_bug(error: Exception, *, as_json: bool) -> int:

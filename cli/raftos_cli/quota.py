@@ -8,7 +8,7 @@ from __future__ import annotations
 import click
 
 from raftos.errors import InvalidInput
-from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.base import Group, Invocation, Text, parsers, pass_invocation
 from raftos_cli.common.names import quotas
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import readable_size
@@ -28,12 +28,13 @@ quota = Group(
 
 def amount_from(name: str, text: str) -> int:
     """Parse an amount for the quota `name`. Raises InvalidInput."""
-    from raftos.client.options.values import size_from
-
-    amount = size_from(text)
+    try:
+        amount: int | None = parsers().parse_size(text)
+    except ValueError:
+        amount = None
     if amount is None or amount > MAX_AMOUNT:
         raise InvalidInput(f"{text!r} is not a valid amount; use a number, or a size like 512MiB or 100GB")
-    if not (_is_size(name) or text.isdigit()):
+    if not (_is_size(name) or text.strip().isdigit()):
         raise InvalidInput(f"{name} is a count: use a whole number without a unit")
     return amount
 

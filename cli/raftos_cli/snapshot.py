@@ -14,6 +14,7 @@ from raftos.errors import RaftosError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell
+from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import progress_bar, readable_size
 from raftos_cli.dev.commands import MAX_MEMBERS
 
@@ -50,6 +51,7 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
 @click.option("--stale", is_flag=True, help="Save one member's local state; works without a leader.")
 @click.option("--no-verify", is_flag=True, help="Skip the check of checksums and integrity.")
 @pass_invocation
+@unwind_on_termination()
 def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
     """Save the replicated state in FILE, without file contents.
 

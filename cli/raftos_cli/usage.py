@@ -5,14 +5,13 @@ from __future__ import annotations
 import csv
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
-from datetime import UTC, date, datetime
+from datetime import date
 from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
 
-from raftos_cli.common.base import Command, Invocation, Moment, pass_invocation
+from raftos_cli.common.base import Command, Invocation, Parsed, parsers, pass_invocation
 from raftos_cli.common.output import FORMATS, Column, print_table
 
 if TYPE_CHECKING:
@@ -21,15 +20,13 @@ if TYPE_CHECKING:
 TITLES = ("ATTEMPTS", "CORE-H", "CORE-H USED", "GIB-H", "GIB-H USED", "GPU-H", "COST")
 
 
-class Day(click.ParamType[date]):
+class Day(Parsed):
     """A UTC day: a date, or the day of any other moment."""
 
     name = "date"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> date:
-        with suppress(ValueError):
-            return date.fromisoformat(str(value))
-        return datetime.fromtimestamp(Moment().convert(value, param, ctx) / 1000, UTC).date()
+    def __init__(self) -> None:
+        super().__init__(lambda text: parsers().parse_day(text))
 
 
 class CsvCommand(Command):

@@ -6,7 +6,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 _PACKAGE = Path(__file__).parents[1]
-_LIBRARIES = ("bundled/table.py", "bundled/cells.py", "bundled/report.py", "launcher/api.py")
+_LIBRARIES = (
+    "bundled/table.py",
+    "bundled/rows.py",
+    "bundled/cells.py",
+    "bundled/report.py",
+    "launcher/api.py",
+)
 
 
 class BundledJob(NamedTuple):

@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 import argparse
-import codecs
-import csv
-import io
 import math
-import re
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from array import array
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from datetime import datetime
-from itertools import islice
+from itertools import islice, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
 from raftos.bundled import cells
 from raftos.bundled.report import BadInput, note
+from raftos.bundled.rows import MAX_FILE_BYTES, SAMPLE_ROWS, batches, read_rows
 
-MAX_FILE_BYTES = 256 << 20
-SAMPLE_ROWS = 200
+MAX_CELLS = MAX_FILE_BYTES
+"""Only rows that are shorter than the header can exceed this."""
 MAX_CATEGORIES = 100
 MIN_TRAINING_ROWS = 50
-
-Row = tuple[int, list[str]]
-"""A line number and its cells."""
+_SLICE_BYTES = 1 << 16
 
 
 class Dataset(NamedTuple):
@@ -33,9 +28,36 @@ class Dataset(NamedTuple):
 
     target: str
     features: list[str]
-    x: list[tuple[float, ...]]
-    y: list[float]
+    columns: list[array[float]]
+    """The values of each feature."""
+    y: array[float]
     categories: dict[str, list[str]]
+
+
+class _Column:
+    """Cells as UTF-8, each followed by NUL. A string per cell would take ten times the file's size."""
+
+    def __init__(self) -> None:
+        self.content = bytearray()
+
+    def extend(self, texts: Iterable[str]) -> None:
+        self.content += "\0".join([*texts, ""]).encode()
+
+    def __iter__(self) -> Iterator[str]:
+        start = 0
+        while start < len(self.content):
+            end = self.content.index(0, min(start + _SLICE_BYTES, len(self.content) - 1))
+            yield from self.content[start:end].decode().split("\0")
+            start = end + 1
+
+    def labels(self) -> list[str]:
+        """The distinct non-empty values in order; only MAX_CATEGORIES + 1 of them if there are more."""
+        found: set[str] = set()
+        for text in filter(None, self):
+            found.add(text)
+            if len(found) > MAX_CATEGORIES:
+                break
+        return sorted(found)
 
 
 def table_parser(description: str | None) -> argparse.ArgumentParser:
@@ -50,17 +72,25 @@ class Table:
 
     def __init__(self, file: Path, decimal: str | None = None) -> None:
         self._file, self._decimal = file, decimal
+        self.lines = array("I")
+        self._columns: dict[str, _Column] = {}
         with self._located():
-            text = _read_text(file)
-            self._delimiter = max(",\t;|", key=lambda each: _consistency(text, each))
-            header, rows = _split_header(list(_rows(text, self._delimiter)))
-            self.lines = [line for line, _ in rows]
-            self._columns: dict[str, dict[int, str]] = {}
-            for at, name in enumerate(header):
-                column = {line: row[at] if at < len(row) else "" for line, row in rows}
+            self._delimiter, header, rows = read_rows(file)
+            columns = [_Column() for _ in header]
+            for batch in batches(rows, len(header)):
+                for line, row in batch:
+                    if any(row[len(header) :]):
+                        raise BadInput(f"line {line}: {len(row)} cells, but the header has {len(header)}")
+                    self.lines.append(line)
+                if len(self.lines) * len(header) > MAX_CELLS:
+                    raise BadInput(f"the table has more than {MAX_CELLS:,} cells, counting empty ones")
+                transposed = zip_longest(header, *(row for _, row in batch), fillvalue="")
+                for column, texts in zip(columns, transposed, strict=False):
+                    column.extend(texts[1:])
+            for at, (name, column) in enumerate(zip(header, columns, strict=True)):
                 if name in self._columns:
                     raise BadInput(f"two columns are named {name!r}")
-                if name or any(column.values()):
+                if name or any(column):
                     self._columns[name or f"column {at + 1}"] = column
         self.names = list(self._columns)
 
@@ -81,24 +111,26 @@ class Table:
     def mostly(self, test: Callable[[str], bool]) -> list[str]:
         """The columns in which most values pass a test, such as `cells.is_number`."""
 
-        def passes(column: dict[int, str]) -> bool:
-            sample = list(
-                islice((each for each in column.values() if each.lower() not in cells.MISSING), SAMPLE_ROWS)
-            )
+        def passes(column: _Column) -> bool:
+            sample = list(islice((each for each in column if each.lower() not in cells.MISSING), SAMPLE_ROWS))
             return 2 * sum(map(test, sample)) > len(sample)
 
         return [name for name, column in self._columns.items() if passes(column)]
 
     def numbers(self, name: str, *, required: bool = False) -> list[float]:
         """Missing values are NaN, or an error if they are `required`."""
-        column = self._columns[name]
-        is_plain = self._delimiter == "," and not any("," in each for each in column.values())
+        return self.packed_numbers(name, required=required).tolist()
+
+    def packed_numbers(self, name: str, *, required: bool = False) -> array[float]:
+        """Like `numbers`, in a quarter of the memory."""
+        column, values = self._columns[name], array("d")
+        is_plain = self._delimiter == "," and b"," not in column.content
         marks = self._decimal or ("." if is_plain else ".,")
         with self._located(name):
-            values = cells.parse_column(column, cells.parse_number, marks, "number", "--decimal")
+            cells.parse_column(self.lines, column, values, cells.parse_number, marks, "number", "--decimal")
         return self._complete(name, values) if required else values
 
-    def _complete(self, name: str, values: list[float]) -> list[float]:
+    def _complete(self, name: str, values: array[float]) -> array[float]:
         with self._located(name):
             for line, value in zip(self.lines, values, strict=True):
                 if math.isnan(value):
@@ -107,92 +139,36 @@ class Table:
 
     def dates(self, name: str, order: str | None = None) -> list[datetime]:
         orders = [order] if order else cells.DATE_ORDERS
+        column, values = self._columns[name], list[datetime]()
         with self._located(name):
-            return cells.parse_column(self._columns[name], cells.parse_date, orders, "date", "--dates")
+            cells.parse_column(self.lines, column, values, cells.parse_date, orders, "date", "--dates")
+            if order != cells.MONTH_AND_YEAR and cells.may_lack_years(column):
+                raise BadInput(
+                    f"line {self.lines[0]}: the date {next(iter(column))!r} is ambiguous; add the year to "
+                    f"each day, or --dates {cells.MONTH_AND_YEAR} if these are months and years"
+                )
+        return values
 
     def dataset(self, target: str | None, *, classify: bool = False) -> Dataset:
         """Features and target (by default the last column). Text or two values make the target a class."""
         target, numeric = self.find(target or self.names[-1]), self.mostly(cells.is_number)
         columns, categories = {}, {}
         for name, column in self._columns.items():
-            labels = sorted(set(column.values()) - {""})
+            labels = column.labels()
             if name in numeric:
-                columns[name] = self.numbers(name, required=name == target)
+                columns[name] = self.packed_numbers(name, required=name == target)
                 if name != target or not (classify or len(labels) == 2):
                     continue
             if 2 <= len(labels) <= MAX_CATEGORIES:
                 codes = {label: float(code) for code, label in enumerate(labels)}
-                columns[name], categories[name] = (
-                    [codes.get(each, math.nan) for each in column.values()],
-                    labels,
-                )
+                columns[name] = array("d", (codes.get(each, math.nan) for each in column))
+                categories[name] = labels
             elif name == target:
                 raise BadInput(f"the target {name!r} needs numbers, or 2 to {MAX_CATEGORIES} classes")
             else:
-                note(f"ignoring the column {name!r}: text with {len(labels)} different values")
+                count = len(labels) if len(labels) < 2 else f"more than {MAX_CATEGORIES}"
+                note(f"ignoring the column {name!r}: text with {count} different values")
         y = self._complete(target, columns.pop(target))
         if not columns or len(y) < MIN_TRAINING_ROWS:
             raise BadInput(f"{self._file} needs {MIN_TRAINING_ROWS} rows, and a column besides the target")
-        return Dataset(target, list(columns), list(zip(*columns.values(), strict=True)), y, categories)
-
-
-def _read_text(file: Path) -> str:
-    if file.stat().st_size > MAX_FILE_BYTES:
-        raise BadInput(f"the file is larger than {MAX_FILE_BYTES >> 20} MiB")
-    content = file.read_bytes()
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    for encoding in ["utf-16"] if is_wide else ["utf-8-sig", "cp1252"]:
-        with suppress(UnicodeDecodeError):
-            if "\0" not in (text := content.decode(encoding)):
-                return re.sub(r'\A"?sep=."?', "", text).rstrip("\x1a")
-    raise BadInput("this is not a text file; save it as CSV in UTF-8")
-
-
-def _rows(text: str, delimiter: str) -> Iterator[Row]:
-    reader = csv.reader(
-        io.StringIO(text, newline=None), delimiter=delimiter, skipinitialspace=True, strict=True
-    )
-    try:
-        for row in reader:
-            if any(stripped := [cell.strip() for cell in row]):
-                yield reader.line_num, stripped
-    except csv.Error as error:
-        raise BadInput(f"line {reader.line_num}: {error}; check the quotes") from error
-
-
-def _consistency(text: str, delimiter: str) -> tuple[bool, bool, int]:
-    """Ranks a delimiter: whether it gives several columns, a header, and how many rows of equal width."""
-    rows: list[Row] = []
-    with suppress(BadInput):
-        rows.extend(islice(_rows(text[: 1 << 20], delimiter), SAMPLE_ROWS))
-    width, count = (Counter(len(row) for _, row in rows).most_common(1) or [(0, 0)])[0]
-    is_decimal_comma = delimiter == "," and all(cells.is_number(",".join(row)) for _, row in rows[1:])
-    has_header = _find_header(rows) is not None
-    return width > 1 and (has_header or not is_decimal_comma), has_header, count
-
-
-def _find_header(rows: Sequence[Row]) -> int | None:
-    """The first row of names that is as wide as the data."""
-    filled = sorted(sum(map(bool, row)) for _, row in rows[:SAMPLE_ROWS])
-    for at, (_, row) in enumerate(rows[:SAMPLE_ROWS]):
-        width = sum(map(bool, row[1:])) + 1  # pandas leaves its first column unnamed.
-        if width >= filled[len(filled) // 2] and not any(cells.is_number(c) or cells.is_date(c) for c in row):
-            return at
-    return None
-
-
-def _split_header(rows: list[Row]) -> tuple[list[str], list[Row]]:
-    at = _find_header(rows)
-    if at is None or at + 1 == len(rows):
-        raise BadInput(
-            "expected a row of column names that are not numbers or dates, and rows of data below it"
-        )
-    (first_line, header), data = rows[at], rows[at + 1 :]
-    if at:
-        note(f"ignoring the lines above the header in line {first_line}")
-    if len(data) > 1 and re.fullmatch(r"(?i)(grand )?(totals?|sum):?", data[-1][1][0]):
-        note(f"ignoring the totals in line {data.pop()[0]}")
-    for line, row in data:
-        if any(row[len(header) :]):
-            raise BadInput(f"line {line}: {len(row)} cells, but the header has {len(header)}")
-    return header, data
+        return Dataset(target, list(columns), list(columns.values()), y, categories)

@@ -18,7 +18,8 @@ from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
 from raftos.client.options.spec import TaskOptions, build_spec, given_options
-from raftos.common.cron import Schedule
+from raftos.common.cron import Schedule, normalize_expression, normalize_zone, step_warnings
+from raftos.common.textinput import warn
 from raftos.errors import InvalidInput
 from raftos.rpc.definitions import Difference
 from raftos.state.domains import triggers
@@ -69,7 +70,7 @@ def _definition(
         name=name,
         spec=msgspec.structs.asdict(build_spec("trigger", Spec(tuple(argv)), given)),
         if_revision=if_revision,
-        cron=" ".join(given.get("cron", "").split()),
+        cron=given.get("cron", "").strip(),
         alarm=given.get("alarm", "").upper(),
     )
 
@@ -77,7 +78,9 @@ def _definition(
         return {key: given[key] for key in kind.__struct_fields__ if key in given}
 
     if given["cron"]:
-        Schedule(given["cron"], given.get("zone", "UTC"))
+        given["cron"], given["zone"] = _checked_schedule(options["cron"], given.get("zone", "UTC"))
+    if isinstance(given.get("prefix"), str) and isinstance(given.get("event"), str):
+        given["prefix"] = _event_prefix(given["event"], given["prefix"])
     given["source"] = fields(TriggerSource)
     try:
         return msgspec.convert(fields(PutTrigger), PutTrigger)
@@ -85,10 +88,30 @@ def _definition(
         raise InvalidInput(f"invalid trigger option: {error}") from error
 
 
+def _checked_schedule(cron: str, zone: str) -> tuple[str, str]:
+    """The expression and zone as members accept them. Raises InvalidInput."""
+    normalized = normalize_expression(cron), normalize_zone(zone)
+    Schedule(*normalized)
+    for warning in step_warnings(cron):
+        warn(warning)
+    return normalized
+
+
+def _event_prefix(topics: str, prefix: str) -> str:
+    """The prefix, with the leading slash that every file's path has if only file events are selected."""
+    domains = {topic.partition(".")[0] for topic in topics.split(",")}
+    if not prefix or prefix.startswith("/") or "files" not in domains:
+        return prefix
+    if len(domains) > 1:
+        warn(f"the prefix {prefix!r} matches no file, since paths start with /; give files their own trigger")
+        return prefix
+    return f"/{prefix}"
+
+
 def preview(cron: str, *, zone: str = "UTC", after: datetime | None = None, count: int = 5) -> list[datetime]:
     """The next times of a schedule. An `after` without an offset is in `zone`. Raises InvalidInput."""
     check_number("count", count, 1, MAX_PREVIEW)
-    schedule = Schedule(cron, zone)
+    schedule = Schedule(*_checked_schedule(cron, zone))
     start = after.replace(tzinfo=after.tzinfo or schedule.zone) if after else datetime.now(schedule.zone)
     try:
         times_ms = islice(schedule.after(int(start.timestamp() * 1000)), count)

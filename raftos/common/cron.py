@@ -1,17 +1,19 @@
 """Parses cron expressions and computes their occurrences.
 
 Time zone data differs between hosts, so the replicated state machine, which must be deterministic, never
-evaluates a schedule.
+evaluates a schedule. `Schedule` accepts only what members of every version do; the client rewrites other
+spellings with `normalize_expression` and `normalize_zone`.
 """
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Iterator
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 from itertools import islice, takewhile
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, available_timezones
 
 from cronsim import CronSim, CronSimError
 
@@ -26,6 +28,42 @@ _ALIASES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+_WEEKDAYS = {name: number for number, name in enumerate(("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"))}
+_WEEKDAYS |= {str(number): number for number in range(8)}
+_FIELD_SIZES = {"weekday": 7, "month": 12, "day": 31, "hour": 24, "minute": 60, "second": 60}
+"""The number of values in each field, from the last field to the first."""
+
+
+def normalize_expression(expression: str) -> str:
+    """Use single spaces, and rewrite weekday ranges that wrap around Sunday, like `SAT-SUN` or `FRI-MON`."""
+
+    def unwrap(term: str) -> str:
+        days, slash, step = term.partition("/")
+        first, _, last = days.partition("-")
+        start, end = _WEEKDAYS.get(first.upper(), 0), _WEEKDAYS.get(last.upper(), 7)
+        if start <= end or (end and slash):
+            return term
+        return f"{first}-7,0-{last}" if end else f"{first}-7{slash}{step}"
+
+    fields = expression.split()
+    return " ".join([*fields[:-1], *(",".join(map(unwrap, each.split(","))) for each in fields[-1:])])
+
+
+def normalize_zone(name: str) -> str:
+    """Return a time zone's name in the capitalization of the IANA database; an unknown one is unchanged."""
+    if name.upper() == "UTC":
+        return name
+    return {each.lower(): each for each in available_timezones()}.get(name.strip().lower(), name)
+
+
+def step_warnings(expression: str) -> Iterator[str]:
+    """Yield a warning for each field with a step beyond its range, such as `*/90` for minutes."""
+    for field, (name, size) in zip(reversed(expression.split()), _FIELD_SIZES.items(), strict=False):
+        if any(float(step) > size for step in re.findall("/([0-9]+)", field)):
+            yield (
+                f"in the cron expression {expression!r}, {field} matches only its first {name}: a step does "
+                f"not carry over into the next field, so it can be at most {size}"
+            )
 
 
 def zone_of(name: str) -> tzinfo:
@@ -35,7 +73,7 @@ def zone_of(name: str) -> tzinfo:
     """
     try:
         return UTC if name.upper() == "UTC" else ZoneInfo("" if name == "localtime" else name)
-    except (KeyError, ValueError, OSError, TypeError):
+    except (KeyError, ValueError, OSError, TypeError, RecursionError):
         raise InvalidInput(f"unknown time zone {name!r}; use an IANA name like Europe/Berlin") from None
 
 

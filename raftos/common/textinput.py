@@ -14,6 +14,8 @@ import re
 import select
 import sys
 from collections.abc import Iterator
+from functools import partial
+from itertools import chain
 from typing import IO
 
 from raftos.errors import InvalidInput, TooLarge
@@ -24,6 +26,9 @@ Source = str | os.PathLike[str] | IO[bytes]
 MAX_SECRET_BYTES = 64 << 10
 """The limit for a file that holds a token, password or key."""
 
+WARNINGS = "raftos.input"
+"""The logger of warnings about input that is accepted but is probably a mistake."""
+
 _BLOCK_BYTES = 1 << 20
 _LINE_END = re.compile(rb"[\r\n]")
 # Byte order marks by encoding. UTF-32 is tested first, as its little-endian mark starts with UTF-16's.
@@ -31,6 +36,13 @@ _WIDE_ENCODINGS = {
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
+
+
+def warn(message: str) -> None:
+    """Log a warning to WARNINGS, which goes to stderr by default. Unlike `warnings.warn`, it never raises."""
+    import logging
+
+    logging.getLogger(WARNINGS).warning(message)
 
 
 def name_of(source: Source) -> str:
@@ -90,23 +102,42 @@ def wide_encoding(content: bytes) -> str | None:
 def read_lines(stream: IO[bytes], limit_bytes: int, *, keep_bytes: bool = False) -> Iterator[str]:
     """Yield lines of at most `limit_bytes` without their ends, as they arrive. Raises like `read_text`.
 
-    UTF-8 input is not read ahead, so another reader can continue after any line. UTF-16 and UTF-32 are
-    read whole, and the limit applies to the whole. With `keep_bytes` they are rejected instead, and bytes
-    that are not UTF-8 are kept as surrogates, as in command-line arguments.
+    UTF-8 input is not read ahead, so another reader can continue after any line. The limit applies to a line
+    as UTF-8, whatever its encoding. With `keep_bytes`, UTF-16 and UTF-32 are rejected, and bytes that are not
+    UTF-8 are kept as surrogates, as in command-line arguments.
     """
-    name, number = name_of(stream), 0
-    while line := _next_line(stream, limit_bytes):
-        number += 1
+    name = name_of(stream)
+    first = _next_line(stream, limit_bytes)
+    lines: Iterator[bytes] = chain([first], iter(partial(_next_line, stream, limit_bytes), b""))
+    if encoding := wide_encoding(first):
+        if keep_bytes:
+            raise InvalidInput(f"{name} is {encoding}; save it as UTF-8")
+        lines = _as_utf8_lines(lines, encoding, name, limit_bytes)
+    for number, line in enumerate(lines if first else (), 1):
         if len(line.rstrip(b"\r\n")) > limit_bytes:
             raise TooLarge(f"{name}, line {number}: longer than the limit of {limit_bytes:,} bytes")
-        if number == 1 and (encoding := wide_encoding(line)):
-            if keep_bytes:
-                raise InvalidInput(f"{name} is {encoding}; save it as UTF-8")
-            line += read_bytes(stream, limit_bytes)
         if keep_bytes and b"\0" not in line:
             yield line.decode("utf-8-sig", "surrogateescape").rstrip("\r\n")
         else:
             yield from decode(line, name, first_line=number).removesuffix("\n").split("\n")
+
+
+def _as_utf8_lines(blocks: Iterator[bytes], encoding: str, name: str, limit_bytes: int) -> Iterator[bytes]:
+    """Convert blocks of text to lines of UTF-8. A line past the limit is yielded before it is complete."""
+    decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(encoding)(), translate=True)
+    line, number = bytearray(), 1
+    for block in chain(blocks, [b""]):
+        try:
+            text = decoder.decode(block, final=not block)
+        except UnicodeError:
+            raise InvalidInput(f"{name}, line {number}: not valid {encoding}; save it as UTF-8") from None
+        for part in text.encode().splitlines(keepends=True):
+            line += part
+            if line.endswith(b"\n") or len(line) > limit_bytes:
+                yield bytes(line)
+                line, number = bytearray(), number + 1
+    if line:
+        yield bytes(line)
 
 
 def _next_line(stream: IO[bytes], limit_bytes: int) -> bytes:

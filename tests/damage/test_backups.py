@@ -3,7 +3,10 @@
 import io
 import random
 import shutil
+import signal
 import sqlite3
+import subprocess
+import sys
 import time
 from contextlib import closing
 
@@ -83,6 +86,17 @@ def restore(work):
     get_files(repository, None, "/d", work / "got", no_progress, overwrite=False)
     got = {str(each.relative_to(work / "got")): each for each in (work / "got").rglob("*") if each.is_file()}
     return restore_keys(work / "state", work), {name: file.read_bytes() for name, file in got.items()}
+
+
+def test_sigterm_during_get_leaves_no_partial_file(original, tmp_path):
+    program = (
+        "import signal, sys; from raftos_cli.main import main;"
+        "sys.addaudithook(lambda event, args: event == 'os.rename' and str(args[0]).endswith('.part')"
+        " and signal.raise_signal(signal.SIGTERM)); main()"
+    )
+    words = ["backup", "get", original / "target", "/d/a", tmp_path / "got" / "a"]
+    assert subprocess.run([sys.executable, "-c", program, *words], check=False).returncode == -signal.SIGTERM
+    assert not list((tmp_path / "got").iterdir())
 
 
 def verifies(work):

@@ -54,3 +54,15 @@ def test_non_blocking_pipe_is_read_to_its_end(read):
     threading.Timer(0.05, lambda: (os.write(theirs, b"two\n"), os.close(theirs))).start()
     with os.fdopen(ours, "rb") as stream:
         assert list(read(stream, 100)) == ["one", "two"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le"])
+def test_limit_applies_to_each_line_of_a_wide_encoding(encoding):
+    def lines(text, cut=None):
+        return list(read_lines(io.BytesIO(f"\ufeff{text}".encode(encoding)[:cut]), 10))
+
+    assert lines("\u4e0a\u0d0a🙂\r\n" * 50 + "x" * 10) == ["\u4e0a\u0d0a🙂"] * 50 + ["x" * 10]
+    with pytest.raises(InvalidInput, match="line 2: longer"):
+        lines("a\n" + "x" * 11)
+    with pytest.raises(InvalidInput, match="line 2: not valid UTF"):
+        lines("a\nb", -1)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
@@ -41,12 +40,10 @@ def located(place: object) -> Iterator[None]:
 
 def parse(text: str) -> list[Definition]:
     """Raises InvalidInput."""
-    try:
-        document = tomllib.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise InvalidInput(f"invalid TOML: {error}") from error
+    from raftos.common.documents import parse_toml
+
     found = []
-    for kind, tables in document.items():
+    for kind, tables in parse_toml(text).items():
         if kind not in _KINDS or not isinstance(tables, dict):
             raise InvalidInput(f"unexpected {kind!r}; write [service.NAME] or [trigger.NAME]")
         add_options, arguments_of = _KINDS[kind]
@@ -65,19 +62,19 @@ def parse(text: str) -> list[Definition]:
 
 
 def _argv(table: dict[str, Any]) -> list[str]:
+    from raftos.client.options.keys import command_of, words_of
+
     if "command" in table and table.keys() & {"script", "args"}:
         raise InvalidInput("give either `command`, or `script` with `args`")
-    if isinstance(command := table.get("command"), str):
-        return ["sh", "-c", command] if command.strip() else []
-    words = table.get("command", table.get("args", []))
-    if not (isinstance(words, list) and all(isinstance(word, str) for word in words)):
-        raise InvalidInput(f"`{'args' if command is None else 'command'}` must be an array of strings")
-    return words
+    if "command" in table:
+        command = table["command"]
+        return [] if isinstance(command, str) and command.isspace() else command_of("command", command)
+    return words_of("args", table.get("args", []))
 
 
 def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
     """The command line that a table stands for."""
-    from raftos.client.options.keys import match_keys
+    from raftos.client.options.keys import flag_of, match_keys
 
     options = {
         flag[2:]: each
@@ -94,10 +91,8 @@ def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
         flag = max(option.opts, key=len)
         if not option.is_flag:
             yield from (f"{flag}={each}" for each in _values(option, key, value))
-        elif isinstance(value, bool):
-            yield from [flag] if value else option.secondary_opts[:1]
         else:
-            raise InvalidInput(f"`{key}` must be true or false")
+            yield from [flag] if flag_of(key, value) else option.secondary_opts[:1]
 
 
 def _values(option: click.Option, key: str, value: Any) -> list[str]:

@@ -10,8 +10,7 @@ Every command imports this module, so it imports the client and Rich only when t
 from __future__ import annotations
 
 import importlib
-import math
-import time
+import re
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -45,6 +44,7 @@ class Invocation:
         self.command = "raftos"
         self.is_served = False
         """If true, the command reports outages itself, so no "waiting for the cluster" notice is shown."""
+        self._warned: set[str] = set()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -78,6 +78,28 @@ class Invocation:
         """Print an error on stderr in the selected format, with a hint unless the format is JSON."""
         report_error(error.body(), as_json=self.output.as_json, hint=hint_for(error, self.command))
 
+    def warn_once(self, message: str) -> None:
+        if message not in self._warned:
+            self._warned.add(message)
+            self.output.warn(message)
+
+    @contextmanager
+    def input_warnings(self) -> Iterator[None]:
+        """Print the SDK's warnings about input as the CLI's own."""
+        import logging
+
+        from raftos.common.textinput import WARNINGS
+
+        def divert(record: logging.LogRecord) -> bool:
+            self.warn_once(record.getMessage())
+            return False
+
+        logging.getLogger(WARNINGS).addFilter(divert)
+        try:
+            yield
+        finally:
+            logging.getLogger(WARNINGS).removeFilter(divert)
+
     @contextmanager
     def client(self, timeout_s: float | None = None) -> Iterator[Client]:
         """Yield a client for the selected endpoints and context. Raises InvalidInput, Unreachable."""
@@ -87,6 +109,7 @@ class Invocation:
         with (
             Client(list(self.endpoints) or None, context=self.context, timeout_s=limit_s) as client,
             waiting(self, limit_s),
+            self.input_warnings(),
         ):
             yield client
 
@@ -136,34 +159,21 @@ def duration_text(time_ms: int) -> str:
     return f"{time_ms // round(UNITS_S[unit] * 1000)}{unit}"
 
 
-class Moment(click.ParamType[int]):
-    """A point in time, in milliseconds since 1970: an ISO 8601 date or time, or a duration before now.
-
-    A time without an offset is local. A bare number counts as seconds only with `bare_seconds`.
-    """
+class Moment(Parsed):
+    """A point in time, in milliseconds since 1970; see `parse_time`."""
 
     name = "time"
 
     def __init__(self, *, bare_seconds: bool = False) -> None:
-        self.bare_seconds = bare_seconds
+        super().__init__(lambda text: parsers().parse_time_ms(text, bare_seconds=bare_seconds))
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        from datetime import datetime
-
-        from raftos.client.options.values import DURATION, seconds_of
-
-        text = str(value)
-        is_duration = DURATION.fullmatch(text) or (self.bare_seconds and ":" not in text)
-        if is_duration and 0 < (seconds := seconds_of(text)) < math.inf:
-            return int(max(0, time.time() - seconds) * 1000)
-        try:
-            return max(0, int(datetime.fromisoformat(text).timestamp() * 1000))
-        except (ValueError, OverflowError, OSError):
-            self.fail(
-                f"{text!r} is not a time; write it like 2026-11-21, 2026-11-21T14:03, or 1h for an hour ago",
-                param,
-                ctx,
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        time_ms = super().convert(value, param, ctx)
+        if ctx and not ctx.resilient_parsing and re.fullmatch("20[0-9]{2}(0[1-9]|1[0-2])?", str(value)):
+            ctx.ensure_object(Invocation).warn_once(
+                f"{value} means {value} seconds ago; write {value}s, or a date like {value[:4]}-01-01"
             )
+        return time_ms
 
 
 class Pair(Parsed):

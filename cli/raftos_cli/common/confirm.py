@@ -1,4 +1,4 @@
-"""Confirmation prompts before irreversible actions.
+"""Confirmation prompts before irreversible actions, and for input that is probably a mistake.
 
 The answer comes from the terminal or from a pipe (`yes | raftos ...`). Without input, as under cron or `ssh
 HOST raftos ...`, the action requires --yes.
@@ -7,12 +7,13 @@ HOST raftos ...`, the action requires --yes.
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import click
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_lines
 from raftos.errors import InvalidInput, RaftosError
-from raftos_cli.common.base import Invocation
+from raftos_cli.common.base import Duration, Invocation, parsers
 from raftos_cli.common.sanitizer import sanitize
 
 YES, NO = {"y", "yes"}, {"n", "no"}
@@ -27,11 +28,34 @@ def confirm(question: str, *, yes: bool) -> None:
     raise RaftosError("cancelled; nothing was changed")
 
 
-def warn_before_deleting(run: Invocation, warning: str, *, yes: bool) -> None:
+def warn_and_confirm(run: Invocation, warning: str, question: str, *, yes: bool = False) -> None:
     """Print a warning, and ask for confirmation on a terminal. A script continues, with stdin unread."""
-    run.output.warn(warning)
+    run.warn_once(warning)
     if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
-        confirm("Delete anyway?", yes=yes)
+        confirm(question, yes=yes)
+
+
+def warn_before_deleting(run: Invocation, warning: str, *, yes: bool) -> None:
+    warn_and_confirm(run, warning, "Delete anyway?", yes=yes)
+
+
+class Retention(Duration):
+    """The duration of `--keep`. A bare number may be meant as a count; `counting` names that option."""
+
+    def __init__(self, counting: str, *, or_none: bool = False) -> None:
+        super().__init__(or_none=or_none)
+        self._counting = counting
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        seconds = super().convert(value, param, ctx)
+        if seconds and ctx and not ctx.resilient_parsing and parsers().is_bare_number(str(value)):
+            warn_and_confirm(
+                ctx.ensure_object(Invocation),
+                f"--keep {value} means {value} seconds, after which data is deleted; add a unit, like "
+                f"{value}s or {value}d. {self._counting}",
+                f"Retain for only {value} seconds?",
+            )
+        return seconds
 
 
 def _prompt(question: str) -> str:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -17,18 +16,11 @@ Document = TypeVar("Document")
 
 def decode_document(text: str, kind: type[Document], context: str) -> Document:
     """Decode JSON and reject repeated fields. Raises InvalidInput, whose message starts with `context`."""
+    from raftos.common.documents import repeated_keys
+
     try:
-        json.loads(text, object_pairs_hook=_reject_repeats)  # msgspec would silently keep the last one.
-        return msgspec.json.decode(text, type=kind)
-    except json.JSONDecodeError as error:
-        raise InvalidInput(f"{context}: malformed JSON: {error}") from error
-    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        if not (repeated := repeated_keys(text)):
+            return msgspec.json.decode(text, type=kind)
+    except (InvalidInput, ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidInput(f"{context}: {error}") from error
-
-
-def _reject_repeats(fields: list[tuple[str, Any]]) -> None:
-    seen = set()
-    for name, _ in fields:
-        if name in seen:
-            raise ValueError(f"the field {name!r} appears twice")
-        seen.add(name)
+    raise InvalidInput(f"{context}: the field {repeated[0]!r} appears twice")

@@ -11,6 +11,7 @@ import os
 import select
 import sys
 from collections.abc import Callable, Sequence
+from itertools import zip_longest
 from typing import Any, TextIO
 
 import click
@@ -19,17 +20,12 @@ import msgspec
 from raftos_cli.common.sanitizer import one_line as one_line
 from raftos_cli.common.sanitizer import sanitize, sanitize_json
 
-# The Rich style of each state in a table, by severity.
-STYLES = {
-    "alive": "green",
-    "running": "green",
-    "leader": "bold",
-    "joining": "yellow",
-    "paused": "yellow",
-    "unreachable": "yellow",
-    "down": "red",
-    "dead": "red",
-    "removed": "red",
+# The arguments of `click.style` for each state in a table, by severity.
+STYLES: dict[str, dict[str, Any]] = {
+    "leader": {"bold": True},
+    **{state: {"fg": "green"} for state in ("alive", "running")},
+    **{state: {"fg": "yellow"} for state in ("joining", "paused", "unreachable")},
+    **{state: {"fg": "red"} for state in ("down", "dead", "removed")},
 }
 FORMATS = ("table", "json", "jsonl", "name")
 """Values of `-o`: a table, one JSON document, one JSON line per item, or one name per item."""
@@ -37,8 +33,6 @@ AS_JSON = ("json", "jsonl")
 NAMES = ("name", "key", "reader", "sequence", "room", "id", "file")
 """The fields from which `-o name` takes an item's name, in order of preference."""
 GAP = 2
-PIPE_COLUMNS = 10_000
-"""The table width in a pipe, large enough that nothing is truncated or wrapped."""
 
 
 class Column(msgspec.Struct, frozen=True):
@@ -161,51 +155,61 @@ def _styled(text: str, **style: Any) -> str:
 
 def print_table(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> None:
     """Print a table on stdout. The header is printed even if there are no rows."""
-    for line in table_lines(columns, rows):
-        # Keep colour codes: `table_lines` adds them only if stdout supports colour.
-        click.echo(line, color=True)
+    # Keep colour codes: `table_lines` adds them only if stdout supports colour.
+    click.echo("\n".join(table_lines(columns, rows)), color=True)
 
 
 def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> list[str]:
-    """Render a table as lines that fit the width of stdout."""
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    console = Console(
-        highlight=False,
-        width=None if sys.stdout.isatty() else PIPE_COLUMNS,
-        color_system="auto" if coloured(sys.stdout) else None,
-    )
-    texts = [[one_line(cell(value)) for value in row] for row in rows]
-    table = Table(box=None, pad_edge=False, padding=(0, GAP, 0, 0), header_style="dim")
-    for column, width in zip(columns, _widths(columns, texts, console.width), strict=True):
-        table.add_column(
-            column.title,
-            width=width,
-            justify="right" if column.number else "left",
-            overflow="fold" if column.wraps else "ellipsis",
-            no_wrap=not column.wraps,
-        )
-    for row in texts:
-        table.add_row(*(Text(text, style=STYLES.get(text, "")) for text in row))
-    with console.capture() as captured:
-        console.print(table, crop=False)
-    return [line.rstrip() for line in captured.get().splitlines()]
+    """Render a table as lines that fit the width of stdout. Rich's tables take 0.5 ms per row."""
+    texts = [
+        [column.title for column in columns],
+        *([one_line(cell(value)) for value in row] for row in rows),
+    ]
+    widths = [max(map(_width_of, each)) for each in zip(*texts, strict=True)]
+    if sys.stdout.isatty():
+        _shrink(columns, widths)
+    has_colour, lines = coloured(sys.stdout), []
+    for number, row in enumerate(texts):
+        for parts in zip_longest(*map(_fit, row, columns, widths), fillvalue=""):
+            line = ""
+            for part, text, column, width in zip(parts, row, columns, widths, strict=True):
+                padding = " " * (width - _width_of(part))
+                style = has_colour and part and (STYLES.get(text) if number else {"dim": True})
+                shown = click.style(part, **style) if style else part
+                line += (padding + shown if column.number else shown + padding) + " " * GAP
+            lines.append(line.rstrip())
+    return lines
 
 
-def _widths(columns: Sequence[Column], rows: Sequence[Sequence[str]], max_width: int) -> list[int]:
-    """Return the column widths, shrinking the widest text columns to fit. Numbers are never cut."""
+def _width_of(text: str) -> int:
+    if text.isascii():
+        return len(text)
     from rich.cells import cell_len
 
-    cells = [[column.title, *(row[index] for row in rows)] for index, column in enumerate(columns)]
-    widths = [max(map(cell_len, column)) for column in cells]
+    return cell_len(text)
+
+
+def _shrink(columns: Sequence[Column], widths: list[int]) -> None:
+    """Narrow the widest text columns until the table fits the terminal. Numbers are never cut."""
+    from rich.console import Console
+
     texts = [index for index, column in enumerate(columns) if not column.number]
-    missing = sum(widths) + GAP * (len(columns) - 1) - max_width
-    for _ in range(missing):
+    for _ in range(sum(widths) + GAP * (len(columns) - 1) - Console().width if texts else 0):
         widest = max(texts, key=lambda index: widths[index])
         widths[widest] = max(widths[widest] - 1, 1)
-    return widths
+
+
+def _fit(text: str, column: Column, width: int) -> list[str]:
+    """Return the lines of a cell: wrapped, or cut with an ellipsis, if it is wider than its column."""
+    if _width_of(text) <= width:
+        return [text]
+    from rich import get_console
+    from rich.cells import set_cell_size
+    from rich.text import Text
+
+    if not column.wraps:
+        return [set_cell_size(text, width - 1) + "\u2026"]
+    return [line.plain.rstrip() for line in Text(text).wrap(get_console(), width, overflow="fold")]
 
 
 def cell(value: Any) -> str:

@@ -13,7 +13,6 @@ import click
 
 from raftos.errors import NotEnabled, RaftosError
 from raftos_cli.common.base import (
-    Duration,
     Group,
     Invocation,
     WholeNumber,
@@ -21,7 +20,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.confirm import confirm
+from raftos_cli.common.confirm import Retention, confirm
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import Size, counted, readable_size
@@ -427,7 +426,7 @@ def _advice(found: Checked) -> str:
 )
 @click.option(
     "--keep",
-    type=Duration(or_none=True),
+    type=Retention("Only `raftos backup prune --keep` takes a count", or_none=True),
     metavar="DURATION",
     help="Retention period for old versions and deleted files.",
 )

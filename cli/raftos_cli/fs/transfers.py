@@ -12,6 +12,7 @@ import click
 from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Command, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.confirm import warn_before_deleting
+from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import Progress, counted, progress_bar, readable_size
 from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths
 
@@ -168,6 +169,7 @@ def _upload_summary(stored: Uploaded) -> str:
 )
 @version_option
 @pass_invocation
+@unwind_on_termination()
 def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int | None) -> None:
     """Download REMOTE files to LOCAL, or into the directory LOCAL.
 
@@ -270,6 +272,7 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None
 )
 @click.option("-n", "--dry-run", is_flag=True, help="List the changes without making them.")
 @pass_invocation
+@unwind_on_termination()
 def sync(
     run: Invocation,
     source: str,

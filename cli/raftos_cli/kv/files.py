@@ -18,6 +18,7 @@ from raftos.common.durable import write_file
 from raftos.common.textinput import read_bytes
 from raftos.errors import Conflict, InvalidInput, TooLarge
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
+from raftos_cli.common.confirm import warn_and_confirm, yes_option
 from raftos_cli.common.names import keys
 from raftos_cli.kv import jsonl
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 MAX_IMPORT_BYTES = 1 << 30
 """Maximum size of an import, which is held in memory so that it is validated before any write."""
 USE_JSONL = "nothing was exported (--format jsonl can hold every key)"
+VERSION_CONTROL = frozenset({".git", ".hg", ".svn", ".bzr", ".jj"})
 
 format_option = click.option(
     "--format",
@@ -46,15 +48,21 @@ prefix_option = click.option(
     "import",
     cls=Command,
     examples="""
-        raftos kv import config/ --prefix config/
+        raftos kv import config/ --prefix config/ --exclude .git
         raftos kv import keys.jsonl --format jsonl
     """,
 )
 @folder_argument
 @prefix_option
 @format_option
+@click.option(
+    "--exclude", multiple=True, metavar="PATTERN", help="Skip matching files, as in rsync. Repeatable."
+)
+@yes_option
 @pass_invocation
-def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
+def import_(
+    run: Invocation, folder: Path, prefix: str, form: str, exclude: tuple[str, ...], yes: bool
+) -> None:
     """Import keys from a directory or a JSON Lines file.
 
     Each key is P followed by the file's path. Unchanged keys are not rewritten, and no key is deleted. Up to
@@ -62,10 +70,12 @@ def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
     written if any input is invalid, such as a link or a value that is too large.
     """
     if form == "jsonl":
+        if exclude:
+            raise click.UsageError("--exclude applies to a directory, not to --format jsonl")
         with click.open_file(folder, "rb") as stream:
             values = _validate(jsonl.decode(stream, prefix))
     else:
-        values = _validate(_values(folder, prefix))
+        values = _validate(_values(folder, prefix, exclude))
         if not values:
             raise InvalidInput(f"there is no file in {folder}, so there is nothing to import")
         if prefix[-1:].isalnum():
@@ -73,6 +83,10 @@ def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
                 f"the prefix has no trailing slash, so keys look like {next(iter(values))!r}; "
                 f"did you mean --prefix {prefix}/ ?"
             )
+        parts = {part for key in values for part in key.removeprefix(prefix).split("/")}
+        for name in sorted(parts & VERSION_CONTROL):
+            warning = f"the import includes {name}, which may hold credentials; --exclude {name} skips it"
+            warn_and_confirm(run, warning, "Import it anyway?", yes=yes)
     with run.client() as client:
         changed = dict(values)
         for item in client.kv.list(prefix):
@@ -137,13 +151,13 @@ def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: boo
     run.output.data({"files": [str(file)]}, lambda: str(file))
 
 
-def _values(folder: Path, prefix: str) -> Iterator[tuple[str, TxnPut]]:
+def _values(folder: Path, prefix: str, exclude: Sequence[str]) -> Iterator[tuple[str, TxnPut]]:
     """Yield the path of each file under `folder`, with the put that imports it. Raises InvalidInput."""
     from raftos.state.domains.kv import MAX_VALUE_BYTES, TxnPut
 
     if folder.is_file():
         raise InvalidInput(f"{folder} is not a directory; for a JSON Lines file add --format jsonl")
-    for file in _walk(folder):
+    for file in _walk(folder, exclude):
         if file.is_symlink() or not file.is_file():
             raise InvalidInput(f"{file} is not a regular file")
         yield (
@@ -171,17 +185,23 @@ def _validate(located: Iterable[tuple[str, TxnPut]]) -> dict[str, TxnPut]:
     return puts
 
 
-def _walk(folder: Path) -> Iterator[Path]:
-    """Yield every non-directory under `folder` in sorted order, without following links."""
-    try:
-        entries = sorted(folder.iterdir())
-    except OSError as error:
-        raise InvalidInput(f"cannot read the directory {folder}: {error.strerror}") from error
-    for entry in entries:
-        if entry.is_dir() and not entry.is_symlink():
-            yield from _walk(entry)
-        else:
-            yield entry
+def _walk(root: Path, exclude: Sequence[str]) -> Iterator[Path]:
+    """Yield every non-directory under `root` that is not excluded, in sorted order. Follows no links."""
+    from raftos.client.files.excludes import Excludes
+
+    excludes, pending = Excludes(exclude), [root]
+    while pending:
+        path = pending.pop()
+        is_folder = path is root or (path.is_dir() and not path.is_symlink())
+        if path is not root and excludes.match(f"/{path.relative_to(root).as_posix()}", is_folder=is_folder):
+            continue
+        if not is_folder:
+            yield path
+            continue
+        try:
+            pending += sorted(path.iterdir(), reverse=True)
+        except OSError as error:
+            raise InvalidInput(f"cannot read the directory {path}: {error.strerror}") from error
 
 
 def _batches(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:

@@ -16,6 +16,7 @@ from raftos.errors import UNDECODABLE, InvalidInput
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.documents import decode_document
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.ledger import accounts, contracts
 from raftos_cli.ledger.common import id_option, load_wallet, post, print_accounts, wallet_option
 
@@ -198,6 +199,7 @@ def head(run: Invocation) -> None:
 @ledger.command("export", examples="raftos ledger export ledger.jsonl")
 @click.argument("file", type=click.Path(allow_dash=True), default="-")
 @pass_invocation
+@unwind_on_termination()
 def export(run: Invocation, file: str) -> None:
     """Write all blocks as JSON lines to FILE, or to stdout."""
     with run.client() as client:

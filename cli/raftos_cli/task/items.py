@@ -13,7 +13,7 @@ MAX_LIST_BYTES = 256 << 20
 
 
 def read_items(file: IO[bytes], *, null: bool) -> list[str]:
-    """The non-empty lines of a file, or its NUL-separated items. Raises InvalidInput with the position."""
+    """The non-blank lines of a file, or its NUL-separated items. Raises InvalidInput with the position."""
     from raftos.state.domains.tasks.spec import MAX_ARRAY, check_argument_size
 
     name = name_of(file)
@@ -21,6 +21,8 @@ def read_items(file: IO[bytes], *, null: bool) -> list[str]:
     separator, unit = ("\0", "item") if null else ("\n", "line")
     items: list[str] = []
     for found in re.finditer(f"[^{separator}]+", text):
+        if not null and found[0].isspace():
+            continue
         try:
             check_argument_size(found[0])
         except InvalidInput as error:

@@ -77,7 +77,10 @@ def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
     def build() -> list[click.Parameter]:
         from raftos.client.options.table import options_of
 
-        flags = [_flag(each._replace(help=helps.get(each.name, each.help))) for each in options_of(kind)]
+        flags = [
+            _flag(each._replace(help=helps.get(each.name.replace("-", "_"), each.help)))
+            for each in options_of(kind)
+        ]
         if kind == "task":
             flags[1:1] = _ITEM_OPTIONS  # In the help, they follow --count.
         return flags

@@ -33,7 +33,7 @@ COMPARED_ITEMS = 1_000
         raftos task submit --after 812 --wait -- /opt/report.sh
     """,
 )
-@task_options("task")
+@task_options("task", output_limit="Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]")
 @click.option("--wait", is_flag=True, help="Wait for the task, print its output and exit with its exit code.")
 @pass_invocation
 @click.pass_context

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import InvalidInput
-from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.base import Group, Invocation, Parsed, Text, WholeNumber, parsers, pass_invocation
+from raftos_cli.common.confirm import warn_and_confirm
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.trigger import display
 from raftos_cli.trigger.options import trigger_arguments, trigger_options, zone_option
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from raftos.client import Client
 
 trigger = Group(
@@ -51,9 +52,13 @@ name_argument = click.argument("name", type=Text(), shell_complete=trigger_names
 @click.pass_context
 def add(ctx: click.Context, run: Invocation, /, name: str, replace: bool, **options: Any) -> None:
     """Create the trigger NAME, which submits CMD as a task. Exits 4 if it exists."""
+    from raftos.common.cron import step_warnings
+
     if not (words_of(ctx) or options["script"] or options["image"]):
         raise click.UsageError("Write the command after --, or give --script.", ctx)
     arguments = trigger_arguments(options)
+    for warning in step_warnings(options["cron"] or ""):
+        warn_and_confirm(run, warning, "Add the trigger anyway?")
     with run.client() as client:
         (client.triggers.apply if replace else client.triggers.add)(name, words_of(ctx), **arguments)
         found = client.triggers.show(name)
@@ -94,18 +99,22 @@ def fire(run: Invocation, name: str) -> None:
 )
 @click.argument("expression", type=Text(), metavar="EXPR")
 @zone_option
-@click.option("--from", "start", metavar="DATE", help="Start after this ISO date or time.  [default: now]")
+@click.option(
+    "--from",
+    "after",
+    type=Parsed(lambda text: parsers().parse_time(text)),
+    metavar="DATE",
+    help="Start after this ISO date or time.  [default: now]",
+)
 @click.option("--count", type=WholeNumber(1), default=5, metavar="N", help="Times to print.  [default: 5]")
 @pass_invocation
-def preview(run: Invocation, expression: str, zone: str, start: str | None, count: int) -> None:
+def preview(run: Invocation, expression: str, zone: str, after: datetime | None, count: int) -> None:
     """Print the next times of a cron expression. Needs no cluster."""
     from raftos.client import triggers
 
-    try:
-        after = None if start is None else datetime.fromisoformat(start.strip())
-    except ValueError:
-        raise InvalidInput(f"write --from {start!r} like 2027-03-27 or 2027-03-27T14:00") from None
-    times = [each.isoformat() for each in triggers.preview(expression, zone=zone, after=after, count=count)]
+    with run.input_warnings():
+        found = triggers.preview(expression, zone=zone, after=after, count=count)
+    times = [each.isoformat() for each in found]
     run.output.data({"items": times}, lambda: "\n".join(times))
 
 

@@ -40,12 +40,12 @@ def main() -> dict[str, Any]:
     names = [table.find(name) for name in options.columns or table.mostly(is_number)]
     if not names or len(table.lines) < 10 + 2 * len(names):
         raise BadInput(f"{options.file} needs a numeric column and at least {10 + 2 * len(names)} rows")
-    x = np.array([table.numbers(name, required=True) for name in names]).T
+    x = np.column_stack([table.packed_numbers(name, required=True) for name in names])
     trusted = x = (x - x.mean(axis=0)) / np.where(x.std(axis=0) > 0, x.std(axis=0), 1)
     for _ in range(ROUNDS):  # Refit without the most distant rows, so that anomalies do not hide each other.
         scores = distances(x, trusted)
         trusted = x[scores <= np.quantile(scores, TRUSTED_SHARE)]
-    lines, top = np.array(table.lines), np.argsort(-scores)[: options.top]
+    lines, top = np.array(table.lines, dtype=int), np.argsort(-scores)[: options.top]
     write_csv("scores.csv", ["line", "score"], zip(lines, scores, strict=True))
     with plot("scores.png", xlabel="line", ylabel="anomaly score") as axes:
         axes.plot(lines, scores, ".", lines[top], scores[top], "ro")

@@ -69,7 +69,9 @@ def main() -> dict[str, Any]:
     parser = table_parser(__doc__)
     parser.add_argument("--time", help="the column of dates")
     parser.add_argument("--value", help="the column to forecast")
-    parser.add_argument("--dates", choices=cells.DATE_ORDERS, help="the order of day, month and year")
+    parser.add_argument(
+        "--dates", choices=[*cells.DATE_ORDERS, cells.MONTH_AND_YEAR], help="the order of day, month and year"
+    )
     parser.add_argument("--season", type=between(1, 1000), help="rows per season; default: from the dates")
     parser.add_argument("--horizon", type=between(1, 10_000), help="rows to forecast; default: one season")
     options = parser.parse_args()

@@ -65,7 +65,7 @@ def spread(client: Client, array: np.ndarray, parts: dict[str, np.ndarray]) -> d
 
 
 def train(address: str, data: Dataset, trees: int, size: int) -> dict[str, Any]:
-    x, y, has_classes = np.array(data.x), np.array(data.y), data.target in data.categories
+    x, y, has_classes = np.column_stack(data.columns), np.array(data.y), data.target in data.categories
     rows = np.random.default_rng(0).permutation(len(y))
     if has_classes:  # LightGBM needs every class on every worker, so rows are dealt out by class.
         rows = rows[np.argsort(y[rows], kind="stable")]

@@ -63,7 +63,7 @@ def main() -> dict[str, Any] | None:
     parser.add_argument("--trials", type=between(1, 10_000), default=30, help="of all tasks together")
     options, task = parser.parse_args(), os.environ["RAFTOS_TASK_ID"]
     data = Table(options.file, options.decimal).dataset(options.target, classify=options.classify)
-    x, y, has_classes = np.array(data.x), np.array(data.y), data.target in data.categories
+    x, y, has_classes = np.column_stack(data.columns), np.array(data.y), data.target in data.categories
     metric = "accuracy" if has_classes else "r2"
 
     def objective(trial: optuna.Trial) -> float:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import graphlib
 import os
 import re
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,9 +16,10 @@ from msgspec import Meta
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.submission import task_arguments
-from raftos.client.options.keys import match_keys, parse_value
+from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec
 from raftos.client.options.table import options_of, to_arguments
+from raftos.common.documents import parse_toml
 from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import STEPS_FOLDER
@@ -27,6 +27,7 @@ from raftos.state.domains.tasks import spec
 from raftos.state.domains.tasks.types import Submit
 
 MAX_STEPS = 1_000
+MAX_NAME_CHARACTERS = 100
 MAX_FILE_BYTES = 4 << 20
 
 Seconds = Annotated[float, Meta(ge=0.001, le=spec.MAX_TIME_MS // 1000)]
@@ -44,25 +45,20 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     script: str | None = None
     args: tuple[str, ...] = ()
-    command: str | tuple[str, ...] = ()
-    after: Annotated[tuple[str, ...], Meta(max_length=spec.MAX_AFTER)] = ()
+    command: tuple[str, ...] = ()
+    after: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
     keep_logs: bool = False
-    each: Annotated[tuple[str, ...], Meta(min_length=1, max_length=spec.MAX_ARRAY)] | None = None
+    each: tuple[str, ...] | None = None
     options: dict[str, Any] = {}
     """The task options, as arguments of `tasks.submit`."""
-
-
-class _Document(msgspec.Struct, forbid_unknown_fields=True):
-    steps: dict[str, Any] = {}
-    name: Annotated[str, Meta(max_length=100)] = ""
 
 
 @contextmanager
 def _prefixed(place: str) -> Iterator[None]:
     try:
         yield
-    except (InvalidInput, msgspec.ValidationError, tomllib.TOMLDecodeError, RecursionError) as error:
+    except InvalidInput as error:
         raise InvalidInput(f"{place}: {error}") from error
 
 
@@ -73,18 +69,25 @@ def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path
     except OSError as error:
         raise InvalidInput(f"cannot read {file}: {error.strerror}") from error
     planned, contents = [], dict[str, bytes | Path]()
+    hashes: dict[Path, str] = {}
     with _prefixed(str(file)):
-        document = msgspec.convert(tomllib.loads(text), _Document)
-        for name, step in _ordered_steps(document.steps).items():
+        document = parse_toml(text)
+        match_keys(document, ["name", "steps"], (), {})
+        title = document.get("name", "")
+        if not isinstance(title, str) or len(title) > MAX_NAME_CHARACTERS:
+            raise InvalidInput(f"`name` must be a string of at most {MAX_NAME_CHARACTERS} characters")
+        for name, step in _ordered_steps(document.get("steps", {})).items():
             with _prefixed(f"step {name}"):
-                package = _package(step, file.parent)
+                package = _package(step, file.parent, hashes)
                 arguments = task_arguments(package, folder, step.options)
                 planned.append(PlannedStep(name, step.after, _checked_count(arguments), arguments))
                 contents.update(package.contents)
-    return Manifest(document.name or file.stem, os.urandom(16).hex(), planned), contents
+    return Manifest(title or file.stem, os.urandom(16).hex(), planned), contents
 
 
-def _ordered_steps(tables: dict[str, Any]) -> dict[str, Step]:
+def _ordered_steps(tables: object) -> dict[str, Step]:
+    if not (isinstance(tables, dict) and all(isinstance(each, dict) for each in tables.values())):
+        raise InvalidInput("write each step as a [steps.NAME] table")
     if not 1 <= len(tables) <= MAX_STEPS:
         raise InvalidInput(f"there are {len(tables):,} steps; write 1 to {MAX_STEPS:,} [steps.NAME] tables")
     steps = {}
@@ -92,7 +95,7 @@ def _ordered_steps(tables: dict[str, Any]) -> dict[str, Step]:
         with _prefixed(f"step {name}"):
             if not re.match(STEP_NAME, name):
                 raise InvalidInput("a name has 1 to 40 letters, digits, `_` and `-`")
-            steps[name] = _read_step(msgspec.convert(table, dict[str, Any]))
+            steps[name] = _read_step(table)
             if unknown := [each for each in steps[name].after if each not in tables]:
                 raise InvalidInput(f"`after` names {unknown[0]!r}, which is not a step")
     sorter = graphlib.TopologicalSorter({name: step.after for name, step in steps.items()})
@@ -110,11 +113,13 @@ def _read_step(table: dict[str, Any]) -> Step:
     for name, key in match_keys(table, [*own, *_OPTIONS], repeatable, aliases).items():
         value = table[key]
         if name in own:
-            fields[own[name]] = [value] if name in {"inputs", "after"} and isinstance(value, str) else value
+            fields[own[name]] = _read_field(name, key, value)
             continue
         if numeric := _NUMERIC_KEYS.get(key.replace("_", "-")):
-            with _prefixed(f"`{key}`"):
+            try:
                 value = f"{msgspec.convert(value, numeric[1])}{numeric[2]}"
+            except msgspec.ValidationError:
+                raise InvalidInput(f"`{key}` must be a number in range; `{name}` takes a unit") from None
         if (name, value) != ("gpu", 0):
             values[name] = parse_value(_OPTIONS[name], key, value)
     if values.setdefault("cpu", spec.CORE) == 0:
@@ -125,17 +130,33 @@ def _read_step(table: dict[str, Any]) -> Step:
     return msgspec.convert({**fields, "options": {**options, "quote": "always"}}, Step)
 
 
-def _package(step: Step, directory: Path) -> Package:
+def _read_field(name: str, key: str, value: Any) -> object:
+    """The value of a key that is not a task option. Raises InvalidInput."""
+    if name == "keep-logs":
+        return flag_of(key, value)
+    if name == "script":
+        return texts_of(key, value, repeatable=False)[0]
+    if name == "command":
+        return command_of(key, value)
+    words = words_of(key, [value] if name in {"inputs", "after"} and isinstance(value, str) else value)
+    if name == "each" and not 1 <= len(words) <= spec.MAX_ARRAY:
+        raise InvalidInput(f"`each` has {len(words):,} items; list 1 to {spec.MAX_ARRAY:,}, or omit it")
+    if name == "after" and len(words) > spec.MAX_AFTER:
+        raise InvalidInput(f"`after` names {len(words):,} steps, and the limit is {spec.MAX_AFTER:,}")
+    return words
+
+
+def _package(step: Step, directory: Path, hashes: dict[Path, str]) -> Package:
     if bool(step.script) == bool(step.command) or (step.command and step.args):
         raise InvalidInput("give either `script`, with optional `args`, or `command`")
-    words = step.args if step.script else step.command
     package = Package(
         step.script or None,
-        ("sh", "-c", words) if isinstance(words, str) else words,
+        step.args or step.command,
         step.inputs,
         items=step.each,
         keep_logs=step.keep_logs,
         directory=directory,
+        hashes=hashes,
         provided=tuple(f"{STEPS_FOLDER}/{name}" for name in step.after),
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}

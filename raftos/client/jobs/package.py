@@ -27,8 +27,8 @@ class Package:
     """A job that is ready to upload. Without a script, `args` is a command that exists on the nodes.
 
     Paths are relative to `directory`. An input outside it appears under its last component, and arguments
-    and items that name it are changed to match. Paths under `provided` exist only in the task. Raises
-    InvalidInput.
+    and items that name it are changed to match. Paths under `provided` exist only in the task. Packages
+    that share `hashes` read each input once. Raises InvalidInput.
     """
 
     def __init__(
@@ -41,6 +41,7 @@ class Package:
         keep_logs: bool = False,
         directory: Path = Path(),
         provided: tuple[str, ...] = (),
+        hashes: dict[Path, str] | None = None,
     ) -> None:
         if isinstance(args, str) or isinstance(inputs, str):
             raise TypeError("args and inputs must be lists, not strings")
@@ -48,6 +49,7 @@ class Package:
         self.sources: dict[str, Path] = {}
         """The local path of each input, by its name in the task."""
         self._directory = directory.resolve()
+        self._hashes = {} if hashes is None else hashes
         self._roots: dict[Path, Path] = {}
         self._manifest = layout.Manifest(
             files={}, shards=[], environment={}, python=False, keep_logs=keep_logs
@@ -88,8 +90,10 @@ class Package:
 
     def _add(self, content: bytes | Path) -> str:
         if isinstance(content, Path):
-            with content.open("rb") as file:
-                sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+            if content not in self._hashes:
+                with content.open("rb") as file:
+                    self._hashes[content] = hashlib.file_digest(file, "sha256").hexdigest()
+            sha256 = self._hashes[content]
         else:
             sha256 = hashlib.sha256(content).hexdigest()
         self.contents[sha256] = content
@@ -176,12 +180,15 @@ def _bundled_inputs(
 
 def _walk(name: Path, path: Path) -> Iterator[tuple[str, Path]]:
     """The files and empty directories under a path, with their names in the task."""
-    if not (path.is_file() or path.is_dir()):
-        raise InvalidInput(f"the input {path} is a broken link or a special file")
-    entries = [] if path.is_file() else list(path.iterdir())
-    if not entries:
-        yield name.as_posix(), path
-    for entry in entries:
-        if entry.is_symlink() and entry.is_dir():
-            raise InvalidInput(f"{entry} is a link to a directory; name the inputs beside it separately")
-        yield from _walk(name / entry.name, entry)
+    pending = [(name, path)]
+    while pending:
+        name, path = pending.pop()
+        if not (path.is_file() or path.is_dir()):
+            raise InvalidInput(f"the input {path} is a broken link or a special file")
+        entries = [] if path.is_file() else list(path.iterdir())
+        if not entries:
+            yield name.as_posix(), path
+        for entry in reversed(entries):
+            if entry.is_symlink() and entry.is_dir():
+                raise InvalidInput(f"{entry} is a link to a directory; name the inputs beside it separately")
+            pending.append((name / entry.name, entry))

@@ -9,18 +9,18 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from raftos.common.documents import parse_toml
 from raftos.common.home import home
-from raftos.common.textinput import decode, read_bytes, wide_encoding
+from raftos.common.textinput import decode, read_bytes, warn, wide_encoding
 from raftos.errors import InvalidInput, RaftosError
 
 MAX_SCRIPT_BYTES = 16 << 20
 LOCK_S = 600
-_BLOCK = re.compile(r"^# /// script[ \t]*\n((?:#(?: .*)?\n)*?)# ///[ \t]*$", re.MULTILINE)
 
 
 class Script(NamedTuple):
@@ -44,23 +44,44 @@ def read_script(file: Path) -> Script:
     text = content.decode(errors="replace").replace("\r\n", "\n")
     shebang = text.partition("\n")[0][2:].strip() if text.startswith("#!") else ""
     uses_uv = "uv run" in shebang
-    if not (file.suffix == ".py" or "python" in shebang or uses_uv):
-        default = "bash" if file.suffix == ".bash" else "sh"
+    if not (file.suffix.lower() == ".py" or "python" in shebang or uses_uv):
+        default = "bash" if file.suffix.lower() == ".bash" else "sh"
+        if b"\r\n" in content and b"\0" not in content:  # Not converted: a here-document may need them.
+            line = content.count(b"\n", 0, content.index(b"\r\n")) + 1
+            warn(
+                f"{file}, line {line} ends with CRLF but line 1 with LF, so the CR becomes part of the "
+                "command; save the file with one kind of line end"
+            )
         return Script(content, shebang.split(maxsplit=1) or [default], False, {})
     if block := _dependency_block(text, file):
         return Script(content, ["python3"], True, {"env.py": block, "env.py.lock": _lock(block, file)})
     return Script(content, shebang.split(maxsplit=1) if shebang and not uses_uv else ["python3"], True, {})
 
 
+def _blocks(text: str) -> Iterator[str]:
+    """Yield the comments between each `# /// script` and its `# ///`."""
+    body: list[str] | None = None
+    for line in text.split("\n"):
+        if body is None:
+            body = [] if line.rstrip(" \t") == "# /// script" else None
+        elif line.rstrip(" \t") == "# ///":
+            yield "".join(body)
+            body = None
+        elif line == "#" or line.startswith("# "):
+            body.append(f"{line}\n")
+        else:
+            body = None
+
+
 def _dependency_block(text: str, file: Path) -> bytes | None:
-    blocks = _BLOCK.findall(text)
+    blocks = list(_blocks(text))
     if len(blocks) > 1 or (not blocks and re.search(r"(?m)^# /// script\s*$", text)):
         raise InvalidInput(f"{file}: expected one `# /// script` block of comments that ends with `# ///`")
     body = "".join(blocks)
     try:
-        metadata = tomllib.loads(re.sub("(?m)^# ?", "", body))
-    except tomllib.TOMLDecodeError as error:
-        raise InvalidInput(f"{file}: the `# /// script` block is not valid TOML: {error}") from error
+        metadata = parse_toml(re.sub("(?m)^# ?", "", body))
+    except InvalidInput as error:
+        raise InvalidInput(f"{file}: in the `# /// script` block: {error}") from error
     if not metadata.get("dependencies"):
         return None
     if "requires-python" not in metadata:  # Otherwise uv would require this machine's version on the nodes.

@@ -42,6 +42,25 @@ def pairs_of(key: str, table: Mapping[str, Any]) -> list[tuple[str, str]]:
     return [(name, _text(f"{key}.{name}", value, (str, int))) for name, value in table.items()]
 
 
+def words_of(key: str, value: Any) -> list[str]:
+    """An array of arguments, names or items. Whole numbers need no quotes. Raises InvalidInput."""
+    if not isinstance(value, list):
+        raise InvalidInput(f'`{key}` must be an array of strings, like ["a", "b"]')
+    return [_text(key, each, (str, int)) for each in value]
+
+
+def command_of(key: str, value: Any) -> list[str]:
+    """A command: an array of arguments, or a string for `sh -c`. Raises InvalidInput."""
+    return words_of(key, (["sh", "-c", value] if value else []) if isinstance(value, str) else value)
+
+
+def flag_of(key: str, value: Any) -> bool:
+    """The value of an option that is on or off. Raises InvalidInput."""
+    if not isinstance(value, bool):
+        raise InvalidInput(f"`{key}` must be true or false, without quotes")
+    return value
+
+
 def parse_value(option: Option, key: str, value: Any) -> Any:
     """Parse the value of a task option. Raises InvalidInput."""
 

@@ -67,7 +67,7 @@ OPTIONS = (
     Option("image", str, "image", "image", _COMMANDS, "IMAGE", "Run in a podman container; admins only."),
     Option("cwd", str, "cwd", "cwd", _COMMANDS, "DIR", "Working directory.  [default: a private directory]"),
     Option("output-limit", parse_size, "output_limit_bytes", "output_limit_bytes", _COMMANDS,
-           "SIZE", "Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]"),
+           "SIZE", "Output to keep, up to 8GiB.  [default: 16MiB]"),
     Option("time-limit", parse_duration, "time_limit_s", "time_limit_ms", _COMMANDS,
            "DURATION", "Stop the task after this duration."),
     Option("retries", whole_number(0), "retries", "retries", _FINITE,

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, date, datetime
 
 MAX_CORES = 1_000_000
 MIN_BARE_MEMORY_BYTES = 1 << 20
@@ -23,25 +25,31 @@ _SPELLINGS_S = {
     **dict.fromkeys(("w", "week", "weeks"), 7 * UNITS_S["d"]),
 }
 _PART = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([a-z]+) ?")
-DURATION = re.compile(f"(?:{_PART.pattern})+")
+_DURATION = re.compile(f"(?:{_PART.pattern})+")
+_MONTHS_OR_MINUTES = re.compile("[^HhSs]*[0-9] ?M *")
+"""`6M` is six months to systemd and in ISO 8601. Beside hours or seconds, `M` is minutes."""
 _CLOCK = re.compile("(?:([0-9]+)-)?([0-9]+):([0-5][0-9]):([0-5][0-9])")
 """[DAYS-]HH:MM:SS. `01:30` is rejected, since it could mean hours or minutes."""
 _MAX_DURATION_S = 1e15
 """The longest accepted duration. Converted to milliseconds, it still fits a 64-bit integer."""
+_MIN_UNIX_TIME_S = 1e9
+"""September 2001. As a duration, this would be 31 years."""
 
 _UNITS_BYTES = {
     "": 1, "B": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12,
     "KiB": 2**10, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40,
 }  # fmt: skip
 _FACTORS = {unit.lower(): factor for unit, factor in _UNITS_BYTES.items()}
-_FACTORS |= {unit.removesuffix("b"): factor for unit, factor in _FACTORS.items() if "i" in unit}
-"""Kubernetes writes 512Mi."""
+_FACTORS |= {unit[:end]: factor for unit, factor in _FACTORS.items() if "i" in unit for end in (1, 2)}
+"""Docker writes 512M, and Kubernetes 512Mi."""
 _SIZE = re.compile(r"([0-9]{1,16}(?:\.[0-9]{1,6})?) ?([A-Za-z]*)")
 
 
 def seconds_of(text: str) -> float:
     """The seconds in a duration, or NaN if the text is not one."""
-    if DURATION.fullmatch(text):
+    if _MONTHS_OR_MINUTES.fullmatch(text):
+        return math.nan
+    if _DURATION.fullmatch(text := text.strip().lower()):
         return sum(float(number) * _SPELLINGS_S.get(unit, math.nan) for number, unit in _PART.findall(text))
     if clock := _CLOCK.fullmatch(text):
         return sum(
@@ -62,25 +70,63 @@ def parse_duration(text: str, *, allow_zero: bool = False) -> float:
     return seconds
 
 
-def size_from(text: str) -> int | None:
-    """The bytes in a number with a unit, or None if the text is not one."""
-    found = _SIZE.fullmatch(text)
-    factor = _FACTORS.get(found[2].lower()) if found else None
-    return None if found is None or factor is None else round(float(found[1]) * factor)
+def is_bare_number(text: str) -> bool:
+    """Whether the text is a number without a unit."""
+    with suppress(ValueError):
+        return math.isfinite(float(text))
+    return False
+
+
+def parse_time(text: str, *, bare_seconds: bool = False) -> datetime:
+    """An ISO 8601 date or time, a Unix time in seconds or milliseconds, or a duration before now.
+
+    The result is naive if the text is a date or time without an offset. With `bare_seconds`, a number that is
+    neither a date like 20261121 nor a Unix time up to tomorrow is a duration.
+    """
+    word, now_s = text.strip(), time.time()
+    seconds, is_bare = seconds_of(word), is_bare_number(word)
+    for unix_s in (seconds, seconds / 1000) if is_bare else ():
+        if _MIN_UNIX_TIME_S <= unix_s <= now_s + UNITS_S["d"]:
+            return datetime.fromtimestamp(unix_s, UTC)
+    is_age = (bare_seconds if is_bare else ":" not in word) and 0 < seconds < math.inf
+    if not is_age or re.fullmatch("(19|20)[0-9]{6}", word):
+        with suppress(ValueError):
+            return datetime.fromisoformat(word.upper())
+    if is_age:
+        return datetime.fromtimestamp(max(0, now_s - seconds), UTC)
+    raise ValueError(
+        f"{text!r} is not a time; write it like 2026-11-21, 2026-11-21T14:03, or 1h for an hour ago"
+    )
+
+
+def parse_time_ms(text: str, *, bare_seconds: bool = False) -> int:
+    """Like `parse_time`, in milliseconds since 1970. A time without an offset is local."""
+    moment = parse_time(text, bare_seconds=bare_seconds)
+    try:
+        return max(0, int(moment.astimezone(UTC).timestamp() * 1000))
+    except (ValueError, OverflowError, OSError):
+        raise ValueError(f"{text!r} is out of range; write a time like 2026-11-21T14:03") from None
+
+
+def parse_day(text: str) -> date:
+    """A date, or the UTC day of any other time that `parse_time` accepts."""
+    with suppress(ValueError):
+        return date.fromisoformat(text.strip())
+    return datetime.fromtimestamp(parse_time_ms(text) // 1000, UTC).date()
 
 
 def parse_size(text: str) -> int:
     """Bytes, written like 512MiB or 100GB. As in Docker and Slurm, 4G is 4GiB."""
-    size_bytes = size_from(f"{text}i" if text.lower().endswith(tuple("kmgt")) else text)
-    if size_bytes is None:
+    found = _SIZE.fullmatch(text.strip())
+    if found is None or (factor := _FACTORS.get(found[2].lower())) is None:
         raise ValueError(f"{text!r} is not a valid size; write it like 512MiB or 100GB")
-    return size_bytes
+    return round(float(found[1]) * factor)
 
 
 def parse_memory(text: str) -> int:
     """A size that needs a unit when it is too small to be meant as bytes."""
     size_bytes = parse_size(text)
-    if not text[-1].isalpha() and 0 < float(text) < MIN_BARE_MEMORY_BYTES:
+    if is_bare_number(text) and 0 < float(text) < MIN_BARE_MEMORY_BYTES:
         raise ValueError(f"{text} would be {size_bytes} bytes; add a unit, like {text}MiB or {text}GiB")
     return size_bytes
 

@@ -64,13 +64,15 @@ _AUTOSCALE = {
 
 
 def parse_check(text: str) -> HealthCheck:
-    """Read `http:/PATH`, `http`, `tcp`, `none` or a shell command. Raises InvalidInput."""
-    if text.lower().startswith(("http://", "https:", "tcp:")):
+    """Read `http:/PATH`, `http`, `tcp`, `none`, in any case, or a shell command. Raises InvalidInput."""
+    kind, colon, path = text.strip().partition(":")
+    kind = kind.lower()
+    if colon and (kind in {"https", "tcp"} or (kind == "http" and path.startswith("//"))):
         raise InvalidInput(f"a check uses the instance's first port; write {text!r} as http:/PATH or tcp")
-    if text.startswith("http:"):
-        return HealthCheck("http", text.removeprefix("http:"))
-    if text in {"http", "tcp", "none"}:
-        return msgspec.convert({"kind": text}, HealthCheck)
+    if colon and kind == "http":
+        return HealthCheck("http", path)
+    if not colon and kind in {"http", "tcp", "none"}:
+        return msgspec.convert({"kind": kind}, HealthCheck)
     return HealthCheck("command", command=text)
 
 

@@ -24,7 +24,7 @@ def test_only_byte_quotas_are_shown_with_a_unit(amount: int, shown: str) -> None
     assert amount_text("kv.keys", amount) == str(amount)
 
 
-@pytest.mark.parametrize("amount", ["", "much", "8G", "²", "1e6", "9999999999TiB", "MiB"])
+@pytest.mark.parametrize("amount", ["", "much", "8X", "²", "1e6", "9999999999TiB", "MiB"])
 def test_invalid_amount_is_a_usage_error(raftos: Raftos, dead_context: str, amount: str) -> None:
     refused = raftos("quota", "set", "state.bytes", amount)
     assert refused.exit_code == 2
@@ -32,7 +32,7 @@ def test_invalid_amount_is_a_usage_error(raftos: Raftos, dead_context: str, amou
 
 
 @pytest.mark.parametrize(
-    "amount", ["1048576", "512MiB", "512mib", "8 GiB", "1.5GiB", "8GB", "8Gi", "1048576B"]
+    "amount", ["1048576", "512MiB", "512mib", "8 GiB", "1.5GiB", "8GB", "8Gi", "8G", "1048576B"]
 )
 def test_numbers_and_sizes_are_accepted(raftos: Raftos, dead_context: str, amount: str) -> None:
     """Exit code 5 shows that the amount was parsed and sent to the unreachable cluster."""

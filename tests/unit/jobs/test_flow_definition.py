@@ -1,3 +1,4 @@
+import hashlib
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,8 @@ def test_steps_follow_their_dependencies():
         ('time-limit = "5m"\nlost_after = "1.5s"', "time_limit_s = 300\nlost_after_s = 1.5"),
         ('cpu = "500m"\nresource = ["x=2"]', "cpu = 0.5\nresources = { x = 2 }\ngpu = 0"),
         ('label = "a=b"\nnode = "n"', 'labels = { a = "b", node = "n" }'),
+        ("each = [1, 2]\nenv = {N = 1}", 'each = ["1", "2"]\nenv = {N = "1"}'),
+        ('time-limit = "1H"', "time_limit_s = 3600"),
         ('secret = "s"\nport = "p"', 'secrets = ["s"]\nports = ["p"]'),
         ('input = "steps"\nkeep-logs = true', 'inputs = ["steps"]\nkeep_logs = true'),
     ],
@@ -38,6 +41,13 @@ def test_step_accepts_the_keys_of_apply(keys, same):
 
 def test_after_may_name_one_step():
     assert plan(f'{A}after = "b"{B}') == plan(f'{A}after = ["b"]{B}')
+
+
+def test_shared_input_is_hashed_once(monkeypatch):
+    hashed, file_digest = [], hashlib.file_digest
+    monkeypatch.setattr(hashlib, "file_digest", lambda *args: hashed.append(args) or file_digest(*args))
+    assert len(plan(f'{A}inputs = "steps"{B}inputs = "steps"')) == 2
+    assert len(hashed) == 1
 
 
 def test_step_has_an_output_limit():
@@ -55,6 +65,15 @@ def test_step_has_an_output_limit():
         (f'{A}inputs = ["gone"]', "step a.*gone"),
         (f'{A}script = "x"', "step a.*either"),
         (f"{A}{B}priority = 101", "step b.*priority"),
+        (f'{A}keep_logs = "yes"', "`keep_logs` must be true or false"),
+        (f"{A}each = []", "`each` has 0 items"),
+        (f"{A}each = [1.10]", "`each` as a string in quotes"),
+        (f'{A}time_limit_s = "5m"', "`time-limit` takes a unit"),
+        ("steps = 1", r"\[steps.NAME\]"),
+        (f"nmae = 1\n{A}", "did you mean 'name'"),
+        pytest.param(f"{A}retries = {'9' * 5000}", "flow.toml.*digits", id="long-decimal"),
+        pytest.param(f"{A}retries = 0x{'9' * 5000}", "steps.a.retries.*digits", id="long-hexadecimal"),
+        pytest.param(f"{'a.' * 200_000}a = 1", "nested", id="long-key"),
         (f"{A}cpu = nan", "cpu"),
         (f'{A}port = "http=80"', "step a.*only a service"),
         (f"{A}cpu = 0.0001", "cpu"),

@@ -88,3 +88,23 @@ def test_node_reports_a_python_that_the_task_user_cannot_run(monkeypatch, tmp_pa
     monkeypatch.delenv("PATH")
     assert JobRuntime(None, tmp_path, {}).labels()["launcher"] == "yes"
     assert JobRuntime("nobody", tmp_path, {}).labels()["launcher"].startswith("no: nobody")
+
+
+def test_suffix_selects_the_interpreter_in_any_case():
+    write({"JOB.PY": "", "JOB.BASH": ""})
+    assert [read_script(Path(name)).interpreter for name in ("JOB.PY", "JOB.BASH")] == [["python3"], ["bash"]]
+
+
+def test_mixed_line_ends_are_kept_with_a_warning(caplog):
+    Path("job.sh").write_bytes(content := b"#!/bin/sh\nX=ok\r\n")
+    assert read_script(Path("job.sh")).content == content
+    assert "job.sh, line 2 ends with CRLF" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "rest", [f"# a={'[' * 600}{']' * 600}\n# ///\n", "# /// script\n" * 100_000], ids=["deep", "many-starts"]
+)
+def test_extreme_dependency_block(rest):
+    write({"job.py": f"# /// script\n{rest}"})
+    with pytest.raises(InvalidInput, match=r"job\.py"):
+        read_script(Path("job.py"))

@@ -267,7 +267,12 @@ def check_id(name: str, *, whole: bool = False) -> None:
 
 
 def _check_argument(what: str, text: str) -> None:
-    """Reject NUL, which would truncate the argument in `exec`. Line breaks are allowed."""
+    """Reject NUL, which would truncate the argument in `exec`. Line breaks are allowed.
+
+    Surrogates stand for bytes that are not UTF-8. They cannot be encoded, so only a client meets them.
+    """
+    if not text.isascii() and re.search("[\ud800-\udfff]", text):
+        raise InvalidInput(f"the {what} is not valid UTF-8; convert it, or rename the file that it names")
     if "\0" in text:
         raise InvalidInput(f"the {what} contains a NUL character; leave it out")
 
