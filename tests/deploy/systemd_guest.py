@@ -181,7 +181,7 @@ def check_memory(client, unit):
     found = ended(client, submit(client, GREEDY, 64))
     assert (found.exit_code, found.reason) == (137, OWN_LIMIT), found
     found = ended(client, submit(client, f"{GREEDY}; exit 0"))
-    assert (found.state, found.exit_code, found.reason) == ("succeeded", 0, ""), found
+    assert (found.state, found.exit_code, found.reason) == ("succeeded", 0, None), found
 
     # The kernel kills the largest task, although it is within its limit.
     hold = f"import time; held = b'x' * 280 * 2**20; open('{SHARED}/large', 'w'); time.sleep(900)"

@@ -12,6 +12,9 @@ import re
 import shutil
 import subprocess
 import sysconfig
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from tests.deploy.tools import output, program
@@ -72,33 +75,44 @@ StandardOutput=tty
 """
 
 
-def run_module(module: str, folder: Path, timeout_s: float) -> str:
-    """Run `python -m MODULE [ARGUMENT]` as root in a new guest, and return the console output."""
+def run_modules(modules: Sequence[str], folder: Path, timeout_s: float) -> list[str]:
+    """Run each `MODULE [ARGUMENT]` as root in its own guest, concurrently, and return their consoles."""
     qemu = program("qemu-system-x86_64", "qemu-system-x86")
     program("systemctl", "systemd")
     program("podman", "podman")
     _download()
-    # The guest cannot write bytecode, and would compile each module again in every process.
+    # A guest cannot write bytecode, and would compile each module again in every process.
     output(PYTHON, "-m", "compileall", "-q", ROOT / "raftos", ROOT / "cli")
+    consoles = [folder / str(number) / "console" for number in range(len(modules))]
+    deadline = time.monotonic() + timeout_s
+    with ExitStack() as stack:
+        guests = []
+        for module, console in zip(modules, consoles, strict=True):
+            command = [qemu, *_arguments(module, console)]
+            # Linux shares CPU time between sessions, and every test daemon has its own.
+            guest = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True)
+            guests.append(stack.enter_context(guest))
+            stack.callback(guest.kill)
+        for guest in guests:
+            with suppress(subprocess.TimeoutExpired):  # The console shows how far the guest got.
+                assert guest.wait(max(0, deadline - time.monotonic())) == 0
+    return [console.read_text(errors="replace") for console in consoles]
+
+
+def _arguments(module: str, console: Path) -> list[str | Path]:
     [kernel] = CACHE.glob("boot/vmlinuz-*")
-    console = folder / "console"
-    command = [
-        qemu, "-accel", "tcg", "-m", "2048", "-nic", "none", "-display", "none", "-no-reboot",
+    arguments = [
+        "-accel", "tcg", "-m", "2048", "-nic", "none", "-display", "none", "-no-reboot",
         # The guest's clock counts instructions, so a busy host causes no timeouts in the guest.
         "-icount", "shift=0",
-        "-serial", f"file:{console}", "-kernel", kernel, "-initrd", _build_initrd(module, folder),
+        "-serial", f"file:{console}", "-kernel", kernel, "-initrd", _build_initrd(module, console.parent),
         "-append", "console=ttyS0 quiet panic=-1 mitigations=off systemd.show_status=0",
     ]  # fmt: skip
     shares = {"usr": "/usr", "source": ROOT, "packages": sysconfig.get_path("purelib"), "unpacked": CACHE}
     for tag, path in shares.items():
         options = "security_model=none,readonly=on,multidevs=remap"
-        command += ["-virtfs", f"local,path={path},mount_tag={tag},{options}"]
-    try:
-        subprocess.run(command, check=True, stdin=subprocess.DEVNULL, timeout=timeout_s)
-    except subprocess.TimeoutExpired as error:
-        error.add_note(console.read_text(errors="replace"))
-        raise
-    return console.read_text(errors="replace")
+        arguments += ["-virtfs", f"local,path={path},mount_tag={tag},{options}"]
+    return arguments
 
 
 def _download() -> None:
