@@ -82,7 +82,7 @@ def install_member():
     os.environ["RAFTOS_HOME"] = "/var/lib/raftos"
     run("raftos", "init", "--prepare", "--name", "worker", "--advertise", "vm")
     run("systemctl", "start", "raftos")
-    wait_for("the member", lambda: socket.create_connection(("vm", 4001))).close()
+    wait_for("the member's port", lambda: socket.create_connection(("vm", 4001))).close()
     return raftos.Client(timeout_s=120, attempt_timeout_s=30)
 
 
@@ -98,7 +98,7 @@ def install_agent():
     shutil.copytree("/source/deploy/systemd", UNITS, dirs_exist_ok=True)
     configure(AGENT)
     run("systemctl", "start", "raftos")
-    wait_for("the member", lambda: socket.create_connection(("vm", 4001))).close()
+    wait_for("the member's port", lambda: socket.create_connection(("vm", 4001))).close()
     os.environ.update(RAFTOS_SEEDS="vm", RAFTOS_SECRET_FILE=str(CONFIG / "secret"))
     client = raftos.Client(timeout_s=120, attempt_timeout_s=30)
     (CONFIG / "agent-token").write_text(client.access.create_token("agent").token)
@@ -107,11 +107,11 @@ def install_agent():
     return client
 
 
-def start_task(client, name, losses=0):
+def start_task(client, name, losses=0, **options):
     """Start a task that holds 40 of its 64 MiB, and return its id and pid."""
     link = SHARED / name
     argv = ["python3", "-c", ALLOCATE, str(link)]
-    task = client.tasks.submit(argv, needs={"cpu": 250, "memory": 64 * MIB}, losses=losses)
+    task = client.tasks.submit(argv, needs={"cpu": 250, "memory": 64 * MIB}, losses=losses, **options)
     pid = wait_for(f"task {name}", link.readlink)
     wait_for("its memory limit", lambda: has_limit(pid))
     return task.id, pid
@@ -206,9 +206,10 @@ def check_host(client, unit):
 
 
 def check_restart(client, unit):
-    task, pid = start_task(client, "kept")
+    # No other member can renew the task's lease, and an emulated member starts slowly.
+    task, pid = start_task(client, "kept", lost_after_s=120)
     run("systemctl", "restart", unit)
-    assert printed(client, "echo back") == ["back"]
+    start_task(client, "later", losses=1)
     assert has_limit(pid)
     exceed_limit(client, task, "kept")
 
