@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -205,14 +206,21 @@ def reports_full_disk(cluster: Cluster, member: Member) -> bool:
     return answer is not None and answer.status == 503 and tells_of_full_disk(answer.body.decode())
 
 
+def has_disk_alarm(cluster: Cluster, member: Member) -> bool:
+    alarms = cluster.status(member)["alarms"]
+    return ("DISK_FULL", member.name) in {(each["alarm"], each.get("node")) for each in alarms}
+
+
 @contextmanager
 def full(arena: Arena, *victims: Member) -> Iterator[None]:
     """Fill the victims' disks during the block, then wait until they recover automatically."""
     fillers = [folder_of(arena, victim) / "filler" for victim in victims]
     for filler in fillers:
         fill(filler)
+    # With a majority full, growing writes are rejected, so a member's next write to disk may never fail.
+    reports = reports_full_disk if len(victims) == 1 else has_disk_alarm
     for victim in victims:
-        wait_until(f"{victim.name} says so", lambda victim=victim: reports_full_disk(arena.cluster, victim))  # type: ignore[misc]
+        wait_until(f"{victim.name} reports its full disk", partial(reports, arena.cluster, victim))
     yield
     for filler in fillers:
         filler.unlink()
