@@ -43,7 +43,7 @@ def list_keys(folder: Path, count: int) -> dict[str, float]:
 
     def seconds(form: str, header_lines: int) -> float:
         began_s = time.perf_counter()
-        if len(cluster.cli("kv", "ls", "-o", form).splitlines()) != count + header_lines:
+        if len(cluster.cli("kv", "ls", "key-", "-o", form).splitlines()) != count + header_lines:
             raise RuntimeError(f"`kv ls -o {form}` did not list {count} keys")
         return time.perf_counter() - began_s
 

@@ -43,6 +43,8 @@ def main() -> None:
     elif isinstance(sys.stdout.buffer, io.FileIO):
         whole = FullWriteFile(sys.stdout.fileno(), "wb", closefd=False)
         sys.stdout = io.TextIOWrapper(whole, sys.stdout.encoding, sys.stdout.errors, write_through=True)
+    if sys.platform != "win32" and isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="surrogateescape")  # A local file's name need not be UTF-8.
     try:
         from raftos_cli.fast_get import try_fast_get
 

@@ -20,7 +20,6 @@ import click
 
 from raftos.common.textinput import read_text
 from raftos_cli.common.base import (
-    Duration,
     Group,
     Invocation,
     Moment,
@@ -29,7 +28,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.confirm import confirm
+from raftos_cli.common.confirm import Retention, confirm
 from raftos_cli.common.follow import read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
@@ -70,7 +69,7 @@ keep_messages_option = click.option(
 keep_option = click.option(
     "--keep",
     "keep_s",
-    type=Duration(),
+    type=Retention("--keep-messages takes a count"),
     metavar="DURATION",
     help="Delete messages older than this, like 24h or 30d.",
 )

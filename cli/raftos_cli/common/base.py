@@ -13,7 +13,7 @@ import importlib
 import re
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from inspect import cleandoc
 from keyword import iskeyword
 from types import ModuleType
@@ -94,7 +94,7 @@ class Invocation:
             self.warn_once(record.getMessage())
             return False
 
-        logging.getLogger(WARNINGS).addFilter(divert)
+        logging.getLogger(WARNINGS).filters.insert(0, divert)  # Ahead of an enclosing `raftos shell`.
         try:
             yield
         finally:
@@ -109,7 +109,6 @@ class Invocation:
         with (
             Client(list(self.endpoints) or None, context=self.context, timeout_s=limit_s) as client,
             waiting(self, limit_s),
-            self.input_warnings(),
         ):
             yield client
 
@@ -293,8 +292,10 @@ class Command(click.Command):
         super().__init__(*args, **settings)
 
     def invoke(self, ctx: click.Context) -> Any:
-        ctx.ensure_object(Invocation).command = ctx.command_path
-        return super().invoke(ctx)
+        run = ctx.ensure_object(Invocation)
+        run.command = ctx.command_path
+        with nullcontext() if isinstance(self, Group) else run.input_warnings():
+            return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         own: list[tuple[str, str]] = []

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import IO
 
-from raftos.common.textinput import decode, name_of, read_bytes, wide_encoding
+from raftos.common.textinput import decode, name_of, read_bytes, warn, wide_encoding
 from raftos.errors import InvalidInput, TooLarge
 
 MAX_LIST_BYTES = 256 << 20
@@ -31,6 +31,8 @@ def read_items(file: IO[bytes], *, null: bool) -> list[str]:
         items.append(found[0])
         if len(items) > MAX_ARRAY:
             raise TooLarge(f"{name} has more than {MAX_ARRAY:,} items; split it into several arrays")
+    if not null and (padded := sum(item[-1].isspace() for item in items)):
+        warn(f"{name}: {padded:,} of {len(items):,} lines end with white space, which is part of the item")
     return items
 
 

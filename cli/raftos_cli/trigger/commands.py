@@ -112,9 +112,7 @@ def preview(run: Invocation, expression: str, zone: str, after: datetime | None,
     """Print the next times of a cron expression. Needs no cluster."""
     from raftos.client import triggers
 
-    with run.input_warnings():
-        found = triggers.preview(expression, zone=zone, after=after, count=count)
-    times = [each.isoformat() for each in found]
+    times = [each.isoformat() for each in triggers.preview(expression, zone=zone, after=after, count=count)]
     run.output.data({"items": times}, lambda: "\n".join(times))
 
 

@@ -1,6 +1,7 @@
 """Ordinary spellings are accepted, probable mistakes draw a warning, and bad input is named."""
 
 import json
+import os
 import subprocess
 import sys
 import time
@@ -79,6 +80,8 @@ def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
         ("fs|set|/|--keep|5", None, "5 seconds"),
         ("fs|set|/|--keep|5s", None, None),
         ("fs|set|/|--keep|0", None, None),
+        ("chat|create|r|--keep|10", None, "--keep-messages"),
+        ("task|submit|--each|-|--|echo|{}", b"a \nb\n", "1 of 2 lines end with white space"),
         ("audit|--since|2026", None, "2026 seconds"),
         ("trigger|preview|0 */36 * * *", None, "at most 24"),
         ("apply|-f|-", b'[trigger.t]\ncron = "*/90 * * * *"\ncommand = ["sleep", 1]', "at most 60"),
@@ -125,6 +128,13 @@ def test_bytes_that_are_not_utf8_are_bad_input(raftos, shelves):
     ):
         ran = raftos(*line.format(LATIN_1).split())
         assert (ran.exit_code, "not valid UTF-8" in ran.stderr) == (2, True), (line, ran.stderr)
+
+
+def test_file_name_that_is_not_utf8_is_printed_as_it_is(raftos, cluster, tmp_path):
+    raftos("kv", "put", "a", "1")
+    command = [sys.executable, "-c", "from raftos_cli.entry import main; main()", "kv", "export", LATIN_1]
+    environment = os.environ | {"PYTHONIOENCODING": "utf-8:strict"}
+    assert subprocess.check_output(command, cwd=tmp_path, env=environment) == b"caf\xe9/a\n"
 
 
 def test_huge_number_in_apply_is_named(raftos):
