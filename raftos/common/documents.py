@@ -7,12 +7,14 @@ import re
 import tomllib
 from collections import Counter
 from collections.abc import Iterator
-from functools import lru_cache
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
-from raftos.common.textinput import warn
+from raftos.common.textinput import read_text, warn
 from raftos.errors import InvalidInput
 
+MAX_JSON_BYTES = 4 << 20
 MAX_DEPTH = 100
 MAX_DIGITS = 4_000
 """Python refuses to print an integer of more than 4,300 digits."""
@@ -69,12 +71,8 @@ def repeated_keys(text: str) -> list[str]:
     return repeated
 
 
-@lru_cache(maxsize=8)  # A process reads its configuration several times.
-def warn_about_repeated_keys(name: str, text: str) -> None:
-    """Warn about each repeated key of a JSON file. Malformed JSON is left for its decoder to report."""
-    try:
-        keys = repeated_keys(text)
-    except InvalidInput:
-        return
-    for key in keys:
-        warn(f"{name}: the key {key!r} appears twice, and only the last one is used; merge them")
+def warn_about_repeated_keys(file: Path) -> None:
+    """Warn about each repeated key of a JSON file. Any other fault is left for its reader to report."""
+    with suppress(OSError, InvalidInput):
+        for key in repeated_keys(read_text(file, MAX_JSON_BYTES)):
+            warn(f"{file}: the key {key!r} appears twice, and only the last one is used; merge them")

@@ -40,6 +40,7 @@ from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
 from raftos.client import lan
 from raftos.client.contexts import Target
+from raftos.common.documents import warn_about_repeated_keys
 from raftos.common.sqlite_features import require_sqlite, sqlite_warning
 from raftos.common.system import TRUST_STORE_REMEDY, has_trust_store
 from raftos.config import Config, Start, is_loopback, load, load_agent
@@ -121,6 +122,7 @@ def _serve_configured(file: Path) -> None:
     key = unlock_node(file)
     if (agent := load_agent(file)) is not None:
         configure_logs(apply_overrides(agent).log_level, agent.name)
+        warn_about_repeated_keys(file)
         _check_trust_store()
         with protected(file, agent, key):
             uvloop.run(serve_tasks(agent, file.resolve() if key else file))
@@ -146,6 +148,7 @@ def _find_and_serve(start: Start) -> None:
 
 def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Folder | None = None) -> None:
     configure_logs(config.log_level, config.name)
+    warn_about_repeated_keys(file)
     if warning := sqlite_warning():
         _log.warning(warning)
     sys.setswitchinterval(SWITCH_INTERVAL_S)

@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 from raftos.backup import rejoin
+from raftos.common.documents import warn_about_repeated_keys
 from raftos.common.durable import make_folder, write_file, write_json
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
@@ -194,6 +195,7 @@ class Home:
         """Load the member's configuration; None before it has joined. Raises InvalidInput."""
         if not self.config_file.exists():
             return None
+        warn_about_repeated_keys(self.config_file)
         try:
             return load(self.config_file)
         except StartupError as error:

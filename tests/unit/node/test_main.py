@@ -125,6 +125,14 @@ def test_log_is_json_lines_without_the_secret(tmp_path: Path) -> None:
     assert SECRET not in text
 
 
+def test_repeated_key_in_the_configuration_is_logged(tmp_path: Path) -> None:
+    words = command(tmp_path, configured(tmp_path, secret_file="missing"))
+    file = tmp_path / "member.json"
+    file.write_text('{"labels": {"a": "1"}, "labels": {"b": "2"},' + file.read_text()[1:])
+    stderr = subprocess.run(words, capture_output=True, text=True, timeout=50, check=False).stderr
+    assert "'labels' appears twice" in json.loads(stderr.splitlines()[0])["event"]
+
+
 def test_second_daemon_cannot_use_the_same_directory_or_port(tmp_path: Path) -> None:
     """The error says which of the two is in use."""
     config = configured(tmp_path)
