@@ -31,6 +31,7 @@ LONGEST_FILE_LINES = 600
 FOUNDATION = {
     "common.cold_record",
     "common.cron",
+    "common.documents",
     "config",
     "config.env",
     "common.durable",
@@ -135,6 +136,7 @@ MAY_IMPORT = {
     "common.portable": {"errors"},
     "common.sqlite_features": {"errors"},
     "common.cron": {"errors"},
+    "common.documents": {"common.textinput", "errors"},
     "common.textinput": {"errors"},
     "bundled": {"launcher.api"},
     "launcher": set(),
