@@ -23,8 +23,8 @@ from typing import TypeVar, cast
 import httptools
 import msgspec
 
-from raftos.client.http.lookup import wait_until_resolved
 from raftos.client.http.trust import Trust
+from raftos.common.lookup import wait_until_resolved
 from raftos.errors import Denied, OutcomeUnknown, Unreachable
 from raftos.security import tls
 

@@ -39,6 +39,7 @@ from typing import Protocol
 import msgspec
 import structlog
 
+from raftos.common.lookup import wait_until_resolved
 from raftos.config import EVERYWHERE, split_address
 from raftos.consensus.configuration import MAX_ADDRESS_LENGTH, check_member_id
 from raftos.consensus.links.handshake import (
@@ -300,6 +301,7 @@ class Transport:
         handshake = self._dialling(peer)
         try:
             async with asyncio.timeout(self._settings.handshake_s):
+                await wait_until_resolved(host)
                 _, link = await loop.create_connection(
                     lambda: Link(self._links, handshake, self._settings),
                     host,
