@@ -25,7 +25,7 @@ from raftos.common.durable import write_file
 from raftos.common.home import home
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
 from raftos.config.env import read_overrides
-from raftos.errors import InvalidInput
+from raftos.errors import InvalidInput, RaftosError, Unauthorized
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import plan_join, renew_admin_contexts
@@ -34,6 +34,10 @@ from raftos_cli.seed_options import restore_of, seeds_options, start_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
+
+JOIN_TOKEN_ID = "join-token-id"  # noqa: S105 - a file name
+"""The file in an agent's directory with the id of the last join token that it was started with."""
+CREDENTIAL_CHECK_S = 2.0
 
 
 @click.command(
@@ -181,10 +185,11 @@ def _prepare_agent(
         known = home.agent()
         if known is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
-        if known is None or through or _is_for_another_cluster(known, contexts.environment_token()):
+        if known is None or through or _is_for_another_cluster(run, home, known):
             require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
             known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
+            _record_join_token(home)
         if address not in {None, known.task_address}:
             save(home.config_file, msgspec.structs.replace(known, task_address=address))
     run.output.data(
@@ -198,15 +203,44 @@ def _prepare_agent(
     )
 
 
-def _is_for_another_cluster(known: AgentConfig, token: str) -> bool:
-    """Whether `token` belongs to another cluster than the agent's, or to the same one with a new secret.
+def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> bool:
+    """Whether the environment's token belongs to another cluster than the agent's, or to a new secret.
 
-    This lets agents follow a reinstalled cluster without their directories being deleted on every host.
+    This lets agents follow a reinstalled cluster without their directories being deleted on every host. One
+    that kept its secret has the same CA, and is recognized by a new join token and a rejected credential. A
+    removed agent therefore stays out while its join token is unchanged.
     """
+    from raftos.client import Client, contexts
     from raftos.security import keys
 
-    given, own = keys.read(token), keys.read(known.token)
-    return given is not None and own is not None and given.pin != own.pin
+    given, own = keys.read(contexts.environment_token()), keys.read(known.token)
+    if given is None or own is None:
+        return False
+    if given.pin != own.pin:
+        return True
+    record = home.folder / JOIN_TOKEN_ID
+    if not record.exists():
+        _record_join_token(home)
+    if record.read_bytes() == given.id.encode():
+        return False
+    try:
+        endpoints = contexts.resolve(list(run.endpoints) or None, run.context).endpoints
+        with Client(endpoints, token=known.token, timeout_s=CREDENTIAL_CHECK_S) as client:
+            client.status()
+    except Unauthorized:
+        return True
+    except RaftosError:  # The agent must start while its cluster is unreachable. The next start checks again.
+        return False
+    _record_join_token(home)
+    return False
+
+
+def _record_join_token(home: Home) -> None:
+    from raftos.client import contexts
+    from raftos.security import keys
+
+    if given := keys.read(contexts.environment_token()):
+        write_file(home.folder / JOIN_TOKEN_ID, given.id.encode())
 
 
 def _without_member(home: Home) -> InvalidInput:

@@ -32,6 +32,7 @@ from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, GROUPS_SINCE, SERV
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
+from raftos.state.domains.agents import SHUTTING_DOWN
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
 BATCH_DELAY_S = 0.005
@@ -58,6 +59,9 @@ REVOKED_S = 10.0
 """Service instances are stopped once the cluster has rejected this agent's token for this long."""
 ADDRESS_REFRESH_S = 30.0
 ADDRESS_WAIT_S = 0.5
+ANNOUNCE_S = 3.0
+"""How long an idle agent tries to report its shutdown to an unreachable cluster."""
+DRAIN_POLL_S = 0.1
 MAX_HEARTBEATS_IN_FLIGHT = 4
 """Maximum heartbeats in flight."""
 MEMORY_LIMIT = "memory_limit"
@@ -120,6 +124,9 @@ class Heartbeats:
         self.address = ""
         self._looked_up = asyncio.Event()
         self._rejected_s: float | None = None
+        self.registered = asyncio.Event()
+        """Set once the cluster has accepted a heartbeat."""
+        self._is_shutting_down = False
 
     @property
     def in_flight(self) -> Collection[asyncio.Task[None]]:
@@ -139,6 +146,16 @@ class Heartbeats:
                 await asyncio.wait([self._reporting])
             while len(self._in_flight) >= MAX_HEARTBEATS_IN_FLIGHT:
                 await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
+
+    async def drain(self) -> None:
+        """Ask the leader to move work away, and wait until every attempt has ended and been reported."""
+        self._is_shutting_down = True
+        self._due.set()
+        announce_until_s = boot_s() + ANNOUNCE_S
+        while any(self._report()) or (  # noqa: ASYNC110 - polls several conditions, once per process
+            SHUTTING_DOWN not in self._sent_about.labels and boot_s() < announce_until_s
+        ):
+            await asyncio.sleep(DRAIN_POLL_S)
 
     async def follow_address(self) -> None:
         while True:
@@ -190,6 +207,7 @@ class Heartbeats:
                 self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
                 if response.lease_ms:
                     self._lease_ms, self._renewed_s = response.lease_ms, sent_s
+                    self.registered.set()
             delay_s = (
                 0.0 if response.introduce or self._has_unreported(heartbeat) else response.next_ms / 1000
             )
@@ -245,6 +263,8 @@ class Heartbeats:
         level = self._supervisor.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
         address = self.address if self.address and self._cluster_level >= GROUPS_SINCE else msgspec.UNSET
         labels = {**self._memory_limit, **about.labels}
+        if self._is_shutting_down:
+            labels = dict([(SHUTTING_DOWN, "yes"), *labels.items()][:MAX_NAMES])
         job_labels = self._settings.jobs.labels() if self._settings.jobs else {}
         for name, value in (job_labels | self._settings.capabilities).items():
             if len(labels) < MAX_NAMES:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 
@@ -248,6 +248,10 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     encryption_key_file: str | None = None
     encryption_key_command: str | None = None
     task_dir: str | None = None
+    drain_timeout_s: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """How long the agent drains after SIGTERM before it exits; 0 exits immediately."""
+    ready_file: str | None = None
+    """A file that exists from the agent's registration until it starts to stop."""
 
 
 class TaskDirectories(NamedTuple):

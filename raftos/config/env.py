@@ -1,7 +1,8 @@
 """Settings from the environment: `log_level` is `RAFTOS_LOG_LEVEL`.
 
-Names and types are derived from `Config`. Variables override the file for one run and are never saved.
-Other `RAFTOS_*` names are ignored, because clients, tasks and Kubernetes service links share the prefix.
+Names and types are derived from `Config` and `AgentConfig`. Variables override the file for one run and are
+never saved. Other `RAFTOS_*` names are ignored, because clients, tasks and Kubernetes service links share the
+prefix.
 """
 
 from __future__ import annotations
@@ -24,10 +25,13 @@ MAX_ENTRIES = 60
 """An agent can register 64 labels and 64 resources, and detects a few itself."""
 MAX_TEXT_BYTES = 256
 
+_ENROLLED = frozenset({"endpoints", "token", "authority"})
+"""An agent saves these when it enrolls. Their variables configure the client that enrolls it."""
+
 _TYPES = {
     field.name: field.type
-    for field in msgspec.structs.fields(Config)
-    if field.name not in IDENTITY | START_OPTIONS
+    for field in (*msgspec.structs.fields(AgentConfig), *msgspec.structs.fields(Config))
+    if field.name not in IDENTITY | START_OPTIONS | _ENROLLED
 }
 _BOOLEANS = {"yes": "true", "on": "true", "no": "false", "off": "false"}
 _Settings = TypeVar("_Settings", bound=Config | AgentConfig)

@@ -20,6 +20,7 @@ import structlog
 
 from raftos.agent.agent import Agent
 from raftos.agent.calls import CallHandler
+from raftos.agent.heartbeats import first_of
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
 from raftos.client.contexts import Target
@@ -40,7 +41,8 @@ _log = structlog.get_logger(__name__)
 async def serve_tasks(config: AgentConfig, file: Path) -> None:
     """Run the agent until SIGTERM or SIGINT. Raises StartupError.
 
-    After the agent exits, its tasks keep running until their leases expire.
+    With `drain_timeout_s` it drains first, unless a second signal arrives. After the agent exits, its
+    remaining tasks keep running until their leases expire.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -51,7 +53,8 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     core = Core(access, timeout_s=HEARTBEAT_TIMEOUT_S, attempt_timeout_s=HEARTBEAT_TIMEOUT_S)
     data, probe = Path(config.data_dir), LoadSampler()
     lock = _lock(data)
-    settings = settings_of(apply_overrides(config), data, "", access)
+    effective = apply_overrides(config)
+    settings = settings_of(effective, data, "", access)
     agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
     router = NodeRouter(config.name, agent, core, access)
     calls = CallHandler(router.served, access)
@@ -64,7 +67,10 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     ]
     _log.info("serving tasks", cluster=config.cluster)
     try:
-        await stop.wait()
+        await _wait_for_stop(agent, stop, effective.ready_file)
+        if effective.drain_timeout_s:
+            stop.clear()
+            await _drain(agent, stop, effective.drain_timeout_s)
     finally:
         for task in work:
             task.cancel()
@@ -73,6 +79,42 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
         await router.close()
         await core.close()
         os.close(lock)
+
+
+async def _wait_for_stop(agent: Agent, stop: asyncio.Event, ready_file: str | None) -> None:
+    """Wait for `stop`. The ready file exists from the agent's registration until then."""
+
+    def mark(*, is_ready: bool) -> None:
+        try:
+            if ready_file:
+                Path(ready_file).unlink(missing_ok=True)
+                if is_ready:
+                    Path(ready_file).touch(exist_ok=False)
+        except OSError as error:
+            _log.warning("cannot update ready_file", path=ready_file, reason=error.strerror)
+
+    mark(is_ready=False)
+    stopping = asyncio.create_task(_wait(stop))
+    await first_of(stopping, agent.heartbeats.registered.wait())
+    mark(is_ready=not stop.is_set())
+    await stopping
+    mark(is_ready=False)
+
+
+async def _wait(event: asyncio.Event) -> None:
+    await event.wait()
+
+
+async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
+    _log.info("draining before exit", tasks=agent.running, timeout_s=timeout_s)
+    draining = asyncio.create_task(agent.heartbeats.drain())
+    try:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(first_of(draining, stop.wait()), timeout_s)
+    finally:
+        draining.cancel()
+    if agent.running:
+        _log.warning("exiting before the drain has finished", tasks=agent.running)
 
 
 def _lock(folder: Path) -> int:

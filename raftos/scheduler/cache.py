@@ -20,7 +20,7 @@ import msgspec
 from raftos.common.histogram import Histogram
 from raftos.levels import TASKS_SINCE
 from raftos.scheduler.forecast import Forecaster
-from raftos.state.domains.agents import Agent
+from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import (
     ASSIGNED,
     NUMBER_BITS,
@@ -237,7 +237,8 @@ class SchedulerCache:
             self.names.pop(node.agent.id, None)
         node.agent, node.is_known = agent, True
         self.names[agent.id] = agent.name
-        node.alive, node.draining = agent.state == "alive", agent.draining
+        node.alive = agent.state == "alive"
+        node.draining = agent.draining or agent.labels.get(SHUTTING_DOWN) == "yes"
         node.capacity, node.free = agent.capacity, agent.capacity.copy()
         node.level = agent.supported_level
         node.too_large.clear()

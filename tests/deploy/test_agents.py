@@ -1,4 +1,4 @@
-"""A DaemonSet agent's data directory stays on its node, and can outlive the cluster that it joined."""
+"""What agents need in containers: draining before they stop, and outliving the cluster that they joined."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from pathlib import Path
 import pytest
 
 from raftos.config import AgentConfig, load_agent
-from tests.cluster.harness.daemons import Cluster, running_cluster
+from tests.cluster.harness.agents import isolated_agent, needs_root
+from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
-def started(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch) -> AgentConfig:
-    """Prepare an agent with a new token of `cluster`, and return the agent's configuration."""
-    token = cluster.cli("token", "create", "--role", "agent").stdout.strip()
+def started(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch, token: str = "") -> AgentConfig:
+    """Prepare an agent with `token` or a new one of `cluster`, and return the agent's configuration."""
+    token = token or cluster.cli("token", "create", "--role", "agent").stdout.strip()
     endpoint = cluster.members[0].endpoint
     with monkeypatch.context() as patch:
         patch.setenv("RAFTOS_TOKEN", token)
@@ -23,7 +26,6 @@ def started(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch) -> 
     return known
 
 
-@pytest.mark.nightly
 def test_agent_switches_to_the_cluster_of_its_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """This is a reinstalled cluster. A new token of the same cluster changes nothing."""
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
@@ -37,3 +39,68 @@ def test_agent_switches_to_the_cluster_of_its_token(tmp_path: Path, monkeypatch:
     assert after.member_id == before.member_id
     assert after.authority != before.authority
     assert after.endpoints == (second.members[0].endpoint,)
+
+
+def test_rejected_agent_enrolls_again_only_with_a_new_token(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A cluster that is reinstalled with the same secret has the same CA, but rejects the old credential."""
+    folder = tmp_path / "agent"
+    with running_cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        token = cluster.cli("token", "create", "--role", "agent").stdout.strip()
+        before = started(cluster, folder, monkeypatch, token)
+        assert cluster.cli("token", "revoke", before.token.split("_")[2]).exit_code == 0
+        assert started(cluster, folder, monkeypatch, token) == before
+        after = started(cluster, folder, monkeypatch)
+    assert after.member_id == before.member_id
+    assert after.token != before.token
+
+
+@needs_root
+def test_agent_drains_before_it_exits(tmp_path: Path) -> None:
+    """Its task finishes, its service instance moves, and after a restart it takes tasks again."""
+    ready = tmp_path / "ready"
+    variables = {"RAFTOS_DRAIN_TIMEOUT_S": "120", "RAFTOS_READY_FILE": str(ready)}
+    with running_cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        with cluster.client() as client:
+            member = cluster.members[0].name
+            cluster.wait_registered()
+            client.machines.drain(member)
+            with isolated_agent(cluster, tmp_path / "agent", **variables) as agent:
+                wait_until("the agent is ready", ready.exists)
+                run = ("service", "run", "web", "--drain", "1s", "--wait", "--", "sleep", "600")
+                assert cluster.cli(*run).exit_code == 0
+                task = cluster.cli("task", "submit", "-o", "name", "--", "sleep", "8").stdout.strip()
+                wait_until("the task runs", lambda: client.tasks.show(task).state == "running")
+                client.machines.undrain(member)
+                agent.terminate()
+                assert agent.wait(60) == 0
+                assert not ready.exists()
+                assert client.tasks.show(task).state == "succeeded"
+                assert [each.node for each in client.services.instances("web")] == [member]
+            with isolated_agent(cluster, tmp_path / "agent", **variables):
+                submit = ("task", "submit", "--label", "node=agent", "--wait", "--", "true")
+                assert cluster.cli(*submit).exit_code == 0
+            assert cluster.cli("service", "rm", "web").exit_code == 0
+
+
+@needs_root
+@pytest.mark.parametrize(("timeout_s", "signals"), [(1, 1), (600, 2)])
+def test_drain_ends_at_its_timeout_or_a_second_signal(tmp_path: Path, timeout_s: int, signals: int) -> None:
+    log = tmp_path / "agent" / "agent.log"
+    with running_cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        with (
+            isolated_agent(cluster, log.parent, RAFTOS_DRAIN_TIMEOUT_S=str(timeout_s)) as agent,
+            cluster.client() as client,
+        ):
+            submit = ("task", "submit", "-o", "name", "--label", "node=agent", "--", "sleep", "600")
+            task = cluster.cli(*submit).stdout.strip()
+            wait_until("the task runs", lambda: client.tasks.show(task).state == "running")
+            for _ in range(signals):
+                agent.terminate()
+                wait_until("the agent drains", lambda: "draining" in log.read_text())
+            assert agent.wait(30) == 0
+    assert "before the drain has finished" in log.read_text()

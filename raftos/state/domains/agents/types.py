@@ -45,6 +45,10 @@ TMUX = "tmux"
 ENFORCES = "enforces"
 """The node label that lists the resource limits (cpu, memory, pids) that the node's kernel enforces."""
 ALL_LIMITS = "cpu,memory,pids"
+SHUTTING_DOWN = "shutting_down"
+"""The node label that is `yes` while an agent drains before it exits. The scheduler treats the node as
+drained. Unlike `agents.drain`, this ends with the node's next registration.
+"""
 ISOLATED = "isolated"
 """The node label that is `yes` if the node's tasks run as a different user than its daemon. Without that
 separation a task could read the daemon's files, including the cluster secret, so such a node runs only an
