@@ -2,7 +2,7 @@
 #
 #   docker build -f deploy/Dockerfile -t raftos:0.4.0 .
 #
-# Debian's Python receives the distribution's security updates. Libraries are pinned to the tested versions.
+# Debian's Python receives the distribution's security updates. The libraries in requirements/dev.txt are pinned.
 # Set BASE to use a mirror or pin a digest.
 ARG BASE=docker.io/library/debian:bookworm-slim
 
@@ -15,25 +15,28 @@ COPY requirements/dev.txt requirements/
 COPY raftos raftos
 COPY cli cli
 RUN python3 -m venv /opt/raftos \
-    && /opt/raftos/bin/pip install --no-cache-dir --constraint requirements/dev.txt '.[backup]' \
+    && /opt/raftos/bin/pip install --no-cache-dir --constraint requirements/dev.txt '.[all]' \
     && /opt/raftos/bin/pip uninstall --yes setuptools pip
 
 FROM ${BASE}
 LABEL org.opencontainers.image.title="raftos" \
       org.opencontainers.image.description="One small daemon per machine: a Raft-replicated cluster state you can trust" \
       org.opencontainers.image.licenses="MIT AND Apache-2.0"
+# HAProxy is for the gateway, tmux for sessions, and libnss-wrapper gives a task's uid a name.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends python3 tini \
+    && apt-get install --yes --no-install-recommends ca-certificates haproxy libnss-wrapper python3 tini tmux \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/* \
     && useradd --uid 10001 --home-dir /var/lib/raftos --shell /usr/sbin/nologin raftos \
     # A new volume inherits the owner of its mount point.
-    && install --directory --owner raftos --group raftos --mode 0700 /var/lib/raftos /etc/raftos
+    && install --directory --owner raftos --group raftos --mode 0700 /var/lib/raftos /etc/raftos /mnt/backup
 COPY --from=build /opt/raftos /opt/raftos
 COPY --chmod=0755 deploy/healthy.py /usr/local/bin/healthy
 ENV PATH=/opt/raftos/bin:$PATH \
     LANG=C.UTF-8 \
-    RAFTOS_HOME=/var/lib/raftos
+    RAFTOS_HOME=/var/lib/raftos \
+    RAFTOS_READY_FILE=/var/lib/raftos/agent-ready
 # The root file system may be read-only: raftos writes only to /var/lib/raftos (mount a volume) and /tmp.
+# An agent also writes to /var/tmp, which holds the homes of its tasks.
 EXPOSE 4001 4002
 USER 10001:10001
 # tini reaps the orphaned processes of tasks.

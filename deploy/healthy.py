@@ -1,6 +1,8 @@
 #!/opt/raftos/bin/python
 """The image's health check: exits 0 if the container's member is live or, with `/readyz`, ready.
 
+An agent has no port, and is healthy while its `ready_file` exists.
+
     healthy [/livez | /readyz]
 
 The certificate is not verified, because the request goes to loopback and contains no secret.
@@ -9,13 +11,17 @@ The certificate is not verified, because the request goes to loopback and contai
 from __future__ import annotations
 
 import http.client
+import os
 import ssl
 import sys
+from pathlib import Path
 
 TIMEOUT_S = 4.0
 
 
 def main() -> None:
+    if Path(os.environ.get("RAFTOS_READY_FILE", "")).is_file():
+        return
     path = sys.argv[1] if len(sys.argv) > 1 else "/livez"
     trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trust.check_hostname, trust.verify_mode = False, ssl.CERT_NONE
@@ -25,7 +31,7 @@ def main() -> None:
         response = connection.getresponse()
         sys.stdout.write(response.read().decode())
     except (OSError, http.client.HTTPException) as error:
-        sys.exit(f"the member is not responding: {error}")
+        sys.exit(f"no member is responding, and no agent is ready: {error}")
     sys.exit(response.status != http.client.OK)
 
 

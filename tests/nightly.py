@@ -51,6 +51,15 @@ CONTAINERS = (
     "podman-compose",
     "runc",
 )
+KUBERNETES = (
+    *CONTAINERS,
+    "containerd",
+    "containernetworking-plugins",
+    "curl",
+    "iproute2",
+    "nftables",
+    "openssl",
+)
 PARTS = {
     REST: Part(
         "clusters of real daemons, and every nightly test that no other part names",
@@ -177,15 +186,19 @@ PARTS = {
     "kubernetes": Part(
         "docs/operations/ followed in Kubernetes itself, on three machines of our own",
         ("tests/deploy/test_kubernetes.py",),
-        packages=(
-            *CONTAINERS,
-            "curl",
-            "containerd",
-            "containernetworking-plugins",
-            "iproute2",
-            "nftables",
-            "openssl",
-        ),
+        packages=KUBERNETES,
+        workers=0,
+    ),
+    "helm": Part(
+        "one `helm install`, then the first example of each how-to, a backup to S3 and a restore",
+        ("tests/deploy/test_helm.py",),
+        packages=(*KUBERNETES, "awscli", "bind9-dnsutils", "fuse3", "rclone"),
+        workers=0,
+    ),
+    "rollout": Part(
+        "an upgrade from the released chart and image, restarts, volume growth and a reinstallation",
+        ("tests/deploy/test_helm_upgrade.py",),
+        packages=KUBERNETES,
         workers=0,
     ),
     "systemd": Part(
@@ -224,7 +237,7 @@ PARTS = {
                 "tests/deploy/test_chart.py",
             ),
         ),
-        packages=(*CONTAINERS, "prometheus", "systemd"),
+        packages=(*CONTAINERS, "iproute2", "prometheus", "systemd"),
         workers=0,
     ),
     "roles": Part(

@@ -1,10 +1,12 @@
 """Builds and runs containers with Debian's buildah and podman, without a registry, daemon or systemd.
 
-The base image is built with `debootstrap`, and is cached between runs because that is the slowest step.
+The base image is built with `debootstrap`. It is cached between runs, and so is each image until its sources
+change.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import subprocess
 import time
@@ -19,6 +21,18 @@ from tests.deploy.tools import output, program
 
 ROOT = DEPLOY.parent
 IMAGE = "raftos:0.4.0"
+RELEASE = "69f7414"
+RELEASED_IMAGE = "registry.example/raftos:0.3.0"
+SOURCES = (
+    "LICENSE",
+    "README.md",
+    "cli",
+    "deploy/Dockerfile",
+    "deploy/healthy.py",
+    "pyproject.toml",
+    "raftos",
+    "requirements/dev.txt",
+)
 PAUSE = "localhost/pause:1"
 PACKAGES = {
     "buildah": "buildah",
@@ -77,6 +91,10 @@ class Engine:
     def podman(self, *arguments: str | Path) -> str:
         return self.run("podman", *arguments)
 
+    def shell(self, script: str) -> str:
+        """Run a shell script in which `podman` uses this store. Every command must succeed."""
+        return output("sh", "-euc", script, environment=self._environment)
+
     def succeeds(self, *arguments: str) -> bool:
         """Run podman with its output captured, and return whether it succeeded."""
         command = (self._programs["podman"], *arguments)
@@ -84,15 +102,45 @@ class Engine:
             subprocess.run(command, env=self._environment, check=False, capture_output=True).returncode == 0
         )
 
-    def wait(self, *arguments: str, limit_s: float = 60.0) -> None:
+    def wait(self, *arguments: str, limit_s: float = 180.0) -> None:
         """Retry a podman command until it succeeds, for at most `limit_s`."""
         deadline = time.monotonic() + limit_s
         while not self.succeeds(*arguments):
             assert time.monotonic() < deadline, f"not within {limit_s:g} s: {arguments}"
             time.sleep(0.2)
 
-    def build(self) -> None:
-        """Build the raftos image from the Dockerfile, on a locally bootstrapped Debian base."""
+    def build(self, source: Path = ROOT, image: str = IMAGE) -> None:
+        """Build an image with the Dockerfile of a source tree, unless the cache has it for these sources."""
+        version = image.rpartition(":")[2]
+        cached = self._kept / f"{version}-{_digest(source)}.tar"
+        if cached.exists():
+            self.podman("load", "--quiet", "--input", cached)
+            return
+        self._import_base()
+        self.build_file(source / "deploy" / "Dockerfile", source, image, "--build-arg=BASE=localhost/base")
+        for outdated in self._kept.glob(f"{version}-*"):
+            outdated.unlink()
+        self.podman("save", "--quiet", "--output", f"{cached}.part", image)
+        Path(f"{cached}.part").rename(cached)
+
+    def build_release(self) -> None:
+        """Build `RELEASED_IMAGE` from the git history."""
+        source = self.folder / RELEASE
+        source.mkdir()
+        output("git", "-C", ROOT, "archive", f"--output={source}.tar", RELEASE, *SOURCES)
+        output("tar", "-C", source, "-xf", f"{source}.tar")
+        self.build(source, RELEASED_IMAGE)
+
+    def build_file(self, dockerfile: Path, context: Path, image: str, *options: str) -> None:
+        # Use the host's CA certificates, since the package index may be behind a TLS proxy.
+        trust = self.folder / "trust"
+        trust.mkdir(exist_ok=True)
+        (trust / "ca.pem").write_bytes(CERTIFICATES.read_bytes())
+        (trust / "pip.conf").write_text("[global]\ncert = /etc/xdg/pip/ca.pem\n")
+        options = ("--isolation=chroot", "--format=docker", f"--volume={trust}:/etc/xdg/pip:ro", *options)
+        self.run("buildah", "build", *options, "-f", dockerfile, "-t", image, context)
+
+    def _import_base(self) -> None:
         base = self._kept / "debian.tar"
         if not base.exists():
             debian = self.folder / "debian"
@@ -102,26 +150,56 @@ class Engine:
             )
             Path(f"{base}.part").rename(base)
         self.podman("import", "--quiet", base, "base")
-        # Use the host's CA certificates, since the package index may be behind a TLS proxy.
-        trust = self.folder / "pip"
-        trust.mkdir()
-        (trust / "ca.pem").write_bytes(CERTIFICATES.read_bytes())
-        (trust / "pip.conf").write_text("[global]\ncert = /etc/xdg/pip/ca.pem\n")
-        options = ("--isolation=chroot", "--format=docker", "--build-arg=BASE=localhost/base")
-        volume = f"--volume={trust}:/etc/xdg/pip:ro"
-        self.run("buildah", "build", *options, volume, "-f", DEPLOY / "Dockerfile", "-t", IMAGE, ROOT)
 
-    def save(self, target: Path) -> None:
-        """Export the raftos image and a pause image to an archive that containerd can import."""
+    def pin_gateway(self, network: str) -> None:
+        """Create a network whose bridge keeps its MAC address, and a container that keeps the bridge.
+
+        netavark 1.4 sets none, so the bridge takes the lowest address of its ports. That changes when a
+        container starts or stops, and the others then cannot reach their name server until their ARP entries
+        expire.
+        """
+        if not self.succeeds("network", "exists", network):
+            self.podman("network", "create", network)
+        self.podman(
+            "run",
+            "--detach",
+            f"--network={network}",
+            "--stop-signal=KILL",
+            "--entrypoint=sleep",
+            IMAGE,
+            "infinity",
+        )
+        bridge = self.podman("network", "inspect", "--format={{.NetworkInterface}}", network).strip()
+        output("ip", "link", "set", bridge, "address", "02:00:00:00:00:02")
+
+    def unpacked_bytes(self) -> int:
+        """The total size of the image's uncompressed layers."""
+        return int(self.podman("image", "inspect", "--format={{.Size}}", IMAGE))
+
+    def extract(self, path: str, folder: Path) -> None:
+        """Copy a file out of the image."""
+        container = self.podman("create", "--network=none", IMAGE).strip()
+        self.podman("cp", f"{container}:{path}", folder)
+
+    def save(self, target: Path, *more: str) -> None:
+        """Export the raftos image, a pause image and `more` to an archive that containerd can import."""
         draft = self.run("buildah", "from", IMAGE).strip()
         nothing = ("--entrypoint", '["sleep", "infinity"]', "--cmd", "", "--user", "65535:65535")
         self.run("buildah", "config", *nothing, draft)
         self.run("buildah", "commit", "--quiet", "--format=docker", draft, PAUSE)
-        self.podman("save", "--quiet", "--multi-image-archive", "--output", target, IMAGE, PAUSE)
+        self.podman("save", "--quiet", "--multi-image-archive", "--output", target, IMAGE, PAUSE, *more)
 
     def close(self) -> None:
         self.succeeds("container", "rm", "--all", "--force", "--time=0")
         self.succeeds("system", "reset", "--force")
+
+
+def _digest(source: Path) -> str:
+    digest = hashlib.sha256()
+    for file in sorted(file for name in SOURCES for file in (source / name, *(source / name).rglob("*"))):
+        if file.is_file() and "__pycache__" not in file.parts:
+            digest.update(f"{file.relative_to(source)}\0".encode() + file.read_bytes())
+    return digest.hexdigest()[:16]
 
 
 @contextmanager

@@ -103,11 +103,11 @@ class Kubernetes:
     def start(self) -> None:
         self._write_files()
         self._start_control()
-        for name in self.machines:
-            self.start_machine(name)
         self.apply(*self._storage())
         for name in self.machines:
-            self.wait(f"kubectl wait --for=condition=Ready node/{name} --timeout=10s")
+            self.start_machine(name)
+        for name in self.machines:
+            self.wait(f"kubectl wait --for=condition=Ready node/{name} --timeout=10s", limit_s=400)
 
     def _write_files(self) -> None:
         server = f"https://{self.address}:6443"
@@ -148,6 +148,7 @@ class Kubernetes:
         self._run(
             "kube-controller-manager", config, "--leader-elect=false", "--node-monitor-grace-period=10s",
             f"--service-account-private-key-file={folder / 'accounts.pem'}",
+            f"--root-ca-file={folder / 'certificates' / 'apiserver.crt'}",
         )  # fmt: skip
         self._run("kube-scheduler", config, "--leader-elect=false")
         self._run("coredns", "-conf", str(folder / "Corefile"))
@@ -265,6 +266,7 @@ class Kubernetes:
             },
             "provisioner": "kubernetes.io/no-provisioner",
             "volumeBindingMode": "WaitForFirstConsumer",
+            "allowVolumeExpansion": True,
         }
         for name in self.machines:
             here = {"key": "kubernetes.io/hostname", "operator": "In", "values": [name]}

@@ -15,6 +15,19 @@ from tests.deploy.tools import output, program
 DEPLOY = Path(__file__).parents[2] / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 Object = dict[str, Any]
+EVERYTHING = (
+    "agents=true",
+    "backup.enabled=true,backup.target=s3://b/c",
+    "coldStorage.enabled=true",
+    "dns.enabled=true",
+    "etcd.enabled=true",
+    "gateway.enabled=true",
+    "ingress.enabled=true,ingress.hosts={a.example},ingress.tls[0].secretName=a",
+    "networkPolicy.from[0].ipBlock.cidr=10.0.0.0/8",
+    "restoreFrom.target=s3://b/c,restoreFrom.secretName=s3",
+    "service.type=LoadBalancer,service.hosts={10.0.0.7}",
+)
+"""Chart settings that enable every optional object of Kubernetes itself."""
 _REFERENCE = re.compile(r"\$\(([A-Z_]+)\)")
 
 

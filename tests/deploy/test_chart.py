@@ -1,23 +1,20 @@
 """The Helm chart's values."""
 
 import json
+import re
 import shutil
 import subprocess
 
 import pytest
 import yaml
 
+from tests.deploy import manifests
 from tests.deploy.manifests import DEPLOY, chart, container, named, parsed
+from tests.deploy.manual import documented_block
 from tests.deploy.tools import output, program
 
 CHART = DEPLOY / "helm" / "raftos"
-EVERYTHING = (
-    "agents=true",
-    "etcd.enabled=true",
-    "serviceMonitor.enabled=true",
-    "backup.enabled=true",
-    "backup.target=s3://b/c",
-)
+EVERYTHING = (*manifests.EVERYTHING, "serviceMonitor.enabled=true")
 
 
 def members(*values):
@@ -61,44 +58,79 @@ def test_agent_image_inherits_what_it_does_not_set(values, image):
         "storage.size=50GB",
         "backup.schedule=daily",
         "image.repository=r/x:1",
+        "fullnameOverride=Shop",
+        "gateway.rol=user",
+        "agent.drainSeconds=-1",
+        "coldStorage.after=soon",
+        "service.type=Public",
+        "service.hosts={https://a.example}",
+        "service.nodePort=30001",
+        "gateway.service.loadBalancerClass=a,gateway.service.type=NodePort",
+        "ingress.enabled=true",
+        "networkPolicy.enabled=false,networkPolicy.from[0].ipBlock.cidr=10.0.0.0/8",
+        "etcd.port=8600,etcd.enabled=true,dns.enabled=true",
+        "restoreFrom.paused=true",
+        "restoreFrom.target=/mnt/backup",
+        "restoreFrom.target=backup",
+        "serviceAccount.create=false",
+        "podLabels.app\\.kubernetes\\.io/name=shop",
+        "extraVolumes[0].name=data,extraVolumes[0].emptyDir.medium=Memory",
+        "agent.extraVolumeMounts[0].name=a,agent.extraVolumeMounts[0].mountPath=/a,agents=true",
+        "extraEnv[0].name=RAFTOS_NAMES,extraEnv[0].value=a,service.hosts={b}",
     ],
 )
 def test_invalid_value_is_named(value):
     command = (program("helm"), "template", CHART, "--set", value)
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 1
-    assert value.partition("=")[0].split(".")[-1] in done.stderr
+    assert re.split(r"\[|\.app\\|=", value)[0].split(".")[-1] in done.stderr
 
 
 @pytest.mark.parametrize(
-    ("key", "kind"), [("", "StatefulSet"), ("agent", "DaemonSet"), ("backup", "CronJob")]
+    ("key", "kind"),
+    [("", "StatefulSet"), ("agent", "DaemonSet"), ("backup", "CronJob"), ("gateway", "Deployment")],
 )
 def test_pod_settings_are_rendered(key, kind, tmp_path):
     placement = {
         "nodeSelector": {"a": "b"},
         "tolerations": [{"operator": "Exists"}],
         "priorityClassName": "p",
+        "runtimeClassName": "r",
     }
     variable = {"name": "A", "value": "{{ x }}: #"}
     values = {
         **placement,
         "affinity": {"nodeAffinity": {}},
         "extraEnv": [variable],
+        "podLabels": {"team": "a"},
+        "serviceAccount": {"annotations": {"role": "r"}},
+        "extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}],
+        "extraVolumeMounts": [{"name": "ca", "mountPath": "/ca"}],
         "resources": {"limits": {"memory": "9Gi"}},
         "podSecurityContext": {"runAsUser": 1000680000, "fsGroup": None},
         "securityContext": {"readOnlyRootFilesystem": False},
     }
     file = tmp_path / "values.json"
     file.write_text(json.dumps({"imagePullSecrets": [{"name": "s"}], **({key: values} if key else values)}))
-    objects = parsed(output(program("helm"), "template", CHART, "-f", file, "--set", ",".join(EVERYTHING)))
+    objects = parsed(
+        output(program("helm"), "template", "raftos", CHART, "-f", file, "--set", ",".join(EVERYTHING))
+    )
     (workload,) = (each for each in objects if each["kind"] == kind)
-    pod = workload["spec"].get("jobTemplate", workload)["spec"]["template"]["spec"]
+    template = workload["spec"].get("jobTemplate", workload)["spec"]["template"]
+    pod = template["spec"]
+    assert template["metadata"]["labels"]["team"] == "a"
+    assert named(objects, "ServiceAccount", pod["serviceAccountName"])["metadata"]["annotations"] == {
+        "role": "r"
+    }
+    assert "annotations" not in named(objects, "ServiceAccount", "raftos")["metadata"]
+    assert pod["volumes"][-1:] == values["extraVolumes"]
     assert placement.items() <= pod.items()
     assert "nodeAffinity" in pod["affinity"]
     assert pod["imagePullSecrets"] == [{"name": "s"}]
     assert pod["securityContext"]["runAsUser"] == 1000680000
     assert "fsGroup" not in pod["securityContext"]
     (main,) = pod["containers"]
+    assert main["volumeMounts"][-1:] == values["extraVolumeMounts"]
     assert main["env"][-1] == variable
     assert main["resources"]["limits"] == {"memory": "9Gi"}
     assert main["securityContext"]["readOnlyRootFilesystem"] is False
@@ -111,9 +143,56 @@ def test_members_need_separate_nodes_unless_shared(shared, rule):
     assert list(affinity["podAntiAffinity"]) == [f"{rule}DuringSchedulingIgnoredDuringExecution"]
 
 
-def test_network_policy_admits_etcd_clients():
-    policy = named(parsed(chart(*EVERYTHING)), "NetworkPolicy", "raftos")
-    assert {"ports": [{"port": "api"}, {"port": "etcd"}]} in policy["spec"]["ingress"]
+def test_network_policy_admits_clients_to_every_enabled_port():
+    clients, _ = named(parsed(chart(*EVERYTHING)), "NetworkPolicy", "raftos")["spec"]["ingress"]
+    assert [each["port"] for each in clients["ports"]] == ["api", "etcd", "dns", "dns-tcp"]
+    own = {"app.kubernetes.io/name": "raftos", "app.kubernetes.io/instance": "raftos"}
+    assert clients["from"] == [{"podSelector": {"matchLabels": own}}, {"ipBlock": {"cidr": "10.0.0.0/8"}}]
+    assert "NetworkPolicy" not in {each["kind"] for each in parsed(chart("networkPolicy.enabled=false"))}
+
+
+def test_documented_outside_names_are_in_the_certificate(tmp_path):
+    file = tmp_path / "values.yaml"
+    file.write_text(documented_block("ssl-passthrough", "yaml"))
+    objects = parsed(output(program("helm"), "template", "raftos", CHART, "-f", file))
+    names = {"name": "RAFTOS_NAMES", "value": "raftos.internal.example.com,raftos.example.com"}
+    assert names in container(named(objects, "StatefulSet", "raftos"))["env"]
+    assert named(objects, "Service", "raftos")["spec"]["type"] == "LoadBalancer"
+    assert named(objects, "Ingress", "raftos")["spec"]["rules"][0]["host"] == "raftos.example.com"
+
+
+def test_existing_service_account_is_not_created():
+    objects = parsed(chart("serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s"))
+    assert named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
+    assert [each["metadata"]["name"] for each in objects if each["kind"] == "ServiceAccount"] == ["raftos"]
+
+
+def test_rendering_is_repeatable_and_omits_the_cluster_secret():
+    first, second = (
+        output(program("helm"), "template", "raftos", CHART, "--set", ",".join(EVERYTHING)) for _ in range(2)
+    )
+    assert first == second
+    secrets = [each["metadata"]["name"] for each in parsed(first) if each["kind"] == "Secret"]
+    assert secrets == ["raftos-agent-token", "raftos-gateway-token"]
+
+
+def test_dependency_shares_no_name_with_its_parent(tmp_path):
+    parent = tmp_path / "shop"
+    output(program("helm"), "create", parent)
+    shutil.copytree(CHART, parent / "charts" / "raftos")
+    values = ",".join(
+        f"raftos.{each}" for each in ",".join((*EVERYTHING, "fullnameOverride=store")).split(",")
+    )
+    objects = parsed(output(program("helm"), "template", "shop", parent, "--set", values))
+    own = [each for each in objects if each["metadata"]["labels"]["app.kubernetes.io/name"] == "raftos"]
+    assert own == parsed(chart(*EVERYTHING, "fullnameOverride=store", release="other"))
+    assert all(each["metadata"]["name"].startswith("store") for each in own)
+    assert len(own) < len(objects)
+
+
+def test_names_of_the_longest_release_are_valid():
+    objects = parsed(chart(*EVERYTHING, release="a" * 52))
+    assert max(len(each["metadata"]["name"]) for each in objects if each["kind"] in {"Job", "Service"}) <= 63
 
 
 def test_released_values_are_enough(tmp_path):

@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import json
+import re
+import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+import yaml
 
-from tests.deploy.containers import IMAGE, Engine, engine
+from tests.deploy.containers import IMAGE, ROOT, Engine, engine
 from tests.deploy.manifests import DEPLOY, KUBERNETES, base, container, named, parsed
+from tests.deploy.manual import documented_block
+from tests.deploy.tools import HERE
+from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
-MAX_IMAGE_BYTES = 150_000_000
+MAX_UNPACKED_BYTES = 450_000_000
+ALIAS = "alias raftos='podman exec -i deploy_n1_1 raftos'"
 COMPOSE = ("-f", str(DEPLOY / "compose.yaml"))
-CONFIG = "/var/lib/raftos/member/member.json"
 NETWORK = "deploy_default"
-"""The network that podman-compose creates, named after the compose file's directory."""
+"""The network that podman-compose uses, named after the compose file's directory."""
+CONFIG = "/var/lib/raftos/member/member.json"
 
 
 @pytest.fixture(scope="module")
@@ -28,14 +36,15 @@ def containers(tmp_path_factory: pytest.TempPathFactory, request: pytest.Fixture
 
 @pytest.fixture(scope="module")
 def cluster(containers: Engine) -> Engine:
-    """Three members of the compose file, ready."""
+    """The members and the agent of the compose file, ready."""
     up(containers)
     return containers
 
 
 def up(containers: Engine) -> None:
+    containers.pin_gateway(NETWORK)
     containers.run("podman-compose", *COMPOSE, "up", "--detach", "--no-build")
-    for name in ("n1", "n2", "n3"):
+    for name in ("n1", "n2", "n3", "agent"):
         containers.wait("healthcheck", "run", member(name))
 
 
@@ -49,13 +58,27 @@ def raftos(containers: Engine, name: str, *arguments: str) -> str:
 
 
 def test_image_is_small_and_does_not_run_as_root(containers: Engine) -> None:
-    """The limit is on the compressed size, and the image's user must match the manifests."""
-    target = containers.folder / "pushed"
-    containers.run("buildah", "push", IMAGE, f"dir:{target}")
-    assert sum(file.stat().st_size for file in target.iterdir()) < MAX_IMAGE_BYTES
+    """The image's user must match the manifests."""
+    assert containers.unpacked_bytes() <= MAX_UNPACKED_BYTES
     [described] = json.loads(containers.podman("image", "inspect", IMAGE))
     pod = named(base(), "StatefulSet", "raftos")["spec"]["template"]["spec"]["securityContext"]
     assert described["Config"]["User"] == f"{pod['runAsUser']}:{pod['runAsGroup']}"
+
+
+def test_image_has_what_the_manual_uses(containers: Engine) -> None:
+    modules = "obstore, opentelemetry.sdk, ssl, starlark, textual, zeroconf"
+    check = f"import {modules}; assert ssl.create_default_context().cert_store_stats()['x509_ca'] > 100"
+    script = f'uv --version && tmux -V && haproxy -v && python -c "{check}"'
+    containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", IMAGE, "-c", script)
+
+
+def test_documented_derived_image(containers: Engine, tmp_path: Path) -> None:
+    dockerfile = tmp_path / "Dockerfile"
+    dockerfile.write_text(documented_block("FROM raftos", "dockerfile"))
+    containers.build_file(dockerfile, tmp_path, "derived", "--env=SSL_CERT_FILE=/etc/xdg/pip/ca.pem")
+    script = "jq -n 1+1 && python -c 'import tabulate' && id -u"
+    printed = containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", "derived", "-c", script)
+    assert printed.split() == ["2", "10001"]
 
 
 def test_compose_cluster_survives_a_killed_container(cluster: Engine) -> None:
@@ -74,22 +97,59 @@ def test_compose_cluster_survives_a_killed_container(cluster: Engine) -> None:
 def test_tasks_cannot_read_the_agents_token_or_data(cluster: Engine) -> None:
     """The agent runs with exactly the capabilities that the DaemonSet grants."""
     [agent] = parsed((KUBERNETES / "agents" / "agents.yaml").read_text())
-    rights = container(agent)["securityContext"]["capabilities"]["add"]
-    token = cluster.folder / "token"
-    token.write_text(raftos(cluster, "n1", "token", "create", "--role", "agent"))
-    token.chmod(0o400)
-    options = (
-        "--name=agent", "--detach", f"--network={NETWORK}", "--user=0:0", "--read-only", "--cap-drop=ALL",
-        f"--cap-add={','.join(rights)}", "--security-opt=no-new-privileges", "--tmpfs=/var/lib/raftos",
-        "--tmpfs=/var/tmp", "--tmpfs=/tmp", f"--volume={token}:/etc/raftos/token:ro",
-        "--env=RAFTOS_TOKEN_FILE=/etc/raftos/token", "--env=RAFTOS_ENDPOINTS=https://n1:4001",
-        "--env=RAFTOS_NAME=machine",
-    )  # fmt: skip
-    cluster.podman("run", *options, IMAGE, *container(agent)["args"])
-    script = f"id -u; cat /etc/raftos/token {CONFIG} /proc/1/environ 2>/dev/null || true"
+    service = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["agent"]
+    assert service["cap_add"] == container(agent)["securityContext"]["capabilities"]["add"]
+    script = f"id -u; whoami; cat /etc/raftos/token {CONFIG} /proc/1/environ 2>/dev/null || true"
     printed = raftos(cluster, "n2", "task", "submit", "--wait", "--", "sh", "-c", script)
-    assert printed == "2000000000\n", "the uid of the first principal, and nothing from the files"
-    cluster.podman("rm", "--force", "--time=0", "agent")
+    assert printed == "2000000000\nraftos-0\n", "the first principal, and nothing from the files"
+
+
+def test_member_reaches_the_agent_while_its_name_server_hangs(cluster: Engine) -> None:
+    """Its lookups of a restarted peer must not block that of its own name, which is in /etc/hosts."""
+    cluster.podman("restart", member("n2"))  # It connects to its own API at its first call to an agent.
+    cluster.wait("healthcheck", "run", member("n2"))
+    pid = cluster.podman("inspect", "--format={{.State.Pid}}", member("n2")).strip()
+    gateway = cluster.podman("network", "inspect", "--format={{(index .Subnets 0).Gateway}}", NETWORK).strip()
+    neighbour = f"nsenter --target {pid} --net ip neighbour"
+    cluster.shell(f"{neighbour} replace {gateway} dev eth0 lladdr 02:00:00:00:00:01 nud permanent")
+    try:
+        cluster.podman("kill", member("n3"))
+        time.sleep(10)  # n2 redials n3 several times.
+        cluster.podman("start", member("n3"))
+        cluster.wait("healthcheck", "run", member("n3"))
+        own = "--endpoint=https://n2:4001"
+        assert raftos(cluster, "n2", "task", "submit", own, "--wait", "--", "echo", "reached") == "reached\n"
+    finally:
+        cluster.shell(f"{neighbour} delete {gateway} dev eth0")
+
+
+def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) -> None:
+    """The commands of `raftos dev` are replaced as docs/operations/docker.md says."""
+    (session,) = (block for block in blocks(ROOT / "README.md", "console") if "raftos dev kill" in block.text)
+    for step in re.split(r"^\$ ", session.text, flags=re.MULTILINE)[1:]:
+        command, _, expected = step.partition("\n")
+        if command.startswith("raftos dev kill"):
+            cluster.podman("kill", member("n2"))
+        else:
+            printed = cluster.shell(f"{ALIAS}\n{command}")
+            assert re.sub(r"revision \d+", "", printed) == re.sub(r"revision \d+", "", expected)
+    (program,) = blocks(ROOT / "README.md", "python")
+    workstation = f"export PATH={HERE}:$PATH RAFTOS_HOME={tmp_path}\n{documented_block('--name compose')}"
+    printed = cluster.shell(f"{ALIAS}\n{workstation}python - <<'END'\n{program.text}END")
+    assert printed.endswith("earth\n")
+    cluster.podman("start", member("n2"))
+    cluster.wait("healthcheck", "run", member("n2"))
+
+
+def test_homes_and_backups_outlive_the_containers(cluster: Engine) -> None:
+    task = ("task", "submit", "--wait", "--", "sh", "-c")
+    raftos(cluster, "n1", *task, "echo kept > $HOME/file")
+    raftos(cluster, "n1", "backup", "create", "/mnt/backup")
+    cluster.podman("container", "rm", "--all", "--force", "--time=10")
+    up(cluster)
+    assert raftos(cluster, "n1", *task, "cat $HOME/file") == "kept\n"
+    raftos(cluster, "n3", "backup", "verify", "/mnt/backup")
+    assert raftos(cluster, "n3", "backup", "ls", "/mnt/backup", "-o", "name")
 
 
 def test_documented_quorum_recovery_works_with_compose(cluster: Engine) -> None:

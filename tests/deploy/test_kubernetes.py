@@ -5,39 +5,33 @@ A client writes continuously. It must see no errors, and no acknowledged write m
 
 from __future__ import annotations
 
-import shutil
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.deploy import tools
-from tests.deploy.containers import ROOT, engine
-from tests.deploy.kubernetes import Kubernetes, kubernetes
+from tests.deploy.containers import ROOT
+from tests.deploy.kubernetes import Kubernetes
+from tests.deploy.manual import (
+    AGENTS_READY,
+    ALIAS,
+    MEMBERS,
+    READY,
+    REGISTRY,
+    SMALL,
+    VERSIONS,
+    documented_block,
+    follow,
+    logged_in,
+    nodes,
+    on_workstation,
+    writing,
+)
 from tests.deploy.statefulset import Writers
-from tests.network import namespaces
-from tools.markdown import blocks
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
-PAGES = sorted(ROOT.glob("docs/operations/*.md"))
-REGISTRY = "registry.example/raftos"
-VERSIONS = (f"{REGISTRY}:0.4.0", f"{REGISTRY}:0.5.0")
-WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 RELEASE = "14b60f5"
-SMALL = "resources.requests.cpu=50m"
-IN_FLIGHT = 16
-MEMBERS = "app.kubernetes.io/component=member"
-READY = "kubectl rollout status --timeout=120s statefulset raftos"
-
-
-def documented_block(text: str) -> str:
-    """Return the only shell block of the operations pages that contains this text."""
-    (found,) = (block.text for page in PAGES for block in blocks(page, "sh") if text in block.text)
-    return found
-
-
-ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
+UPGRADE = "image.tag=0.4.0"
 
 
 @pytest.fixture(scope="module")
@@ -45,27 +39,13 @@ def machines(
     tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
 ) -> Iterator[Kubernetes]:
     """Three Kubernetes nodes that have the image."""
-    if reason := namespaces.cannot():
-        pytest.skip(reason)
-    tools.install()
-    tools.program("kubelet")
-    tools.program("containerd", "containerd")
-    folder = tmp_path_factory.mktemp("kubernetes")
-    images = folder / "images.tar"
-    with engine(tmp_path_factory.mktemp("containers"), request.config.cache.mkdir("debian")) as containers:
-        containers.save(images)
-    shutil.copytree(ROOT / "deploy", folder / "deploy")
-    # All nodes share this host's CPUs, so request less.
-    for file in (folder / "deploy").rglob("members.yaml"):
-        file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
-    with kubernetes(folder, images, VERSIONS) as made:
+    with nodes(tmp_path_factory.mktemp("kubernetes"), request.config.cache.mkdir("debian")) as made:
         yield made
 
 
 @pytest.fixture(scope="module")
 def cluster(machines: Kubernetes) -> Kubernetes:
     """Members installed with kustomize, as documented."""
-    follow(machines, "docker push", without="docker")
     follow(machines, "kubectl create namespace")
     return machines
 
@@ -84,37 +64,14 @@ def empty(machines: Kubernetes) -> Iterator[Kubernetes]:
 
 @pytest.fixture
 def writers(cluster: Kubernetes) -> Iterator[Writers]:
-    """A load generator in its own pod, which writes through the members' service."""
-    token = follow(cluster, None, "raftos token create --role user --name writers").strip()
-    cluster.run(f"kubectl run writers --image={VERSIONS[0]} --command -- sleep infinity")
-    cluster.run("kubectl wait --for=condition=Ready pod/writers --timeout=60s")
-    access = ("env", "RAFTOS_ENDPOINTS=https://raftos.raftos.svc:4001", f"RAFTOS_TOKEN={token}")
-    python = ("/opt/raftos/bin/python", "-c", WRITING, str(IN_FLIGHT))
-    command = cluster.inside("kubectl", "exec", "-i", "writers", "--", *access, *python)
-    with Writers(command, cluster.environment) as found:
+    with writing(cluster) as found:
         yield found
-    print(found.found)
-    assert found.found["errors"] == []
-    cluster.run("kubectl delete pod writers --now")
-
-
-def follow(
-    cluster: Kubernetes, text: str | None, more: str = "", *, without: str = "", stdin: str = ""
-) -> str:
-    """Run the documented shell block that contains `text`, then `more`, with the `raftos` alias set."""
-    lines = documented_block(text).splitlines() if text else []
-    kept = "\n".join(line for line in lines if not without or not line.startswith(without))
-    return cluster.run(f"{ALIAS}\n{kept}\n{more}", cluster.folder, stdin=stdin)
 
 
 def test_maintenance_procedures_fail_no_writes(cluster: Kubernetes, writers: Writers) -> None:
     """Adds agents, upgrades, scales up and down, and replaces a lost volume."""
-    follow(
-        cluster,
-        "apply -k deploy/kubernetes/agents",
-        "kubectl rollout status --timeout=60s daemonset raftos-agent",
-    )
-    cluster.wait(f"{ALIAS}\n[ $(raftos task submit --wait -- whoami) = nobody ]")
+    follow(cluster, "apply -k deploy/kubernetes/agents", AGENTS_READY)
+    assert follow(cluster, None, "raftos task submit --wait -- whoami").startswith("raftos-")
     follow(cluster, '"affinity": null', READY)  # Five members will share three nodes.
     follow(cluster, "kubectl set image")
     follow(cluster, None, f"kubectl scale statefulset raftos --replicas=5\n{READY}")
@@ -143,16 +100,9 @@ def test_secret_rotation_fails_no_writes(cluster: Kubernetes, writers: Writers) 
 
 def from_workstation(cluster: Kubernetes, commands: str) -> str:
     """Run commands with the locally installed raftos, through a forwarded port."""
-    forward, login, _ = documented_block("kubectl port-forward").splitlines()
-    lines = (
-        f"export PATH={Path(sys.executable).parent}:$PATH RAFTOS_HOME={cluster.folder}/workstation",
-        forward.replace("&", "> forward.log 2>&1 &"),
-        'trap "kill $!" EXIT',
-        "for _ in $(seq 100); do sleep 0.2; grep -q Forwarding forward.log && break; done",
-        login,
-        commands.replace("/mnt/backup", "backup"),
-    )
-    return follow(cluster, None, "\n".join(lines))
+    with logged_in(cluster):
+        script = f"cd {cluster.folder}\n{commands.replace('/mnt/backup', 'backup')}"
+        return cluster.run(on_workstation(cluster, script))
 
 
 def test_chart_upgrade_keeps_members_that_share_a_node(empty: Kubernetes) -> None:
@@ -168,17 +118,19 @@ def test_chart_upgrade_keeps_members_that_share_a_node(empty: Kubernetes) -> Non
             "kubectl taint node m3 reserved-\nkubectl label --overwrite node m3 kubernetes.io/hostname=m3"
         )
     follow(empty, None, "raftos kv put greeting hello")
-    assert "WARNING" in follow(empty, "helm upgrade", READY)
+    assert "WARNING" in follow(empty, UPGRADE, READY)
     assert follow(empty, None, "raftos kv get greeting") == "hello\n"
 
 
 def test_chart_serves_tls_and_restores_a_backup(empty: Kubernetes) -> None:
     values = f"{SMALL},etcd.enabled=true,backup.enabled=true,backup.existingClaim=backups"
     values += ",extraEnv[0].name=RAFTOS_NAMES,extraEnv[0].value=raftos.example"
-    follow(empty, None, f"{documented_block('helm install').strip()} --set '{values}'\n{READY}")
-    assert "requiredDuring" in follow(
-        empty, None, documented_block("helm upgrade").strip() + " --dry-run=server"
+    follow(
+        empty,
+        None,
+        f"helm install raftos deploy/helm/raftos --set 'image.repository={REGISTRY},{values}'\n{READY}",
     )
+    assert "requiredDuring" in follow(empty, None, documented_block(UPGRADE).strip() + " --dry-run=server")
     check_certificates(empty)
     check_backup_and_restore(empty)
     check_backup_job(empty)

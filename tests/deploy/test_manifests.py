@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.deploy.manifests import (
+    EVERYTHING,
     Object,
     base,
     chart,
@@ -32,7 +33,7 @@ SOURCES: dict[str, Callable[[], list[Object]]] = {
     "dev": lambda: parsed(rendered("overlays/dev")),
     "production": lambda: parsed(rendered("overlays/production")),
     "agents": lambda: parsed(rendered("agents")),
-    "chart": lambda: parsed(chart("agents=true", release="shop")),
+    "chart": lambda: parsed(chart("agents=true", "dns.enabled=true", release="shop")),
 }
 WORKLOADS = {"StatefulSet", "DaemonSet"}
 
@@ -65,7 +66,7 @@ def test_every_named_port_exists(objects: list[Object]) -> None:
     for workload in workloads(objects):
         ports_defined = {port["name"] for port in container(workload).get("ports", [])}
         probes = [value for key, value in container(workload).items() if key.endswith("Probe")]
-        assert {probe["httpGet"]["port"] for probe in probes} <= ports_defined
+        assert {probe["httpGet"]["port"] for probe in probes if "exec" not in probe} <= ports_defined
         if workload["kind"] == "StatefulSet":
             services = [each["spec"]["ports"] for each in objects if each["kind"] == "Service"]
             assert {port["targetPort"] for ports in services for port in ports} <= ports_defined
@@ -101,7 +102,7 @@ def test_members_run_no_tasks_and_keep_their_volumes(objects: list[Object]) -> N
 
 
 def test_manifests_contain_no_secret_and_use_this_versions_image(objects: list[Object]) -> None:
-    assert "Secret" not in {each["kind"] for each in objects}
+    assert not [each for each in objects if each.keys() & {"data", "stringData"}]
     assert {container(each)["image"] for each in workloads(objects)} <= {
         f"raftos:{version('raftos-cluster')}"
     }
@@ -112,7 +113,7 @@ def test_manifests_pass_strict_schema_validation(kubernetes: str, tmp_path: Path
     """The manifests are validated against both an older and a newer Kubernetes version."""
     validator = program("kubernetes-validate")
     texts = {name: rendered(f"overlays/{name}") for name in ("dev", "production")}
-    for name, text in {**texts, "agents": rendered("agents"), "chart": chart("agents=true")}.items():
+    for name, text in {**texts, "agents": rendered("agents"), "chart": chart(*EVERYTHING)}.items():
         file = tmp_path / f"{name}.yaml"
         file.write_text(text)
         output(validator, "--strict", "-k", kubernetes, file)
@@ -120,9 +121,10 @@ def test_manifests_pass_strict_schema_validation(kubernetes: str, tmp_path: Path
 
 def test_chart_renders_the_same_objects_as_the_overlays() -> None:
     """Test results for either one therefore apply to the other."""
-    assert parsed(chart()) == parsed(rendered("overlays/production"))
+    secrets = "existingSecret=raftos,agent.existingSecret=raftos-agent"
+    assert parsed(chart(secrets)) == parsed(rendered("overlays/production"))
     both = parsed(rendered("overlays/production") + "---\n" + rendered("agents"))
-    assert parsed(chart("agents=true")) == both
+    assert parsed(chart(secrets, "agents=true")) == both
 
 
 @pytest.mark.parametrize(("replicas", "seeds"), [(0, 1), (1, 1), (3, 3), (5, 3)])
@@ -140,5 +142,6 @@ def test_agents_of_different_clusters_use_separate_directories() -> None:
     """A node has one agent identity per cluster, and an agent cannot start in another's directory."""
     for objects in (SOURCES["agents"](), SOURCES["chart"]()):
         agents = next(each for each in objects if each["kind"] == "DaemonSet")
-        (data,) = (each for each in container(agents)["volumeMounts"] if each["name"] == "data")
-        assert data["subPathExpr"] == f"$(POD_NAMESPACE)/{agents['metadata']['name'].removesuffix('-agent')}"
+        mounts = container(agents)["volumeMounts"]
+        own = f"$(POD_NAMESPACE)/{agents['metadata']['name'].removesuffix('-agent')}"
+        assert [each["subPathExpr"] for each in mounts if each["name"] == "data"] == [own, f"{own}/tmp"]  # noqa: S108

@@ -1,6 +1,11 @@
-# The defaults render the same objects as deploy/kubernetes/overlays/production. Unknown values are rejected.
-# Create the cluster secret first, named after the release (docs/operations/kubernetes.md):
-#   kubectl create secret generic raftos --from-literal=secret="$(openssl rand -hex 32)"
+# Unknown and contradictory values are rejected. docs/operations/helm.md explains the values.
+
+# The name of the StatefulSet, and the prefix of all other names. Default: the release's name.
+# Set it when this chart is a dependency. Changing it later creates a new, empty cluster.
+fullnameOverride: ""
+
+# A Secret whose key `secret` has the cluster secret. By default, a Job creates the Secret NAME if it is missing.
+existingSecret: ""
 
 # A string such as registry.example/raftos:0.4.0, or a map. Left unset so that Helm merges either form.
 # image:
@@ -13,11 +18,30 @@ imagePullSecrets: []
 # 1, 3 or 5. Run `raftos node remove` before scaling down.
 replicas: 3
 
-# Kubernetes does not allow changing these after installation.
+# To change the size later, see docs/operations/kubernetes.md#grow-the-volumes.
 storage:
   size: 50Gi
   # Empty for the default storage class.
   class: ""
+
+# A second claim for each member, for file contents that are rarely read.
+coldStorage:
+  enabled: false
+  size: 500Gi
+  class: ""
+  # Such as 7d. Default: 30d.
+  after: ""
+
+# The backup that a new cluster starts from. Ignored once a member has data.
+restoreFrom:
+  # s3://BUCKET/PREFIX, or a path in `extraVolumeMounts`.
+  target: ""
+  # Default: the newest complete backup.
+  id: ""
+  # Start no task, trigger or service.
+  paused: false
+  # A Secret with AWS_* and RAFTOS_BACKUP_PASSPHRASE.
+  secretName: ""
 
 resources:
   requests:
@@ -29,13 +53,19 @@ resources:
 # Allow several members on one node. Losing that node can then lose the quorum.
 shareMachines: false
 
-# Pod settings of the members. `agent` and `backup` accept the same keys, and `resources`.
+# Pod settings of the members. `agent`, `backup` and `gateway` accept the same keys, and `resources`.
 nodeSelector: {}
 tolerations: []
 # Added to the chart's anti-affinity.
 affinity: {}
 priorityClassName: ""
+runtimeClassName: ""
 podAnnotations: {}
+podLabels: {}
+extraVolumes: []
+extraVolumeMounts: []
+# With `annotations` or a `name`, these pods get an account of their own. `create: false` uses an existing one.
+serviceAccount: {}
 # Settings (docs/configuration.md), such as [{name: RAFTOS_LOG_LEVEL, value: debug}].
 extraEnv: []
 extraEnvFrom: []
@@ -44,15 +74,58 @@ extraEnvFrom: []
 podSecurityContext: {}
 securityContext: {}
 
+# The clients' service. Also accepts clusterIP, nodePort, externalTrafficPolicy, loadBalancerClass and
+# loadBalancerSourceRanges.
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  # type: ClusterIP
+  annotations: {}
+  # More names and addresses for the members' certificates.
+  hosts: []
+
+# The members serve only HTTPS, and the CLI and SDK need the controller to pass TLS through.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # Also added to the members' certificates.
+  hosts: []
+  tls: []
+
+networkPolicy:
+  enabled: true
+  # The peers that may reach the client ports, besides the chart's own pods. Empty admits all.
+  from: []
+
+# Service discovery over DNS, on port 53 of the service NAME-dns. It has no authentication.
+dns:
+  enabled: false
+  service: {}
+
+# HAProxy with the routes of raftos services, on port 80 of the service NAME-gateway.
+gateway:
+  enabled: false
+  replicas: 2
+  # `user` to reach services that have mutual TLS.
+  role: viewer
+  service: {}
+
+# `resources`, `podAnnotations` and `podLabels` of the Jobs that create the secret and the tokens.
+setup: {}
+
 # Serve the etcd API, and add its port to both services and the network policy.
 etcd:
   enabled: false
   port: 2379
 
-# Run an agent on every node. Needs the secret RELEASE-agent with the key `token`.
+# Run an agent on every node. Agents run as root and use a hostPath volume.
 agents: false
 # Pod settings of the agents, and optionally their own `image`.
 agent:
+  # A Secret whose key `token` has an agent token. By default NAME-agent if it exists; else a Job creates a token.
+  existingSecret: ""
+  # How long a stopping agent waits for its tasks to end and its service instances to move.
+  drainSeconds: 60
   # Tasks share the agent's container. Without limits, the agent offers the whole node to them.
   resources:
     requests:
@@ -62,7 +135,7 @@ agent:
 # Needs the Prometheus Operator.
 serviceMonitor:
   enabled: false
-  # A secret with the keys `token` and `ca.pem`. Default: RELEASE-metrics.
+  # A secret with the keys `token` and `ca.pem`. Default: NAME-metrics.
   secretName: ""
   interval: 30s
   labels: {}

@@ -7,6 +7,7 @@ metadata:
     app.kubernetes.io/instance: raftos
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: 5
   selector:
     matchLabels: *labels
   template:
@@ -16,7 +17,8 @@ spec:
       serviceAccountName: raftos
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
+      # RAFTOS_DRAIN_TIMEOUT_S, and time to exit.
+      terminationGracePeriodSeconds: 70
       securityContext:
         seccompProfile:
           type: RuntimeDefault
@@ -40,6 +42,19 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            - name: RAFTOS_DRAIN_TIMEOUT_S
+              value: "60"
+          # The image sets this variable. Agents of older images, which do not, always count as ready.
+          readinessProbe:
+            exec:
+              command: [sh, -c, 'test -e "${RAFTOS_READY_FILE:-/}"']
+            periodSeconds: 3
+            timeoutSeconds: 3
+          # The kubelet creates this directory writable only by root.
+          lifecycle:
+            postStart:
+              exec:
+                command: [sh, -c, "test ! -O /var/tmp || chmod 1777 /var/tmp"]
           terminationMessagePolicy: FallbackToLogsOnError
           # The agent needs root to run tasks as other users, who cannot read the token.
           securityContext:
@@ -63,12 +78,13 @@ spec:
             - name: token
               mountPath: /etc/raftos
               readOnly: true
-            - name: work
+            - name: data
               mountPath: /var/tmp
+              subPathExpr: $(POD_NAMESPACE)/raftos/tmp
             - name: tmp
               mountPath: /tmp
       volumes:
-        # The agent's identity, in one directory per cluster. The namespace must allow `hostPath`.
+        # The agent's identity and its users' homes, per cluster. The namespace must allow `hostPath`.
         - name: data
           hostPath:
             path: /var/lib/raftos-agent
@@ -77,7 +93,5 @@ spec:
           secret:
             secretName: raftos-agent
             defaultMode: 0400
-        - name: work
-          emptyDir: {}
         - name: tmp
           emptyDir: {}

@@ -13,11 +13,11 @@ requirement only if every member already has a node of its own.
 {{- define "raftos.requiresSeparation" -}}
 {{- if .Values.shareMachines }}
 {{- else if .Release.IsUpgrade }}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftos.name" .) }}
 {{- $terms := dig "spec" "template" "spec" "affinity" "podAntiAffinity" "requiredDuringSchedulingIgnoredDuringExecution" list $live }}
 {{- $nodes := list }}
 {{- range until (int .Values.replicas) }}
-{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $.Release.Name .) }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" (include "raftos.name" $) .) }}
 {{- $nodes = append $nodes (dig "spec" "nodeName" "" $pod) }}
 {{- end }}
 {{- $separate := and $nodes (eq (len $nodes) (compact $nodes | uniq | len)) }}

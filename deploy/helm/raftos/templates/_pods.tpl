@@ -1,5 +1,5 @@
 {{- /*
-Pod settings shared by members, agents and backups.
+Pod settings shared by all components.
 `helm upgrade --reuse-values` ignores this chart's values.yaml, so every value that chart 0.1.0 lacks may be missing.
 */ -}}
 
@@ -33,16 +33,33 @@ envFrom: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{- /* Pod fields. Arguments: the root context and the component's values. */ -}}
+{{- /* A pod's metadata. Arguments: the root context, the component's values and its name. */ -}}
+{{- define "raftos.podMetadata" -}}
+labels:
+  {{- include "raftos.labels" (list (index . 0) (index . 2)) | nindent 2 }}
+  {{- with (index . 1).podLabels }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- with (index . 1).podAnnotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- /* More items for a list, such as `extraVolumes`. */ -}}
+{{- define "raftos.items" -}}
+{{- with . }}{{ toYaml . }}{{ end }}
+{{- end }}
+
+{{- /* Pod fields, with the same arguments as `raftos.podMetadata`. */ -}}
 {{- define "raftos.pod" -}}
 {{- $root := index . 0 -}}
-serviceAccountName: {{ $root.Release.Name }}
-automountServiceAccountToken: false
+serviceAccountName: {{ include "raftos.accountName" . }}
+automountServiceAccountToken: {{ eq (index . 2) "setup" }}
 enableServiceLinks: false
 {{- with $root.Values.imagePullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" "runtimeClassName" }}
 {{- if $value }}
 {{ dict $key $value | toYaml }}
 {{- end }}
@@ -92,4 +109,13 @@ capabilities:
 
 {{- define "raftos.agentResources" -}}
 requests: {cpu: 100m, memory: 128Mi}
+{{- end }}
+
+{{- /* The values of each enabled component, by its name. */ -}}
+{{- define "raftos.components" -}}
+{{- $components := dict "member" (omit .Values "global") }}
+{{- if .Values.agents }}{{ $_ := set $components "agent" (.Values.agent | default dict) }}{{ end }}
+{{- if (.Values.backup).enabled }}{{ $_ := set $components "backup" .Values.backup }}{{ end }}
+{{- if (.Values.gateway).enabled }}{{ $_ := set $components "gateway" .Values.gateway }}{{ end }}
+{{- toYaml $components }}
 {{- end }}

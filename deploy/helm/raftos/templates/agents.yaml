@@ -1,25 +1,24 @@
+{{- $name := include "raftos.name" . -}}
 {{- if .Values.agents }}
 {{- $agent := .Values.agent | default dict }}
+{{- $drain := hasKey $agent "drainSeconds" | ternary $agent.drainSeconds 60 | int }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ .Release.Name }}-agent
+  name: {{ $name }}-agent
   labels:
     {{- include "raftos.labels" (list . "agent") | nindent 4 }}
 spec:
+  minReadySeconds: 5
   selector:
     matchLabels:
       {{- include "raftos.labels" (list . "agent") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "raftos.labels" (list . "agent") | nindent 8 }}
-      {{- with $agent.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "raftos.podMetadata" (list . $agent "agent") | nindent 6 }}
     spec:
-      {{- include "raftos.pod" (list . $agent) | nindent 6 }}
-      terminationGracePeriodSeconds: 30
+      {{- include "raftos.pod" (list . $agent "agent") | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add $drain 10 }}
       securityContext:
         {{- include "raftos.override" (list "raftos.agentPodSecurity" $agent.podSecurityContext) | nindent 8 }}
       containers:
@@ -32,7 +31,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: RAFTOS_ENDPOINTS
-              value: https://{{ .Release.Name }}.$(POD_NAMESPACE).svc:4001
+              value: https://{{ $name }}.$(POD_NAMESPACE).svc:4001
             - name: RAFTOS_TOKEN_FILE
               value: /etc/raftos/token
             - name: RAFTOS_HOME
@@ -41,9 +40,20 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            - name: RAFTOS_DRAIN_TIMEOUT_S
+              value: {{ quote $drain }}
             {{- with $agent.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          readinessProbe:
+            exec:
+              command: [sh, -c, 'test -e "${RAFTOS_READY_FILE:-/}"']
+            periodSeconds: 3
+            timeoutSeconds: 3
+          lifecycle:
+            postStart:
+              exec:
+                command: [sh, -c, "test ! -O /var/tmp || chmod 1777 /var/tmp"]
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             {{- include "raftos.override" (list "raftos.agentSecurity" $agent.securityContext) | nindent 12 }}
@@ -52,14 +62,16 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/raftos
-              subPathExpr: $(POD_NAMESPACE)/{{ .Release.Name }}
+              subPathExpr: $(POD_NAMESPACE)/{{ $name }}
             - name: token
               mountPath: /etc/raftos
               readOnly: true
-            - name: work
+            - name: data
               mountPath: /var/tmp
+              subPathExpr: $(POD_NAMESPACE)/{{ $name }}/tmp
             - name: tmp
               mountPath: /tmp
+            {{- include "raftos.items" $agent.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: data
           hostPath:
@@ -67,10 +79,15 @@ spec:
             type: DirectoryOrCreate
         - name: token
           secret:
-            secretName: {{ .Release.Name }}-agent
+            {{- with include "raftos.agentSecretName" . }}
+            secretName: {{ . }}
+            {{- else }}
+            secretName: {{ $name }}-agent-token
+            # The pod waits until the Job has stored this key.
+            items: [{key: agent, path: token}]
+            {{- end }}
             defaultMode: 0400
-        - name: work
-          emptyDir: {}
         - name: tmp
           emptyDir: {}
+        {{- include "raftos.items" $agent.extraVolumes | nindent 8 }}
 {{- end }}

@@ -19,18 +19,20 @@ volumeMounts:
   {{- if $backup.existingClaim }}
   - {name: backup, mountPath: /mnt/backup}
   {{- end }}
+  {{- include "raftos.items" $backup.extraVolumeMounts | nindent 2 }}
 {{- end }}
 
+{{- $name := include "raftos.name" . }}
 {{- $backup := .Values.backup | default dict }}
 {{- if $backup.enabled }}
 {{- if eq (empty $backup.target) (empty $backup.existingClaim) }}
 {{- fail "backup.enabled needs exactly one of backup.target and backup.existingClaim" }}
 {{- end }}
-{{- $target := $backup.target | default (printf "/mnt/backup/%s" .Release.Name) }}
+{{- $target := $backup.target | default (printf "/mnt/backup/%s" $name) }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ .Release.Name | trunc 45 }}-backup
+  name: {{ trunc 45 $name }}-backup
   labels:
     {{- include "raftos.labels" (list . "backup") | nindent 4 }}
 spec:
@@ -42,20 +44,16 @@ spec:
       activeDeadlineSeconds: {{ $backup.activeDeadlineSeconds | default 21600 | int }}
       template:
         metadata:
-          labels:
-            {{- include "raftos.labels" (list . "backup") | nindent 12 }}
-          {{- with $backup.podAnnotations }}
-          annotations: {{- toYaml . | nindent 12 }}
-          {{- end }}
+          {{- include "raftos.podMetadata" (list . $backup "backup") | nindent 10 }}
         spec:
-          {{- include "raftos.pod" (list . $backup) | nindent 10 }}
+          {{- include "raftos.pod" (list . $backup "backup") | nindent 10 }}
           restartPolicy: Never
           securityContext:
             {{- include "raftos.override" (list "raftos.podSecurity" $backup.podSecurityContext) | nindent 12 }}
           # Prune only after a successful backup.
           initContainers:
             - name: create
-              args: [backup, create, {{ quote $target }}, "--endpoint=https://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:4001"]
+              args: [backup, create, {{ quote $target }}, "--endpoint={{ include "raftos.endpoint" . }}"]
               {{- include "raftos.backupContainer" . | nindent 14 }}
           containers:
             - name: prune
@@ -64,7 +62,7 @@ spec:
           volumes:
             - name: secret
               secret:
-                secretName: {{ .Release.Name }}
+                secretName: {{ include "raftos.secretName" . }}
                 defaultMode: 0440
             - name: tmp
               emptyDir: {}
@@ -73,4 +71,5 @@ spec:
               persistentVolumeClaim:
                 claimName: {{ quote . }}
             {{- end }}
+            {{- include "raftos.items" $backup.extraVolumes | nindent 12 }}
 {{- end }}

@@ -1,12 +1,18 @@
-{{- $pod := set (omit .Values "affinity") "affinity" (include "raftos.affinity" . | fromYaml) -}}
+{{- $name := include "raftos.name" . -}}
+{{- $pod := set (omit .Values "affinity") "affinity" (include "raftos.affinity" . | fromYaml) }}
+{{- $restore := .Values.restoreFrom | default dict }}
+{{- with $restore.secretName }}
+{{- $_ := set $pod "extraEnvFrom" (append ($pod.extraEnvFrom | default list) (dict "secretRef" (dict "name" .))) }}
+{{- end }}
+{{- $claims := include "raftos.claims" . | fromYaml -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels:
     {{- include "raftos.labels" (list . "member") | nindent 4 }}
 spec:
-  serviceName: {{ .Release.Name }}-members
+  serviceName: {{ $name }}-members
   replicas: {{ .Values.replicas }}
   podManagementPolicy: Parallel
   minReadySeconds: 5
@@ -20,19 +26,15 @@ spec:
       {{- include "raftos.labels" (list . "member") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "raftos.labels" (list . "member") | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "raftos.podMetadata" (list . $pod "member") | nindent 6 }}
     spec:
-      {{- include "raftos.pod" (list . $pod) | nindent 6 }}
+      {{- include "raftos.pod" (list . $pod "member") | nindent 6 }}
       terminationGracePeriodSeconds: 60
       securityContext:
         {{- include "raftos.override" (list "raftos.podSecurity" .Values.podSecurityContext) | nindent 8 }}
       containers:
         - name: raftos
-          {{- include "raftos.container" (list . .Values) | nindent 10 }}
+          {{- include "raftos.container" (list . $pod) | nindent 10 }}
           args: [start]
           env:
             - name: POD_NAME
@@ -44,7 +46,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: RAFTOS_SERVICE
-              value: {{ .Release.Name }}-members.$(POD_NAMESPACE).svc
+              value: {{ $name }}-members.$(POD_NAMESPACE).svc
             - name: RAFTOS_ADVERTISE
               value: $(POD_NAME).$(RAFTOS_SERVICE)
             - name: RAFTOS_SEEDS
@@ -63,6 +65,10 @@ spec:
             - name: RAFTOS_ETCD_LISTEN
               value: ":{{ . }}"
             {{- end }}
+            {{- range $variable, $value := include "raftos.memberSettings" . | fromYaml }}
+            - name: {{ $variable }}
+              value: {{ quote $value }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -74,6 +80,10 @@ spec:
             {{- with include "raftos.etcdPort" . }}
             - name: etcd
               containerPort: {{ . }}
+            {{- end }}
+            {{- if (.Values.dns).enabled }}
+            - {name: dns, containerPort: 8600, protocol: UDP}
+            - {name: dns-tcp, containerPort: 8600, protocol: TCP}
             {{- end }}
           startupProbe:
             httpGet:
@@ -116,13 +126,19 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            {{- if $claims.cold }}
+            - name: cold
+              mountPath: /mnt/cold
+            {{- end }}
+            {{- include "raftos.items" .Values.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: secret
           secret:
-            secretName: {{ .Release.Name }}
+            secretName: {{ include "raftos.secretName" . }}
             defaultMode: 0440
         - name: tmp
           emptyDir: {}
+        {{- include "raftos.items" .Values.extraVolumes | nindent 8 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -137,13 +153,15 @@ spec:
             matchLabels:
               {{- include "raftos.labels" (list . "member") | nindent 14 }}
   volumeClaimTemplates:
+    {{- range $claim, $storage := $claims }}
     - metadata:
-        name: data
+        name: {{ $claim }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.class }}
+        {{- with $storage.class }}
         storageClassName: {{ . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage.size }}
+            storage: {{ $storage.size }}
+    {{- end }}

@@ -1,7 +1,8 @@
+{{- $name := include "raftos.name" . -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels:
     {{- include "raftos.labels" (list . "member") | nindent 4 }}
 spec:
@@ -9,11 +10,13 @@ spec:
   selector:
     matchLabels:
       {{- include "raftos.labels" (list . "member") | nindent 6 }}
+{{- $policy := .Values.networkPolicy | default dict }}
+{{- if dig "enabled" true $policy }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels:
     {{- include "raftos.labels" (list . "member") | nindent 4 }}
 spec:
@@ -27,17 +30,22 @@ spec:
         {{- with include "raftos.etcdPort" . }}
         - port: etcd
         {{- end }}
+        {{- if (.Values.dns).enabled }}
+        - {port: dns, protocol: UDP}
+        - {port: dns-tcp, protocol: TCP}
+        {{- end }}
+      {{- with $policy.from }}
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: raftos
+              app.kubernetes.io/instance: {{ $name }}
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     - from:
         - podSelector:
             matchLabels:
               {{- include "raftos.labels" (list . "member") | nindent 14 }}
       ports:
         - port: peers
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ .Release.Name }}
-  labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
-automountServiceAccountToken: false
+{{- end }}

@@ -1,10 +1,11 @@
+{{- $name := include "raftos.name" . -}}
 {{- $monitor := .Values.serviceMonitor | default dict }}
 {{- if $monitor.enabled }}
-{{- $secret := $monitor.secretName | default (printf "%s-metrics" .Release.Name) }}
+{{- $secret := $monitor.secretName | default (printf "%s-metrics" $name) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels:
     {{- merge dict ($monitor.labels | default dict) (include "raftos.labels" (list . "member") | fromYaml) | toYaml | nindent 4 }}
 spec:
@@ -18,16 +19,16 @@ spec:
       authorization:
         credentials: {name: {{ quote $secret }}, key: token}
       tlsConfig:
-        serverName: {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc
+        serverName: {{ $name }}-members.{{ .Release.Namespace }}.svc
         ca:
           secret: {name: {{ quote $secret }}, key: ca.pem}
       relabelings:
-        # Both services match the selector. Scrape each member once.
+        # Several services match the selector. Scrape each member once.
         - action: keep
           sourceLabels: [__meta_kubernetes_service_name]
-          regex: {{ .Release.Name }}-members
+          regex: {{ $name }}-members
         # The alert rules expect one job per cluster, with a name that starts with "raftos".
         - action: replace
           targetLabel: job
-          replacement: raftos/{{ .Release.Namespace }}/{{ .Release.Name }}
+          replacement: raftos/{{ .Release.Namespace }}/{{ $name }}
 {{- end }}

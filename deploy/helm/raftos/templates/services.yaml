@@ -1,7 +1,8 @@
+{{- $name := include "raftos.name" . -}}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-members
+  name: {{ $name }}-members
   labels:
     {{- include "raftos.labels" (list . "member") | nindent 4 }}
 spec:
@@ -22,21 +23,60 @@ spec:
       targetPort: etcd
     {{- end }}
 ---
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ .Release.Name }}
-  labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
-spec:
-  selector:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+{{ include "raftos.service" (list . $name "member" .Values.service) }}
   ports:
     - name: api
       port: 4001
       targetPort: api
+      {{- with (.Values.service).nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
     {{- with include "raftos.etcdPort" . }}
     - name: etcd
       port: {{ . }}
       targetPort: etcd
     {{- end }}
+{{- if (.Values.dns).enabled }}
+---
+# DNS has no authentication, so exposing the API must not expose it too.
+{{ include "raftos.service" (list . (printf "%s-dns" $name) "member" .Values.dns.service) }}
+  ports:
+    {{- range $port, $protocol := dict "dns" "UDP" "dns-tcp" "TCP" }}
+    - name: {{ $port }}
+      port: 53
+      protocol: {{ $protocol }}
+      targetPort: {{ $port }}
+      {{- with ($.Values.dns.service).nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+    {{- end }}
+{{- end }}
+{{- if (.Values.ingress).enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+  {{- with .Values.ingress.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- with .Values.ingress.className }}
+  ingressClassName: {{ quote . }}
+  {{- end }}
+  {{- with .Values.ingress.tls }}
+  tls: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  rules:
+    {{- range .Values.ingress.hosts }}
+    - host: {{ quote . }}
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service: {name: {{ $name }}, port: {name: api}}
+    {{- end }}
+{{- end }}

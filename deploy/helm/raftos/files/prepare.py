@@ -1,0 +1,146 @@
+"""The program of the chart's Jobs. Every step can be repeated, and none replaces the cluster secret.
+
+    secret NAME CLAIM JOB       create the cluster secret, unless it exists
+    tokens SECRET=ROLE ...      store a token of each role in its Secret, unless a valid one is there
+    homes POD ...               copy the homes of agents that keep them in an emptyDir to their nodes
+
+It uses only the standard library and the `raftos` command, so it also runs in older images.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import os
+import secrets
+import ssl
+import subprocess
+import sys
+import time
+from datetime import datetime
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+API_TIMEOUT_S = 30.0
+COPY_TIMEOUT_S = 3600.0
+RETRY_S = 2.0
+SAME_APPLY_S = 30.0
+"""A claim up to this much older than the Job was created with it, by a tool that ignores Helm's hooks."""
+AGENT_TOKEN_TTL = "3650d"  # noqa: S105 - a duration
+COPY_HOMES = """
+set -e
+mkdir -p /var/lib/raftos/tmp
+for homes in /var/tmp/raftos-*-home; do [ ! -d "$homes" ] || cp -a "$homes" /var/lib/raftos/tmp/; done
+"""
+STATUS_CHANNEL = b"\x03"
+"""The first byte of the WebSocket message that has the result of an `exec` request."""
+
+
+def send(
+    method: str, path: str, headers: dict[str, str], body: Any = None, timeout_s: float = API_TIMEOUT_S
+) -> http.client.HTTPResponse:
+    """Send a request for a path, such as `secrets/NAME`, in this pod's namespace."""
+    connection = http.client.HTTPSConnection(
+        os.environ["KUBERNETES_SERVICE_HOST"],
+        int(os.environ["KUBERNETES_SERVICE_PORT"]),
+        timeout=timeout_s,
+        context=ssl.create_default_context(cafile=ACCOUNT / "ca.crt"),
+    )
+    group = "apis/batch/v1" if path.startswith("jobs/") else "api/v1"
+    url = f"/{group}/namespaces/{(ACCOUNT / 'namespace').read_text()}/{path}"
+    headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}", **headers}
+    connection.request(method, url, None if body is None else json.dumps(body), headers)
+    return connection.getresponse()
+
+
+def call(method: str, path: str, body: Any = None, *, tolerated: int = 0) -> Any:
+    """Return the response's object, or None for the status `tolerated`. Exits on any other error."""
+    kind = "merge-patch+json" if method == "PATCH" else "json"
+    response = send(method, path, {"Content-Type": f"application/{kind}"}, body)
+    if response.status == tolerated:
+        return None
+    if response.status >= HTTPStatus.MULTIPLE_CHOICES:
+        sys.exit(f"{method} {path} failed: {response.read().decode()}")
+    return json.load(response)
+
+
+def created_s(found: Any) -> float:
+    return datetime.fromisoformat(found["metadata"]["creationTimestamp"]).timestamp()
+
+
+def create_secret(name: str, claim: str, job: str) -> None:
+    if call("GET", f"secrets/{name}", tolerated=HTTPStatus.NOT_FOUND):
+        return
+    volume = call("GET", f"persistentvolumeclaims/{claim}", tolerated=HTTPStatus.NOT_FOUND)
+    if volume and created_s(volume) < created_s(call("GET", f"jobs/{job}")) - SAME_APPLY_S:
+        sys.exit(
+            f"the Secret {name} is missing, but the claim {claim} may hold a cluster that needs it; create "
+            "the Secret from your copy, or delete the claims to start an empty cluster"
+        )
+    secret = {"metadata": {"name": name}, "stringData": {"secret": secrets.token_hex(32)}}
+    call("POST", "secrets", secret, tolerated=HTTPStatus.CONFLICT)
+
+
+def raftos(*arguments: str, token: str = "") -> str | None:
+    """Run the CLI with a token, or else the cluster secret. Returns its output, or None if it failed."""
+    done = subprocess.run(
+        ("raftos", *arguments),
+        env={**os.environ, "RAFTOS_TOKEN": token},
+        stdout=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+    return None if done.returncode else done.stdout.strip()
+
+
+def store_tokens(*wanted: str) -> None:
+    """Wait for the members as long as the Job's deadline allows. A token's key is its role."""
+    for name, role in (each.split("=") for each in wanted):
+        stored = call("GET", f"secrets/{name}").get("data", {}).get(role, "")
+        token = base64.b64decode(stored).decode()
+        options = ("--name=agents", f"--ttl={AGENT_TOKEN_TTL}") if role == "agent" else ("--name=gateway",)
+        while not (token and raftos("status", token=token)):
+            if created := raftos("token", "create", f"--role={role}", *options):
+                call("PATCH", f"secrets/{name}", {"stringData": {role: created}})
+                break
+            time.sleep(RETRY_S)
+
+
+def execute(pod: str, script: str) -> bytes:
+    """Run a shell script in an agent's container, and return its errors; empty if it succeeded."""
+    query = urlencode({"container": "agent", "stderr": "true", "command": ("sh", "-c", script)}, doseq=True)
+    upgrade = {
+        "Connection": "Upgrade",
+        "Upgrade": "websocket",
+        "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": base64.b64encode(secrets.token_bytes(16)).decode(),
+        "Sec-WebSocket-Protocol": "v4.channel.k8s.io",
+    }
+    response = send("GET", f"pods/{pod}/exec?{query}", upgrade, timeout_s=COPY_TIMEOUT_S)
+    if response.status != HTTPStatus.SWITCHING_PROTOCOLS:
+        return response.read() or response.reason.encode()
+    errors = b""
+    while header := response.fp.read(2):
+        size = header[1]  # RFC 6455, section 5.2. A server's frames are not masked.
+        if extended := {126: 2, 127: 8}.get(size):
+            size = int.from_bytes(response.fp.read(extended))
+        message = response.fp.read(size)
+        errors += message[1:]
+        if message.startswith(STATUS_CHANNEL) and message[1:]:
+            return b"" if json.loads(message[1:])["status"] == "Success" else errors
+    return errors + b"the connection closed early"
+
+
+def copy_homes(*pods: str) -> None:
+    for pod in pods:
+        if errors := execute(pod, COPY_HOMES):
+            sys.exit(f"cannot copy the homes of {pod}: {errors.decode(errors='replace')}")
+
+
+if __name__ == "__main__":
+    steps: dict[str, Any] = {"secret": create_secret, "tokens": store_tokens, "homes": copy_homes}
+    steps[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,75 @@
+{{- /*
+A Job that runs one step of files/prepare.py, with a service account of its own. Arguments, as a map: `root`,
+`args`, the account's `rules`, and `hook`, the Helm hooks at which it runs.
+*/ -}}
+{{- define "raftos.job" -}}
+{{- $root := .root }}
+{{- $name := include "raftos.jobName" (list $root (first .args)) }}
+{{- $values := pick $root.Values "nodeSelector" "tolerations" "priorityClassName" "podLabels" "podSecurityContext" "securityContext" }}
+{{- $values = mergeOverwrite (deepCopy $values) ($root.Values.setup | default dict) (dict "serviceAccount" (dict "name" $name)) }}
+{{- $objects := list
+  (dict "apiVersion" "v1" "kind" "ServiceAccount")
+  (dict "apiVersion" "rbac.authorization.k8s.io/v1" "kind" "Role" "rules" .rules)
+  (dict "apiVersion" "rbac.authorization.k8s.io/v1" "kind" "RoleBinding"
+    "roleRef" (dict "apiGroup" "rbac.authorization.k8s.io" "kind" "Role" "name" $name)
+    "subjects" (list (dict "kind" "ServiceAccount" "name" $name "namespace" $root.Release.Namespace))) }}
+{{- $spec := include "raftos.jobSpec" (merge (dict "values" $values) .) | fromYaml }}
+{{- $objects = append $objects (dict "apiVersion" "batch/v1" "kind" "Job" "spec" $spec) }}
+{{- range $object := $objects }}
+{{- $isJob := eq $object.kind "Job" }}
+{{- $metadata := dict "name" $name "labels" (include "raftos.labels" (list $root "setup") | fromYaml) }}
+{{- if $.hook }}
+{{- $annotations := dict "helm.sh/hook" $.hook "helm.sh/hook-weight" ($isJob | ternary "0" "-1") "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- if $isJob }}{{ $_ := set $annotations "helm.sh/hook-output-log-policy" "hook-failed" }}{{ end }}
+{{- $_ := set $metadata "annotations" $annotations }}
+{{- else if $isJob }}
+{{- /* A Job cannot be changed or restarted, so each revision has a new one. */}}
+{{- $_ := set $metadata "name" (printf "%s-%s" $name (list $spec $root.Release.Revision | toJson | sha256sum | trunc 6)) }}
+{{- end }}
+---
+{{ set $object "metadata" $metadata | toYaml }}
+{{- end }}
+{{- end }}
+
+{{- /* Arguments: the root context and the step. A Job's name has at most 63 characters. */ -}}
+{{- define "raftos.jobName" -}}
+{{- include "raftos.name" (index . 0) | trunc 43 | trimSuffix "-" }}-setup-{{ index . 1 }}
+{{- end }}
+
+{{- define "raftos.jobSpec" -}}
+backoffLimit: {{ empty .hook | ternary 6 1 }}
+activeDeadlineSeconds: 21600
+{{- if .hook }}
+ttlSecondsAfterFinished: 600
+{{- end }}
+template:
+  metadata:
+    {{- include "raftos.podMetadata" (list .root .values "setup") | nindent 4 }}
+  spec:
+    {{- include "raftos.pod" (list .root .values "setup") | nindent 4 }}
+    restartPolicy: Never
+    securityContext:
+      {{- include "raftos.override" (list "raftos.podSecurity" .values.podSecurityContext) | nindent 6 }}
+    containers:
+      - name: setup
+        {{- include "raftos.container" (list .root .values) | nindent 8 }}
+        command: [tini, --, python3, -c, {{ .root.Files.Get "files/prepare.py" | quote }}]
+        args: {{ toJson .args }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        securityContext:
+          {{- include "raftos.override" (list "raftos.security" .values.securityContext) | nindent 10 }}
+        resources: {{ .values.resources | default dict | toJson }}
+    {{- if not .hook }}
+        env:
+          - {name: RAFTOS_ENDPOINTS, value: {{ include "raftos.endpoint" .root | quote }}}
+          - {name: RAFTOS_SECRET_FILE, value: /etc/raftos/secret}
+          - {name: RAFTOS_HOME, value: /tmp/raftos}
+        volumeMounts:
+          - {name: secret, mountPath: /etc/raftos, readOnly: true}
+          - {name: tmp, mountPath: /tmp}
+    volumes:
+      - name: secret
+        secret: {secretName: {{ include "raftos.secretName" .root }}, defaultMode: 0440}
+      - {name: tmp, emptyDir: {}}
+    {{- end }}
+{{- end }}

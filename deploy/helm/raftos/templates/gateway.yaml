@@ -1,0 +1,74 @@
+{{- if (.Values.gateway).enabled }}
+{{- $name := include "raftos.name" . }}
+{{- $gateway := .Values.gateway }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-gateway
+  labels:
+    {{- include "raftos.labels" (list . "gateway") | nindent 4 }}
+spec:
+  replicas: {{ dig "replicas" 2 $gateway }}
+  selector:
+    matchLabels:
+      {{- include "raftos.labels" (list . "gateway") | nindent 6 }}
+  template:
+    metadata:
+      {{- include "raftos.podMetadata" (list . $gateway "gateway") | nindent 6 }}
+    spec:
+      {{- include "raftos.pod" (list . $gateway "gateway") | nindent 6 }}
+      securityContext:
+        {{- include "raftos.override" (list "raftos.podSecurity" $gateway.podSecurityContext) | nindent 8 }}
+      containers:
+        - name: gateway
+          {{- include "raftos.container" (list . $gateway) | nindent 10 }}
+          # HAProxy sizes its tables by the limit on open files, which some container runtimes set to 2^30.
+          command: [tini, --, sh, -c, 'ulimit -n 65536 2>/dev/null; exec raftos "$@"', sh]
+          args: [gateway, run, "--listen=0.0.0.0:8080", "--dir=/tmp/gateway"]
+          env:
+            - {name: RAFTOS_ENDPOINTS, value: {{ include "raftos.endpoint" . | quote }}}
+            - {name: RAFTOS_TOKEN_FILE, value: /etc/raftos/token}
+            - {name: RAFTOS_HOME, value: /tmp/raftos}
+            {{- include "raftos.items" $gateway.extraEnv | nindent 12 }}
+          ports:
+            - {name: http, containerPort: 8080}
+          readinessProbe:
+            tcpSocket: {port: http}
+            periodSeconds: 2
+          lifecycle:
+            preStop:
+              sleep: {seconds: 5}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            {{- include "raftos.override" (list "raftos.security" $gateway.securityContext) | nindent 12 }}
+          resources: {{- $gateway.resources | default dict | toYaml | nindent 12 }}
+          volumeMounts:
+            - {name: token, mountPath: /etc/raftos, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            {{- include "raftos.items" $gateway.extraVolumeMounts | nindent 12 }}
+      volumes:
+        - name: token
+          secret:
+            secretName: {{ $name }}-gateway-token
+            # The pod waits until the Job has stored this key.
+            items: [{key: {{ $gateway.role | default "viewer" }}, path: token}]
+            defaultMode: 0440
+        - {name: tmp, emptyDir: {}}
+        {{- include "raftos.items" $gateway.extraVolumes | nindent 8 }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "raftos.labels" (list . "gateway") | nindent 14 }}
+---
+{{ include "raftos.service" (list . (printf "%s-gateway" $name) "gateway" $gateway.service) }}
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+      {{- with ($gateway.service).nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,59 @@
+{{- $name := include "raftos.name" . }}
+{{- $core := list "" }}
+
+{{- /*
+A Job creates the cluster secret, because a rendered one would differ in every render that cannot look up the
+existing one. It also outlives `helm uninstall`, like the volumes.
+*/}}
+{{- if not (or .Values.existingSecret (lookup "v1" "Secret" .Release.Namespace $name)) }}
+{{- $claim := printf "data-%s-0" $name }}
+{{- $job := include "raftos.jobName" (list . "secret") }}
+{{- $rules := list
+  (dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "create"))
+  (dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get") "resourceNames" (list $name))
+  (dict "apiGroups" $core "resources" (list "persistentvolumeclaims") "verbs" (list "get") "resourceNames" (list $claim))
+  (dict "apiGroups" (list "batch") "resources" (list "jobs") "verbs" (list "get") "resourceNames" (list $job)) }}
+{{- include "raftos.job" (dict "root" . "args" (list "secret" $name $claim $job) "rules" $rules "hook" "pre-install,pre-upgrade") }}
+{{- end }}
+
+{{- /* The token Job is not a hook: `helm install --wait` would wait for the agents before it ran. */}}
+{{- $tokens := dict }}
+{{- if and .Values.agents (not (include "raftos.agentSecretName" .)) }}
+{{- $_ := set $tokens (printf "%s-agent-token" $name) "agent" }}
+{{- end }}
+{{- if (.Values.gateway).enabled }}
+{{- $_ := set $tokens (printf "%s-gateway-token" $name) (.Values.gateway.role | default "viewer") }}
+{{- end }}
+{{- $args := list "tokens" }}
+{{- range $secret, $role := $tokens }}
+{{- $args = append $args (printf "%s=%s" $secret $role) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $secret }}
+  labels:
+    {{- include "raftos.labels" (list $ "setup") | nindent 4 }}
+{{- end }}
+{{- if $tokens }}
+{{- $rule := dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get" "patch") "resourceNames" (keys $tokens | sortAlpha) }}
+{{- include "raftos.job" (dict "root" . "args" $args "rules" (list $rule)) }}
+{{- end }}
+
+{{- /* Agents of charts before 0.4.0 have their homes in the emptyDir `work`, which an upgrade deletes. */}}
+{{- if and .Values.agents .Release.IsUpgrade }}
+{{- $labels := include "raftos.labels" (list . "agent") | fromYaml }}
+{{- $pods := list }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- $isAgent := deepEqual $labels (pick (.metadata.labels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component") }}
+{{- $isReady := false }}
+{{- range .status.conditions }}{{ if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}{{ end }}
+{{- if and $isAgent $isReady (has (dict "name" "work" "mountPath" "/var/tmp") (first .spec.containers).volumeMounts) }}
+{{- $pods = append $pods .metadata.name }}
+{{- end }}
+{{- end }}
+{{- with $pods }}
+{{- $rule := dict "apiGroups" $core "resources" (list "pods/exec") "verbs" (list "get" "create") "resourceNames" . }}
+{{- include "raftos.job" (dict "root" $ "args" (prepend . "homes") "rules" (list $rule) "hook" "pre-upgrade") }}
+{{- end }}
+{{- end }}

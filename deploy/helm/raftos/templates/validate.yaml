@@ -1,0 +1,99 @@
+{{- /* Rejects values that contradict each other or the installed release. values.schema.json checks each alone. */ -}}
+
+{{- /* A Kubernetes quantity in bytes: the API server stores 1024Mi as 1Gi. */ -}}
+{{- define "raftos.bytes" -}}
+{{- $text := toString . }}
+{{- $unit := regexFind "[kKMGTPE]i?$" $text }}
+{{- $bytes := trimSuffix $unit $text | float64 }}
+{{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (trunc 1 $unit | upper) | int) }}
+{{- $bytes = mulf $bytes (hasSuffix "i" $unit | ternary 1024 1000) }}
+{{- end }}
+{{- ceil $bytes | int64 }}
+{{- end }}
+
+{{- $settings := include "raftos.memberSettings" . | fromYaml }}
+{{- range .Values.extraEnv }}
+{{- if hasKey $settings .name }}
+{{- fail (printf "extraEnv sets %s, which service.hosts, ingress.hosts, dns, coldStorage or restoreFrom also sets; remove it from extraEnv" .name) }}
+{{- end }}
+{{- end }}
+{{- range (.Values.agent).extraEnv }}
+{{- if eq .name "RAFTOS_DRAIN_TIMEOUT_S" }}
+{{- fail "agent.extraEnv sets RAFTOS_DRAIN_TIMEOUT_S; set agent.drainSeconds instead" }}
+{{- end }}
+{{- end }}
+
+{{- $ownVolumes := dict "member" (list "data" "cold" "secret" "tmp") "agent" (list "data" "token" "tmp") "backup" (list "backup" "secret" "tmp") "gateway" (list "token" "tmp") }}
+{{- range $component, $values := include "raftos.components" . | fromYaml }}
+{{- $prefix := eq $component "member" | ternary "" (printf "%s." $component) }}
+{{- $volumes := get $ownVolumes $component }}
+{{- $extra := list }}
+{{- range $values.extraVolumes }}
+{{- if has .name (concat $volumes $extra) }}
+{{- fail (printf "%sextraVolumes: the name %q is taken; choose another" $prefix .name) }}
+{{- end }}
+{{- $extra = append $extra .name }}
+{{- end }}
+{{- range $values.extraVolumeMounts }}
+{{- if not (has .name $extra) }}
+{{- fail (printf "%sextraVolumeMounts: %sextraVolumes has no volume %q" $prefix $prefix .name) }}
+{{- end }}
+{{- end }}
+{{- range $label, $_ := include "raftos.labels" (list $ $component) | fromYaml }}
+{{- if hasKey ($values.podLabels | default dict) $label }}
+{{- fail (printf "%spodLabels sets %s, which the chart's selectors use; remove it" $prefix $label) }}
+{{- end }}
+{{- end }}
+{{- $account := $values.serviceAccount | default dict }}
+{{- if and (not (dig "create" true $account)) (or $account.annotations (not $account.name)) }}
+{{- fail (printf "%sserviceAccount.create=false needs a name, and cannot have annotations" $prefix) }}
+{{- end }}
+{{- end }}
+
+{{- range $key, $service := dict "service" .Values.service "dns.service" (.Values.dns).service "gateway.service" (.Values.gateway).service }}
+{{- $needs := dict "nodePort" "NodePort or LoadBalancer" "externalTrafficPolicy" "NodePort or LoadBalancer" "loadBalancerClass" "LoadBalancer" "loadBalancerSourceRanges" "LoadBalancer" }}
+{{- range $field, $types := $needs }}
+{{- if and (get ($service | default dict) $field) (not (contains ($service.type | default "ClusterIP") $types)) }}
+{{- fail (printf "%s.%s needs %s.type %s" $key $field $key $types) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.ingress).enabled (not .Values.ingress.hosts) }}
+{{- fail "ingress.enabled needs ingress.hosts" }}
+{{- end }}
+{{- if and (.Values.networkPolicy).from (not (dig "enabled" true .Values.networkPolicy)) }}
+{{- fail "networkPolicy.from has no effect with networkPolicy.enabled=false; remove one of them" }}
+{{- end }}
+{{- if and (.Values.dns).enabled (eq (include "raftos.etcdPort" .) "8600") }}
+{{- fail "etcd.port is 8600, which dns.enabled uses; choose another port" }}
+{{- end }}
+
+{{- $restore := .Values.restoreFrom | default dict }}
+{{- if and (or $restore.id $restore.paused $restore.secretName) (not $restore.target) }}
+{{- fail "restoreFrom.id, restoreFrom.paused and restoreFrom.secretName need restoreFrom.target" }}
+{{- end }}
+{{- if hasPrefix "/" ($restore.target | default "") }}
+{{- $isMounted := false }}
+{{- range .Values.extraVolumeMounts }}
+{{- $isMounted = or $isMounted (hasPrefix (printf "%s/" (clean .mountPath)) (printf "%s/" $restore.target)) }}
+{{- end }}
+{{- if not $isMounted }}
+{{- fail "restoreFrom.target is a path, but no entry of extraVolumeMounts contains it" }}
+{{- end }}
+{{- end }}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftos.name" .) }}
+{{- $remedy := "Kubernetes cannot change the claims of a StatefulSet; see docs/operations/kubernetes.md#grow-the-volumes" }}
+{{- $claims := include "raftos.claims" $ | fromYaml }}
+{{- if ne (len $claims) (len .spec.volumeClaimTemplates) }}
+{{- fail (printf "coldStorage.enabled differs from the installed release. %s" $remedy) }}
+{{- end }}
+{{- range .spec.volumeClaimTemplates }}
+{{- $wanted := get $claims .metadata.name }}
+{{- if ne (include "raftos.bytes" $wanted.size) (include "raftos.bytes" .spec.resources.requests.storage) }}
+{{- fail (printf "%s.size differs from the installed %s. %s" $wanted.key .spec.resources.requests.storage $remedy) }}
+{{- else if ne ($wanted.class | default "") (.spec.storageClassName | default "") }}
+{{- fail (printf "%s.class differs from the installed release. %s" $wanted.key $remedy) }}
+{{- end }}
+{{- end }}
+{{- end }}

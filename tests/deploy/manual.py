@@ -1,0 +1,132 @@
+"""Runs the commands of `docs/operations/` verbatim on the test Kubernetes cluster (`kubernetes.py`)."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.deploy import tools
+from tests.deploy.containers import RELEASED_IMAGE, ROOT, engine
+from tests.deploy.kubernetes import Kubernetes, kubernetes
+from tests.deploy.statefulset import Writers
+from tests.network import namespaces
+from tools.markdown import blocks
+
+PAGES = sorted(ROOT.glob("docs/operations/*.md"))
+REGISTRY = "registry.example/raftos"
+VERSIONS = (f"{REGISTRY}:0.4.0", f"{REGISTRY}:0.5.0")
+WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
+SMALL = "resources.requests.cpu=50m"
+IN_FLIGHT = 16
+MEMBERS = "app.kubernetes.io/component=member"
+READY = "kubectl rollout status --timeout=240s statefulset raftos"
+AGENTS_READY = "kubectl rollout status --timeout=300s daemonset raftos-agent"
+DIAGNOSIS = """
+kubectl get pods -A -o wide
+kubectl get events --field-selector=type=Warning
+kubectl logs --prefix --tail=30 --ignore-errors --all-containers -l app.kubernetes.io/name=raftos
+"""
+
+
+def documented_block(text: str, language: str = "sh") -> str:
+    """Return the only block of the operations pages that contains this text."""
+    (found,) = (block.text for page in PAGES for block in blocks(page, language) if text in block.text)
+    return found
+
+
+ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
+
+
+@contextmanager
+def nodes(folder: Path, kept: Path, *, with_release: bool = False) -> Iterator[Kubernetes]:
+    """Three Kubernetes nodes that have the image, and optionally that of the last release."""
+    if reason := namespaces.cannot():
+        pytest.skip(reason)
+    tools.install()
+    tools.program("kubelet")
+    tools.program("containerd", "containerd")
+    images = folder / "images.tar"
+    for name in ("engine", "bin"):
+        (folder / name).mkdir()
+    with engine(folder / "engine", kept) as containers:
+        if with_release:
+            containers.build_release()
+        containers.save(images, *([RELEASED_IMAGE] if with_release else []))
+        containers.extract("/opt/raftos/bin/uv", folder / "bin")
+    shutil.copytree(ROOT / "deploy", folder / "deploy")
+    # All nodes share this host's CPUs, so request less.
+    for name in ("members.yaml", "values.yaml"):
+        for file in (folder / "deploy").rglob(name):
+            file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
+    with kubernetes(folder, images, VERSIONS) as made:
+        yield made
+
+
+def follow(cluster: Kubernetes, text: str | None, more: str = "", *, stdin: str = "") -> str:
+    """Run the documented shell block that contains `text`, then `more`, with the `raftos` alias set."""
+    script = documented_block(text) if text else ""
+    return cluster.run(f"{ALIAS}\n{script}\n{more}", cluster.folder, stdin=stdin)
+
+
+@contextmanager
+def writing(cluster: Kubernetes) -> Iterator[Writers]:
+    """A load generator in its own pod. It must see no error, and lose no acknowledged write."""
+    token = follow(cluster, None, "raftos token create --role user --name writers").strip()
+    cluster.run(f"kubectl run writers --image={VERSIONS[0]} --command -- sleep infinity")
+    cluster.run("kubectl wait --for=condition=Ready pod/writers --timeout=60s")
+    access = ("env", "RAFTOS_ENDPOINTS=https://raftos:4001", f"RAFTOS_TOKEN={token}")
+    # The nodes share this host's CPUs, which the writers would otherwise saturate.
+    python = ("nice", "/opt/raftos/bin/python", "-c", WRITING, str(IN_FLIGHT))
+    command = cluster.inside("kubectl", "exec", "-i", "writers", "--", *access, *python)
+    try:
+        with Writers(command, cluster.environment) as found:
+            yield found
+    finally:
+        cluster.run("kubectl delete pod writers --now")
+    print(found.found)
+    assert found.found["errors"] == []
+
+
+@contextmanager
+def background(cluster: Kubernetes, script: str, awaited: str) -> Iterator[None]:
+    """Run a script on the control node during the block, which starts once the script `awaited` succeeds."""
+    with (cluster.folder / "background.log").open("ab") as log:
+        process = subprocess.Popen(
+            cluster.inside("sh", "-euc", script), cwd=cluster.folder, env=cluster.environment,
+            stdout=log, stderr=log, start_new_session=True,
+        )  # fmt: skip
+    try:
+        cluster.wait(awaited)
+        yield
+    finally:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def listens(port: int) -> str:
+    return f"ss -Hltn sport = :{port} | grep -q ."
+
+
+def on_workstation(cluster: Kubernetes, script: str, name: str = "workstation") -> str:
+    """Prefix a script so that it runs the locally installed raftos, in the home directory `name`."""
+    home = cluster.folder / name
+    home.mkdir(exist_ok=True)
+    path = f"{Path(sys.executable).parent}:{cluster.folder}/bin:$PATH"
+    return f"export PATH={path} HOME={home} RAFTOS_HOME={home}/raftos\ncd\n{script}"
+
+
+@contextmanager
+def logged_in(cluster: Kubernetes) -> Iterator[None]:
+    """Forward the API's port during the block, and log the workstation in through it."""
+    forward, login, _ = documented_block("kubectl port-forward").splitlines()
+    with background(cluster, forward.removesuffix("&"), listens(4001)):
+        cluster.run(on_workstation(cluster, login))
+        yield
