@@ -66,7 +66,9 @@ MAY_IMPORT = {
         *VOCABULARY, *FOUNDATION,
     },
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
-    "client.http": {"common.body_reader", "security.keys", "security.tls", "state.command", "errors"},
+    "client.http": {
+        "common.body_reader", "common.lookup", "security.keys", "security.tls", "state.command", "errors",
+    },
     "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
     "api": {
         "api.routes", "api.openapi", "api.http", "files",
@@ -114,7 +116,9 @@ MAY_IMPORT = {
     "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
     "rpc": {*VOCABULARY, "levels", "errors"},
     "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
-    "consensus.links": {"consensus", "state", "security.tls", "security.acceptor", *FOUNDATION},
+    "consensus.links": {
+        "common.lookup", "consensus", "state", "security.tls", "security.acceptor", *FOUNDATION,
+    },
     "consensus.raft": {
         "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
     },
@@ -147,6 +151,7 @@ MAY_IMPORT = {
     "errors": set(),
     "common.histogram": set(),
     "common.home": set(),
+    "common.lookup": set(),
     "common.system": set(),
     "common.body_reader": set(),
 }  # fmt: skip

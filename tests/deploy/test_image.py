@@ -74,8 +74,10 @@ def test_image_has_what_the_manual_uses(containers: Engine) -> None:
 
 def test_documented_derived_image(containers: Engine, tmp_path: Path) -> None:
     dockerfile = tmp_path / "Dockerfile"
-    dockerfile.write_text(documented_block("FROM raftos", "dockerfile"))
-    containers.build_file(dockerfile, tmp_path, "derived", "--env=SSL_CERT_FILE=/etc/xdg/pip/ca.pem")
+    first, rest = documented_block("FROM raftos", "dockerfile").split("\n", 1)
+    # The package index may be behind a TLS proxy.
+    dockerfile.write_text(f"{first}\nENV SSL_CERT_FILE=/etc/xdg/pip/ca.pem\n{rest}")
+    containers.build_file(dockerfile, tmp_path, "derived")
     script = "jq -n 1+1 && python -c 'import tabulate' && id -u"
     printed = containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", "derived", "-c", script)
     assert printed.split() == ["2", "10001"]
@@ -125,7 +127,9 @@ def test_member_reaches_the_agent_while_its_name_server_hangs(cluster: Engine) -
 
 def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) -> None:
     """The commands of `raftos dev` are replaced as docs/operations/docker.md says."""
-    (session,) = (block for block in blocks(ROOT / "README.md", "console") if "raftos dev kill" in block.text)
+    (session,) = (
+        block for block in blocks(ROOT / "README.md", "console") if "$ raftos dev kill" in block.text
+    )
     for step in re.split(r"^\$ ", session.text, flags=re.MULTILINE)[1:]:
         command, _, expected = step.partition("\n")
         if command.startswith("raftos dev kill"):
