@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from raftos.state.storage import FILE_NAME
-from tests.install.test_install import ROOT, clone, shell  # noqa: F401 - `clone` is a fixture
+from tests.install.conda import shell
+from tests.install.conftest import ROOT
 
 RAFTOS = f"{sys.executable} -c 'from raftos_cli.entry import main; raise SystemExit(main())'"
 pytestmark = [
@@ -49,7 +50,7 @@ def test_error_names_the_version_and_the_remedy(old_library, tmp_path, command):
     assert not list(tmp_path.rglob(FILE_NAME))
 
 
-def test_manuals_remedy_starts_a_member_and_an_agent_needs_none(old_library, clone, tmp_path):  # noqa: F811
+def test_manuals_remedy_starts_a_member_and_an_agent_needs_none(old_library, clone, tmp_path):
     manual = (ROOT / "docs/operations/install.md").read_text()
     [steps] = re.findall(r"```sh\n(micromamba .*?)```", manual, re.DOTALL)
     shell(steps.replace("/opt/raftos", f"{tmp_path}/opt"), clone)
