@@ -174,7 +174,7 @@ def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Mem
 
 
 def require_quorum(cluster: DevCluster) -> None:
-    """Raise StartupError if too many members have exited that no quorum is possible.
+    """Raise StartupError if the members that are still running cannot form a quorum.
 
     An exited member that joined after bootstrap may be a learner, so it is not counted as a voter.
     """
