@@ -448,10 +448,11 @@ class Connection(asyncio.Protocol):
         chunked = response.size_bytes is None
         framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {response.size_bytes}"
         transport.write(render_head(response, f"{framing}\r\n", last=True))
-        with suppress(ConnectionResetError):  # The client has disconnected.
+        # The client has disconnected, or the body failed. Without its last chunk, it cannot pass as complete.
+        with suppress(ConnectionResetError):
             await response.run(_Body(transport, self._writable))
-        if chunked:
-            transport.write(b"0\r\n\r\n")
+            if chunked:
+                transport.write(b"0\r\n\r\n")
         transport.close()
         # `close` waits to flush buffered data; abort the connection if the client never reads that data.
         asyncio.get_running_loop().call_later(STALLED_S, transport.abort)

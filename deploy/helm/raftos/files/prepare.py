@@ -34,8 +34,15 @@ AGENT_TOKEN_TTL = "3650d"  # noqa: S105 - a duration
 COPY_HOMES = """
 set -e
 mkdir -p /var/lib/raftos/tmp
-for homes in /var/tmp/raftos-*-home; do [ ! -d "$homes" ] || cp -a "$homes" /var/lib/raftos/tmp/; done
+for homes in /var/tmp/raftos-*-home; do
+    if [ -d "$homes" ] && [ ! -L "$homes" ] && [ -O "$homes" ]; then
+        cp -a --remove-destination "$homes" /var/lib/raftos/tmp/
+    fi
+done
 """
+"""Tasks can write to /var/tmp and leave links in an earlier copy, which `cp` must not write through."""
+MALFORMED, DENIED = 2, 6
+"""The CLI's exit codes for a token that cannot be used."""
 STATUS_CHANNEL = b"\x03"
 """The first byte of the WebSocket message that has the result of an `exec` request."""
 
@@ -85,16 +92,15 @@ def create_secret(name: str, claim: str, job: str) -> None:
     call("POST", "secrets", secret, tolerated=HTTPStatus.CONFLICT)
 
 
-def raftos(*arguments: str, token: str = "") -> str | None:
-    """Run the CLI with a token, or else the cluster secret. Returns its output, or None if it failed."""
-    done = subprocess.run(
+def raftos(*arguments: str, token: str = "") -> subprocess.CompletedProcess[str]:
+    """Run the CLI with a token, or else the cluster secret."""
+    return subprocess.run(
         ("raftos", *arguments),
         env={**os.environ, "RAFTOS_TOKEN": token},
         stdout=subprocess.PIPE,
         text=True,
         check=False,
     )
-    return None if done.returncode else done.stdout.strip()
 
 
 def store_tokens(*wanted: str) -> None:
@@ -103,9 +109,12 @@ def store_tokens(*wanted: str) -> None:
         stored = call("GET", f"secrets/{name}").get("data", {}).get(role, "")
         token = base64.b64decode(stored).decode()
         options = ("--name=agents", f"--ttl={AGENT_TOKEN_TTL}") if role == "agent" else ("--name=gateway",)
-        while not (token and raftos("status", token=token)):
-            if created := raftos("token", "create", f"--role={role}", *options):
-                call("PATCH", f"secrets/{name}", {"stringData": {role: created}})
+        # Only a rejected token is replaced: a new join token would let removed agents enrol again.
+        while code := raftos("status", token=token).returncode if token else DENIED:
+            is_rejected = code in {MALFORMED, DENIED}
+            created = raftos("token", "create", f"--role={role}", *options) if is_rejected else None
+            if created and not created.returncode:
+                call("PATCH", f"secrets/{name}", {"stringData": {role: created.stdout.strip()}})
                 break
             time.sleep(RETRY_S)
 

@@ -298,8 +298,10 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
     if context.level >= RESPONSE_LIMIT_SINCE:
         # An entry holds the commands of many clients, so small results never fail because of large ones.
         size_bytes = _response_bytes(writer, steps)
-        if size_bytes > max(SMALL_RESULT_BYTES, MAX_RESPONSE_BYTES - context.result_bytes):
+        if size_bytes > MAX_RESPONSE_BYTES:
             return Rejected("too_large", LARGE_RESPONSE)
+        if size_bytes > max(SMALL_RESULT_BYTES, MAX_RESPONSE_BYTES - context.result_bytes):
+            return Rejected("limit_reached", "etcdserver: too many large responses at a time; send it again")
         context.result_bytes += size_bytes
     outcomes: dict[int, Taken] = {}
 
