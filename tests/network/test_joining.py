@@ -135,7 +135,9 @@ def test_three_hosts_form_a_cluster_with_the_printed_join_command(tmp_path: Path
         d.ok("join", switch.address("a"), "--token", used, "--name", "d", "--prepare")
         d.ok("leave", "--yes", "--force")
         again = ("--data-dir", str(tmp_path / "again"), "--prepare")
-        assert "used up" in d.refuses("join", switch.address("a"), "--token", used, "--name", "d", *again)
+        assert "no uses left" in d.refuses(
+            "join", switch.address("a"), "--token", used, "--name", "d", *again
+        )
         assert "--token" in d.refuses("join", switch.address("a"), *again)
         foreign = used.replace(used.split("_")[1], "a" * 26)
         assert "local network" in d.run("join", "--token", foreign, *again).stderr
