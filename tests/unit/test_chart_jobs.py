@@ -4,6 +4,8 @@ import runpy
 import subprocess
 from pathlib import Path
 
+import pytest
+
 PREPARE = Path(__file__).parents[2] / "deploy/helm/raftos/files/prepare.py"
 
 
@@ -18,3 +20,24 @@ def test_repeated_copy_of_homes_does_not_write_through_a_link(tmp_path):
     subprocess.run(["sh", "-c", script], check=True)
     assert config.read_text() == "the agent's"
     assert (tmp_path / "lib/raftos/tmp/raftos-a-home/7/file").read_text() == "the task's"
+
+
+@pytest.mark.parametrize(("codes", "is_replaced"), [("5 5 0", False), ("5 6", True), ("2", True)])
+def test_token_is_replaced_only_if_it_is_rejected(tmp_path, monkeypatch, codes, is_replaced):
+    """A stand-in for the CLI exits `status` with each of `codes` in turn."""
+    (tmp_path / "codes").write_text(codes.replace(" ", "\n") + "\n")
+    (tmp_path / "raftos").write_text(
+        f'#!/bin/sh\ncd {tmp_path}\n[ "$1" = status ] || exec echo new\n'
+        "code=$(head -n 1 codes); sed -i 1d codes; exit $code\n"
+    )
+    (tmp_path / "raftos").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    store_tokens, patches = runpy.run_path(str(PREPARE))["store_tokens"], []
+
+    def kubernetes(method, _path, body=None):
+        patches.extend([body] if method == "PATCH" else [])
+        return {"data": {"agent": "b2xk"}}
+
+    store_tokens.__globals__.update(call=kubernetes, RETRY_S=0)
+    store_tokens("agents=agent")
+    assert patches == ([{"stringData": {"agent": "new"}}] if is_replaced else [])
