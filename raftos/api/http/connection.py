@@ -490,6 +490,7 @@ class _Body(Outlet):
         return self._transport.get_write_buffer_size()
 
     async def drained(self) -> None:
+        await asyncio.sleep(0)  # A stream to a fast reader would otherwise never yield, and starve Raft.
         try:
             # Avoid `wait_for`: in Python 3.11 it can swallow the cancellation when a client disconnects.
             async with asyncio.timeout(STALLED_S):

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from raftos.api.http.connection import _Body
 from raftos.state.command import format_request_id, new_request_id
 from tests.unit.api.harness import Api, run
 
@@ -135,3 +137,14 @@ def test_malformed_batch_is_rejected_as_a_whole(tmp_path: Path) -> None:
             assert (response.status, response.code) == (400, "invalid"), body
 
     run(tmp_path, scenario)
+
+
+def test_stream_to_a_fast_reader_lets_other_work_run() -> None:
+    async def scenario() -> None:
+        writable, ran = asyncio.Event(), []
+        writable.set()
+        asyncio.get_running_loop().call_soon(ran.append, "heartbeat")
+        await _Body(asyncio.Transport(), writable).drained()
+        assert ran == ["heartbeat"]
+
+    asyncio.run(scenario())
