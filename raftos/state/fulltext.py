@@ -27,6 +27,8 @@ from raftos.state.search_query import SearchQuery, parse_search
 from raftos.state.search_terms import index_text
 
 STEP_TEXTS = 500
+FOLDED_STEP_TEXTS = 1_000
+"""Each batch writes a segment, and larger segments need fewer merges."""
 STEP_BYTES = 256 * 1024
 """A batch of texts to index ends once it reaches this size, which takes about 25 ms to index."""
 MAX_STEPS = 10
@@ -70,6 +72,7 @@ class FullText:
     """
 
     is_folded = False
+    _step_texts = STEP_TEXTS
     _tokens = _TOKENS
 
     def __init__(self, name: str, texts: str, tally: str) -> None:
@@ -223,7 +226,7 @@ class FullText:
 
     def _step(self, db: sqlite3.Connection, after: int, through: int) -> int | None:
         """Return the last text id of the next batch to index after the id `after`; None if none is left."""
-        rows = until(STEP_BYTES, db.execute(self._sizes, (after, through, STEP_TEXTS)))
+        rows = until(STEP_BYTES, db.execute(self._sizes, (after, through, self._step_texts)))
         return rows[-1][0] if rows else None
 
     def check(self, db: sqlite3.Connection) -> Iterator[str]:
@@ -240,6 +243,7 @@ class FoldedText(FullText):
     """An index of the terms of `search_terms.py`. A migration creates its table, which stores no content."""
 
     is_folded = True
+    _step_texts = FOLDED_STEP_TEXTS
     _tokens = "columnsize = 0, tokenize = 'ascii'"
 
     def __init__(self, name: str, texts: str, tally: str) -> None:

@@ -30,6 +30,8 @@ _JOINERS = "\u00ad\u200d"
 _EMOJI = re.compile("[\u2000-\u2070\u20a0-\u20ff\u2139\u2190-\u2bff\u2e00-\u2e7f\U0001f000-\U0001fbff]")
 """Blocks of symbols, with their unassigned places, and the two emoji parts that count as letter or mark."""
 _IDEOGRAPH = re.compile("[\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]")
+_COMMON_IDEOGRAPHS = re.compile("([\u4e00-\u9fff]+)")
+"""Normalization neither changes these nor combines them with a neighbour, so they can skip it."""
 _UNSPACED = re.compile("[\u0e01-\u0e4e\u0e81-\u0ecd\u1000-\u109f\u1780-\u17d3\u3041-\u312f\u31f0-\u31ff]+")
 """Thai, Lao, Myanmar, Khmer, kana and bopomofo."""
 _UNDECOMPOSED = str.maketrans(
@@ -94,6 +96,13 @@ def index_text(text: str) -> str:
     """Return the text to give to FTS5's `ascii` tokenizer, which splits and folds only ASCII."""
     if text.isascii():
         return text
+    parts = _COMMON_IDEOGRAPHS.split(text)
+    parts[::2] = [part and _fold_text(part) for part in parts[::2]]
+    parts[1::2] = map(" ".join, parts[1::2])
+    return " ".join(parts)
+
+
+def _fold_text(text: str) -> str:
     return _UNSPACED.sub(_pairs, normalize("NFKC", text.translate(_SANITIZED)).translate(_FOLDED))
 
 

@@ -64,7 +64,7 @@ def test_characters_newer_than_the_table_are_searchable():
 
 
 def test_old_messages_stay_searchable_while_they_are_indexed_again(feeder, monkeypatch):
-    monkeypatch.setattr(fulltext, "STEP_TEXTS", 2)
+    monkeypatch.setattr(fulltext.FoldedText, "_step_texts", 2)
     feeder.do(Create("r"), *(post(f"common 车站开会 word{number}") for number in range(1, 8)))
     settle(feeder)
     assert found(feeder, "开会") == []
@@ -107,4 +107,4 @@ def test_terms_are_the_same_on_every_python():
     source = random.Random(1)  # Only `random()` itself is stable across versions.
     mixed = sorted(characters, key=lambda _: source.random())
     text = index_text(" ".join(characters) + "".join(characters) + "".join(mixed))
-    assert hashlib.sha256(text.encode()).hexdigest()[:16] == "a3a119961e070efa"
+    assert hashlib.sha256(" ".join(text.split()).encode()).hexdigest()[:16] == "c355f9f00355c7d2"
