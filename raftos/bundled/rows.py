@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, zip_longest
 from pathlib import Path
 
 from raftos.bundled import cells
@@ -29,6 +29,8 @@ Row = tuple[int, list[str]]
 _BLOCK_CHARACTERS = 1 << 20
 _NOT_TEXT = "this is not a text file; save it as CSV in UTF-8"
 _TOTAL = re.compile(r"(?i)(grand )?(totals?|sum):?")
+_COMMENT = re.compile(r"# \S+ \S")
+"""Several words. NumPy writes its header as `# name,year`."""
 _SURELY_UTF8 = re.compile("[\xa0-\xff\u2010-\u203a\ufeff]")
 """Read as Windows-1252, the bytes of these characters are sequences that real text does not have."""
 
@@ -138,6 +140,18 @@ def _values(row: Sequence[str]) -> list[str]:
     return list(filter(_is_value, row))
 
 
+def _has_gaps(row: Sequence[str]) -> bool:
+    """Whether a row marks a value as missing, as with `n/a`."""
+    return any(cell and cell.lower() in cells.MISSING for cell in row)
+
+
+def _has_value_column(rows: Sequence[list[str]]) -> bool:
+    """Whether some column has mostly numbers or dates."""
+    columns = zip_longest(*rows, fillvalue="")
+    known = ([cell for cell in column if cell.lower() not in cells.MISSING] for column in columns)
+    return any(2 * len(_values(column)) > len(column) for column in known)
+
+
 def _find_header(rows: Sequence[Row]) -> int | None:
     """The first row of names that is as wide as the data, unless it is a comment above another."""
     sample = [row for _, row in rows[:SAMPLE_ROWS]]
@@ -148,19 +162,19 @@ def _find_header(rows: Sequence[Row]) -> int | None:
     def is_text(at: int) -> bool:
         return not any(map(_is_value, sample[at]))
 
-    def has_gaps(at: int) -> bool:
-        return any(cell and cell.lower() in cells.MISSING for cell in sample[at])
-
     def is_numbered(at: int) -> bool:
         return _is_numbered_header(sample[at], sample[at + 1 :])
 
     first = next((at for at in wide if not sample[at][0].startswith("#")), None)
-    if first is not None and is_text(first) and not has_gaps(first):
-        return first
     named = next(filter(is_text, wide), None)
+    if first is not None and is_text(first) and not _has_gaps(sample[first]):
+        # Without a column of values, the row below a header such as `#id,name` looks like a header too.
+        return first if first == named or _has_value_column(sample[first + 1 :]) else named
     if first is not None and is_numbered(first):
-        is_data = named is not None and named > first and (has_gaps(named) or named > first + MARGIN_ROWS)
-        if named is None or is_data or (named < first and sample[named][0].startswith("# ")):
+        is_data = (
+            named is not None and named > first and (_has_gaps(sample[named]) or named > first + MARGIN_ROWS)
+        )
+        if named is None or is_data or (named < first and _COMMENT.match(sample[named][0])):
             return first
     return named
 
@@ -199,6 +213,6 @@ def _without_totals(rows: Iterator[Row]) -> Iterator[Row]:
             note(f"ignoring the totals in line {line}{', and the lines below' if has_footnotes else ''}")
             tail = deque(islice(tail, at))
             break
-        if has_values:
+        if has_values or _has_gaps(texts[1:]):
             break
     yield from tail

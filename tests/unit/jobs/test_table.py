@@ -91,6 +91,7 @@ def test_totals_are_dropped_with_a_note(end, capsys):
 
 def test_row_named_total_is_data_if_data_follows():
     assert table("name,n\nShell,5\nTotal,6\nBP,7").numbers("n") == [5, 6, 7]
+    assert list(table("name,n\nShell,5\nTotal,6\nBP,n/a").lines) == [2, 3, 4]
 
 
 def test_mixed_encodings_are_rejected_and_a_guess_is_noted(capsys):
@@ -110,6 +111,9 @@ def test_mixed_encodings_are_rejected_and_a_guess_is_noted(capsys):
         ("# made by tool, v2\nx,y\n1,2\n3,4", "x|y"),
         ("# made by tool, v2\ncountry,2022\nDE,83\nFR,67", "country|2022"),
         ("#,y\n1,2\n3,4", "#|y"),
+        ("#name,city\nAnn,Oslo\nBob,Rome", "#name|city"),
+        ("# name,city\nAnn,Oslo\nBob,Rome", "# name|city"),
+        ("# name,year\nAnn,1990\nBob,1500", "# name|year"),
         ("Sales,2024\nx,y\n1,2\n3,4", "x|y"),
     ],
 )
