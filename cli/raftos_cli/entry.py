@@ -7,6 +7,7 @@ simple reads without them.
 from __future__ import annotations
 
 import io
+import os
 import select
 import sys
 from typing import TYPE_CHECKING
@@ -29,12 +30,23 @@ class FullWriteFile(io.FileIO):
         return memoryview(data).nbytes
 
 
+def _reserve_standard_descriptors() -> None:
+    """Fill the descriptors closed by `<&-` or `2>&-`. libuv aborts if one of its own is below 3."""
+    for stream in (sys.stdin, sys.stderr):
+        if stream is None:
+            os.open(os.devnull, os.O_RDWR)
+
+
 def main() -> None:
     """Run the CLI.
 
     Stdout is wrapped because, with PYTHONUNBUFFERED as in containers, Python drops the rest of a partial
     write.
     """
+    if sys.stdout is None:
+        sys.stderr.write("Error: stdout is closed; to discard the output, redirect it to /dev/null\n")
+        sys.exit(2)
+    _reserve_standard_descriptors()
     # Force UTF-8: Windows pipes default to the ANSI code page, which cannot encode every name.
     if sys.platform == "win32":
         for stream in (sys.stdout, sys.stderr):

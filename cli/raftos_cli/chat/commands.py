@@ -25,6 +25,7 @@ from raftos_cli.common.base import (
     Moment,
     Text,
     WholeNumber,
+    duration_text,
     pass_invocation,
     stale_option,
 )
@@ -115,7 +116,7 @@ def _row(room: RoomInfo) -> list[Any]:
 def _retention(keep_messages: int | None, keep_s: float | None) -> str:
     kept = [] if keep_messages is None else [f"last {keep_messages}"]
     if keep_s is not None:
-        kept.append(f"{keep_s:g} s")
+        kept.append(duration_text(max(1, round(keep_s * 1000))))
     return ", ".join(kept) or "all"
 
 

@@ -65,7 +65,7 @@ def _prompt(question: str) -> str:
         # Read from the buffer, as `raftos shell` does, so that the rest of stdin stays available.
         line = read_line()
         answer = (line or "").strip().lower()
-        if sys.stdin.isatty():
+        if sys.stdin is not None and sys.stdin.isatty():
             if answer in YES | NO or not answer:
                 return answer
             continue
@@ -80,4 +80,6 @@ def _prompt(question: str) -> str:
 
 def read_line() -> str | None:
     """Read one line from stdin, such as an answer or a password; None at EOF. Raises InvalidInput."""
+    if sys.stdin is None:
+        return None
     return next(read_lines(sys.stdin.buffer, MAX_SECRET_BYTES), None)

@@ -51,7 +51,10 @@ HINTS: dict[str, dict[str, str]] = {
     "denied": {
         "raftos backup": "`{command} --help` shows what it needs",
         "raftos": "`raftos context ls` shows whose token is sent; choose another with --context NAME",
-        "raftos chat": "only the sender can change a message; `{command} --as NAME` sets the user name",
+        **dict.fromkeys(
+            ("raftos chat edit", "raftos chat redact"),
+            "only the sender can change a message; `{command} --as NAME` sets the user name",
+        ),
     },
     "no_quorum": {
         "raftos": "`raftos status` shows which members are missing",

@@ -26,8 +26,8 @@ _SPELLINGS_S = {
 }
 _PART = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([a-z]+) ?")
 _DURATION = re.compile(f"(?:{_PART.pattern})+")
-_MONTHS_OR_MINUTES = re.compile("[^HhSs]*[0-9] ?M *")
-"""`6M` is six months to systemd and in ISO 8601. Beside hours or seconds, `M` is minutes."""
+_CAPITAL_M = re.compile("[0-9] ?M(?![A-Za-z])")
+_HOURS_OR_SECONDS = re.compile("[0-9] ?[HhSs]")
 _CLOCK = re.compile("(?:([0-9]+)-)?([0-9]+):([0-5][0-9]):([0-5][0-9])")
 """[DAYS-]HH:MM:SS. `01:30` is rejected, since it could mean hours or minutes."""
 _MAX_DURATION_S = 1e15
@@ -45,9 +45,14 @@ _FACTORS |= {unit[:end]: factor for unit, factor in _FACTORS.items() if "i" in u
 _SIZE = re.compile(r"([0-9]{1,16}(?:\.[0-9]{1,6})?) ?([A-Za-z]*)")
 
 
+def _may_be_months(text: str) -> bool:
+    """`6M` is six months to systemd and in ISO 8601. Beside hours or seconds, `M` is minutes."""
+    return bool(_CAPITAL_M.search(text)) and not _HOURS_OR_SECONDS.search(text)
+
+
 def seconds_of(text: str) -> float:
     """The seconds in a duration, or NaN if the text is not one."""
-    if _MONTHS_OR_MINUTES.fullmatch(text):
+    if _may_be_months(text):
         return math.nan
     if _DURATION.fullmatch(text := text.strip().lower()):
         return sum(float(number) * _SPELLINGS_S.get(unit, math.nan) for number, unit in _PART.findall(text))
@@ -63,6 +68,8 @@ def seconds_of(text: str) -> float:
 
 def parse_duration(text: str, *, allow_zero: bool = False) -> float:
     """Seconds, written as a number (`5`, `0.5`), with units (`1h30m`, `5min`, `1w`), or as `01:30:00`."""
+    if _may_be_months(text):
+        raise ValueError(f"{text!r} could mean months or minutes; write it like 180d or 6m")
     seconds = seconds_of(text)
     if not (0 < seconds < _MAX_DURATION_S or (allow_zero and seconds == 0)):
         allowed = "a duration" if allow_zero else "a duration above zero"

@@ -29,7 +29,7 @@ def test_readers_are_told_of_expired_messages(node, caplog):
         older = node.cli("chat", "search", "alert", *re.search(r"--cursor \d+", hint)[0].split())
         assert len(older.stdout.splitlines()) == 5
         assert node.cli("chat", "set", "short", "--keep", "1d").exit_code == 0
-        assert "last 5, 86400 s" in node.cli("chat", "set", "short", "--keep-messages", "5").stdout
+        assert "last 5, 1d" in node.cli("chat", "set", "short", "--keep-messages", "5").stdout
         wait_until("retention has run", lambda: client.chat.page("short").first == 16)
 
         shown = node.cli("chat", "history", "short", "--since", "3")

@@ -12,10 +12,13 @@ import pytest
 from raftos.client import Client, triggers
 from raftos.client.options.values import parse_duration, parse_time
 from raftos.client.services.definition import parse_check
+from raftos.errors import Denied
+from raftos_cli.common.hints import hint_for
 from tests.trees import write
 from tests.unit.cli.terminal import RAFTOS, Terminal
 
 LATIN_1 = "caf\udce9"
+ENTRY_POINT = (sys.executable, "-c", "from raftos_cli.entry import main; main()")
 
 
 @pytest.mark.parametrize(
@@ -25,9 +28,10 @@ def test_duration_ignores_case(text, seconds):
     assert parse_duration(text) == seconds
 
 
-def test_capital_m_alone_is_not_read_as_minutes():
-    with pytest.raises(ValueError, match="6M"):
-        parse_duration("6M")
+@pytest.mark.parametrize("text", ["6M", "6M\r", "1M15d", "6M 2 days", "2 weeks 6M"])
+def test_capital_m_alone_is_not_read_as_minutes(text):
+    with pytest.raises(ValueError, match="months or minutes"):
+        parse_duration(text)
 
 
 @pytest.mark.parametrize("text", ["20251226", "1766707200", "1766707200000", " 2025-12-26t00:00z"])
@@ -100,6 +104,24 @@ def test_terminal_is_asked_about_a_bare_keep(home):
         terminal.wait_for("nothing was changed")
 
 
+def test_retention_is_shown_as_it_is_typed(raftos, cluster):
+    raftos("chat", "create", "r", "--keep", "30d")
+    assert " 30d " in raftos("chat", "rooms").stdout
+
+
+@pytest.mark.parametrize(("redirection", "cause"), [("<&-", "use --yes"), (">&-", "stdout is closed")])
+def test_closed_stream_is_bad_input(raftos, cluster, redirection, cause):
+    raftos("chat", "create", "r")
+    command = ["sh", "-c", f'"$@" {redirection}', "sh", *ENTRY_POINT, "chat", "rm", "r"]
+    ran = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    assert (ran.returncode, cause in ran.stderr) == (2, True), ran.stderr
+
+
+@pytest.mark.parametrize("verb", ["set", "rm", "history", "edit", "redact"])
+def test_only_changing_a_message_suggests_another_sender(verb):
+    assert ("--as" in hint_for(Denied("denied"), f"raftos chat {verb}")) == (verb in {"edit", "redact"})
+
+
 def test_import_warns_about_version_control(raftos, cluster, tmp_path):
     write({str(tmp_path / "src" / name): "x" for name in ("app", ".git/config", "sub/.git/HEAD")})
     skipped = raftos("kv", "import", str(tmp_path / "src"), "--exclude", ".git")
@@ -132,7 +154,7 @@ def test_bytes_that_are_not_utf8_are_bad_input(raftos, shelves):
 
 def test_file_name_that_is_not_utf8_is_printed_as_it_is(raftos, cluster, tmp_path):
     raftos("kv", "put", "a", "1")
-    command = [sys.executable, "-c", "from raftos_cli.entry import main; main()", "kv", "export", LATIN_1]
+    command = [*ENTRY_POINT, "kv", "export", LATIN_1]
     environment = os.environ | {"PYTHONIOENCODING": "utf-8:strict"}
     assert subprocess.check_output(command, cwd=tmp_path, env=environment) == b"caf\xe9/a\n"
 
