@@ -11,7 +11,8 @@ NEEDS_LEVEL_3 = Spec(("true",), output_limit_bytes=1 << 30)
 
 
 def sync(cluster, leader, level=msgspec.UNSET, now_s=0.0, held=()):
-    message = Sync(agent="id", about=About("a", capacity={"cpu": 2000}, level=level), held=held)
+    about = About("a", version="0.2.0" if level == 3 else "0.1.0", capacity={"cpu": 2000}, level=level)
+    message = Sync(agent="id", about=about, held=held)
     for command in [*leader.receive([message], "m", now_s), *leader.tick(now_s)]:
         cluster.ok(command)
     return leader.answer(message)
@@ -47,3 +48,10 @@ def test_downgraded_agent_keeps_what_it_runs_and_loses_what_it_cannot_decode(clu
         told = sync(cluster, leader, now_s=elapsed_ms / 1000, held=(Attempt(running, 1),))
         assert (told.assigned, told.stop) == ((), ())
     assert [cluster.ask(Show(task)).state for task in (running, undelivered)] == ["running", "pending"]
+
+
+def test_restarted_agent_keeps_its_address_until_it_reports_one(cluster):
+    leader, restarted = cluster.agents(), About("a", version="0.3.0")
+    registered = msgspec.structs.replace(restarted, level=4, address="127.0.0.1")
+    cluster.do(*leader.receive([Sync(agent="id", about=registered)], "m", 0.0))
+    assert leader.receive([Sync(agent="id", about=restarted)], "m", 1.0) == []
