@@ -36,8 +36,7 @@ def wait_for(cluster: Cluster, expected: dict[str, str], *members: Member) -> No
 def test_beacons_survive_quorum_loss_and_expire(cluster: Cluster) -> None:
     """Beacons need no quorum, and a restarted member receives them from its peers."""
     one, two, three = cluster.members
-    with cluster.client() as client:
-        wait_until("every machine is known", lambda: len(client.machines.list()) == len(cluster.members))
+    cluster.wait_registered()
     index = cluster.settle()["commit_index"]
     announce(cluster, one, "ada", "here")
     announce(cluster, two, "bob", "typing", ttl_s=10)
