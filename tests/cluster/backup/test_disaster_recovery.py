@@ -48,10 +48,9 @@ def test_losing_three_of_five_keeps_every_file_that_has_a_replica(tmp_path, seed
             hosts.start(number)
         hosts.wait_for_voters(5)
         with hosts.client() as client:
-            wait_until("all members get files", lambda: is_spread(client, hosts), 60)
             for path, content in files.items():
                 client.files.put(path, content)
-        wait_until("all files are replicated", lambda: hosts.run("fs", "fsck").returncode == 0, 90)
+            wait_until("a file is on 4 and not on 3", lambda: add_until_spread(client, hosts, files), 150)
         with hosts.client(3) as client:
             assert client.files.ls("/d99")
         hosts.kill(0, 1, 2)
@@ -93,10 +92,13 @@ def test_losing_three_of_five_keeps_every_file_that_has_a_replica(tmp_path, seed
         assert {path for path in files if path in report} >= files.keys() - surviving
 
 
-def is_spread(client, hosts):
+def add_until_spread(client, hosts, files):
+    """Small files that are written together share their replica nodes, so this adds one in each round."""
     path = f"/probe/{os.urandom(4).hex()}/file"
-    client.files.put(path, probe := os.urandom(200))
-    return stored_on(hosts, (4,), {path: probe}) and not stored_on(hosts, (3,), {path: probe})
+    files[path] = os.urandom(200)
+    client.files.put(path, files[path])
+    is_replicated = hosts.run("fs", "fsck").returncode == 0
+    return is_replicated and stored_on(hosts, (4,), files) - stored_on(hosts, (3,), files)
 
 
 def test_empty_seeds_restore_in_one_step_through_kills_and_only_once(tmp_path):
