@@ -19,6 +19,8 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 | 5     | 0.4.0   | `files.purge`, counters raised by a recovery, tokens named like a user            |
 |       |         | chat search in every script, changing and deleting rooms                          |
 |       |         | a size limit on the results of `etcd.txn`                                         |
+|       |         | volumes, stop options, secret files, launcher tokens, wildcard routes             |
+|       |         | service restarts, commands before a rollout, image digests                        |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -144,6 +146,26 @@ ROOM_CHANGES_SINCE = 5
 
 RESPONSE_LIMIT_SINCE = 5
 """The feature level from which an etcd transaction is rejected if its results would be too large."""
+
+VOLUMES_SINCE = 5
+"""The feature level from which a service can keep data in a directory on one node."""
+
+STOP_OPTIONS_SINCE = 5
+"""The feature level from which a task can choose how it is stopped."""
+
+SECRET_FILES_SINCE = 5
+"""The feature level from which a task can get secrets as files."""
+
+LAUNCHER_TOKENS_SINCE = 5
+"""The feature level from which the job launcher can have its own token, and run a container."""
+
+ROLLOUTS_SINCE = 5
+"""The feature level from which a service can be restarted, run a command before a rollout, and pin its
+image; and records its ended instances and the age of their secrets.
+"""
+
+WILDCARD_ROUTES_SINCE = 5
+"""The feature level from which a route's host can start with `*.`."""
 
 
 def unknown(level: int) -> str:

@@ -53,6 +53,7 @@ SECTIONS = {
         "flow": "raftos_cli.job.flow",
         "task": "raftos_cli.task.commands",
         "service": "raftos_cli.service.commands",
+        "volume": "raftos_cli.volume",
         "session": "raftos_cli.session.commands",
         "trigger": "raftos_cli.trigger.commands",
         "apply": "raftos_cli.apply.command",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -157,6 +158,10 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     """
     import msgspec
 
+    if stranded := _volumes_on(run, name):
+        run.output.warn(
+            f"these volumes exist only on {name}, and their services will not start without it: {stranded}"
+        )
     confirm(f"Remove {name} from the cluster permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
@@ -166,6 +171,15 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     run.output.data(done, lambda: None)
     outcome = "was removed from the cluster" if done["changed"] else "was already removed"
     run.output.say(f"{done['name']} {outcome}.")
+
+
+def _volumes_on(run: Invocation, name: str) -> str:
+    """The volumes on the node with this name or id; empty if the cluster cannot tell."""
+    with suppress(RaftosError), run.client() as client:
+        if volumes := [each for each in client.volumes.list(stale=True) if each.state != "removing"]:
+            names = {name, *(each.name for each in client.machines.list(stale=True) if each.id == name)}
+            return ", ".join(each.name for each in volumes if each.node in names)
+    return ""
 
 
 def _remove_agent(client: Client, name: str, error: NotFound) -> dict[str, Any]:
@@ -233,6 +247,10 @@ def drain(run: Invocation, name: str, wait: bool) -> None:
 
     Running tasks continue until they finish.
     """
+    if pinned := _volumes_on(run, name):
+        run.output.warn(
+            f"the instances that use these volumes stay on {name} until they are stopped: {pinned}"
+        )
     with run.client() as client:
         drained = client.machines.drain(name)
         while wait and (left := sum(1 for _ in _unfinished(client, name))):

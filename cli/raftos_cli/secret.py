@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import click
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_bytes, read_text
-from raftos.errors import InvalidInput
+from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, print_table
@@ -15,6 +17,9 @@ from raftos_cli.common.sizes import counted
 from raftos_cli.kv.values import text_or_base64
 
 INPUT_FILE = click.Path(exists=True, dir_okay=False, allow_dash=True)
+
+if TYPE_CHECKING:
+    from raftos.client import Client
 
 secret = Group(
     "secret",
@@ -50,8 +55,17 @@ def set_secret(run: Invocation, name: str, value: str | None, file: str | None) 
     content = _read_value(value, file)
     with run.client() as client:
         stored = client.secrets.set(name, content)
+        users = _services_using(client, name) if stored.version > 1 else ""
     run.output.data(stored, lambda: None)
     run.output.say(f"Stored version {stored.version} of {name}.")
+    if users:
+        run.output.say(f"These services keep the old value until `raftos service restart`: {users}")
+
+
+def _services_using(client: Client, name: str) -> str:
+    with suppress(RaftosError):
+        return ", ".join(each.name for each in client.services.list() if name in each.secrets)
+    return ""
 
 
 def _read_value(value: str | None, file: str | None) -> bytes | str:
@@ -100,7 +114,10 @@ def rm(run: Invocation, name: str) -> None:
     """Delete the secret NAME. Queued tasks that need it wait."""
     with run.client() as client:
         run.output.data(client.secrets.remove(name), lambda: None)
+        users = _services_using(client, name)
     run.output.say(f"Deleted {name}.")
+    if users:
+        run.output.warn(f"these services cannot start new instances until it is set again: {users}")
 
 
 @secret.command("rotate", examples="raftos secret rotate")

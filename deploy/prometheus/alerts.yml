@@ -168,6 +168,13 @@ groups:
         annotations:
           summary: "A command hit a bug in raftos on {{ $labels.instance }}"
           runbook: docs/operations/alarms.md#fault
+      - alert: RaftosServiceDown
+        expr: max by (job, service_name) (raftos_service_down) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The service {{ $labels.service_name }} has no healthy instance"
+          runbook: docs/operations/alarms.md#service_down
       - alert: RaftosAgentDown
         expr: min by (job, node) (raftos_agent_up) == 0
         for: 1m

@@ -14,6 +14,7 @@ import secrets
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -28,22 +29,23 @@ from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.heartbeats import RETRY_S, Cluster, Heartbeats, first_of, spawn
 from raftos.agent.instances import InstanceMonitor
+from raftos.agent.orders import OrderBuilder, is_job
 from raftos.agent.outcomes import ended_of
 from raftos.agent.output_names import OutputNames, run_in
 from raftos.agent.output_store import OutputStore
 from raftos.agent.ports import PortReservations, pick_ports
+from raftos.agent.preparations import Preparations
 from raftos.agent.session import tmux
 from raftos.agent.session.monitor import SessionMonitor
 from raftos.agent.settings import Settings
-from raftos.agent.supervisor.run import Order, boot_s
-from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
-from raftos.client.services.identity import DIRECTORY_VARIABLE
+from raftos.agent.supervisor.run import boot_s
+from raftos.agent.supervisor_client import Ended, Running, SupervisorClient
+from raftos.agent.volumes import VolumeStore
+from raftos.launcher.layout import START_MARKER
 from raftos.rpc.agents import Assigned, Load
 from raftos.rpc.services import SIGN_INSTANCE
-from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES
 
 CLEAN_UP_S = 0.25
-SERVICE_OPEN_FILES = 65_536
 
 _log = structlog.get_logger(__name__)
 
@@ -78,13 +80,22 @@ class Agent:
         """Background asyncio tasks, which are cancelled when the agent stops."""
         self._to_clean: list[Ended] = []
         self._certificates = InstanceCertificates(
-            settings.work,
-            self.supervisor,
-            lambda request: cluster.ask(SIGN_INSTANCE, request),
-            self._on_event,
+            settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request)
         )
+        self._volumes = VolumeStore(settings.volumes or folder / "volumes")
+        self._orders = OrderBuilder(
+            settings,
+            self._certificates,
+            self._volumes,
+            lambda run: f"{folder}/output/{self.output_names.of(run)}",
+        )
+        self._preparations = Preparations(self.supervisor, self._on_event)
         self._instances = InstanceMonitor(
-            self.supervisor, lambda: self.heartbeats.address, self._due.set, self._certificates
+            self.supervisor,
+            lambda: self.heartbeats.address,
+            self._due.set,
+            self._certificates,
+            self._preparations,
         )
         self.heartbeats: Heartbeats = Heartbeats(
             settings,
@@ -96,6 +107,7 @@ class Agent:
             sessions=self.sessions,
             ports=self._ports,
             output_names=self.output_names,
+            volumes=self._volumes,
             gpus=self._gpus,
             load=load,
             stop=self.stop,
@@ -127,6 +139,7 @@ class Agent:
     async def _serve(self) -> None:
         supervisor = asyncio.create_task(self.supervisor.run(), name="keeping")
         try:
+            self._volumes.open()
             # Adopt or end the attempts of the previous daemon before sending the first heartbeat.
             await first_of(supervisor, self.supervisor.caught_up.wait())
             await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
@@ -144,6 +157,8 @@ class Agent:
             await self.heartbeats.run(supervisor)
         finally:
             self._instances.close()
+            self._preparations.close()
+            self._volumes.close()
             # The agent's next start removes the files of the tasks that were not cleaned up.
             self._to_clean.clear()
             self._ports.retain(())
@@ -157,13 +172,13 @@ class Agent:
     # Starting and stopping task attempts: the `Executor` protocol, which `Attempts` calls.
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None:
-        spec, needs = assigned.spec, allocation.needs
-        account = self._settings.accounts.choose(assigned.origin, self._settings.user)
+        spec, scratch = assigned.spec, f"{self._settings.work}/{run}"
         allocation = msgspec.structs.replace(
             allocation,
-            account=account,
-            folder="/" if spec.image else spec.cwd or f"{self._settings.work}/{run}",
+            account=self._settings.accounts.choose(assigned.origin, self._settings.user),
+            folder="/" if spec.image else spec.cwd or scratch,
             password=secrets.token_urlsafe(24) if allocation.session else "",
+            start_marker=f"{scratch}/{START_MARKER}" if assigned.service and is_job(spec) else "",
         )
         variables = environment(
             assigned,
@@ -173,45 +188,18 @@ class Agent:
             address=self.heartbeats.address,
             endpoints=self.heartbeats.endpoints,
         )
-        launch, mounts = self.supervisor.start, []
-        if assigned.service and assigned.service.tls:
-            variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(run))
-            launch, mounts = self._certificates.start, [variables[DIRECTORY_VARIABLE]]
-        argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
-        argv, defaults = (
-            self._settings.jobs.prepare(argv) if self._settings.jobs and not spec.image else (argv, {})
-        )
-        order = Order(
-            run=run,
-            argv=argv,
-            environment={**defaults, **self._settings.task_env, **variables, **spec.env},
-            user=account.user, uid=account.uid, home=account.home,
-            folder=spec.cwd,
-            scratch=f"{self._settings.work}/{run}",
-            output=f"{self.supervisor.folder}/output/{self.output_names.of(run)}",
-            until_s=until_s,
-            time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
-            memory_bytes=needs.get("memory") or self._settings.memory_bytes,
-            max_processes=self._settings.max_processes,
-            cpu_weight=max(1, min(10_000, needs["cpu"] * 100 // CORE)),
-            open_files=SERVICE_OPEN_FILES if assigned.service else None,
-            note=msgspec.to_builtins(allocation),
-            output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
-        )  # fmt: skip
-        if spec.image is None:
-            launch(tmux.server_order(order, allocation) if allocation.session else order)
-        elif self._settings.containers:
-            launch(self._settings.containers.wrap(order, spec.image, mounts))
+        order = self._orders.build(run, assigned, allocation, variables, until_s)
+        if self._orders.needs_preparation(assigned):
+            self._preparations.start(order, partial(self._orders.prepare, assigned))
         else:
-            failure = Ended(run, End("not_started", None, "the node's setting `containers` is off"))
-            asyncio.get_running_loop().call_soon(self._on_event, failure)
+            self.supervisor.start(tmux.server_order(order, allocation) if allocation.session else order)
 
     def cover(self, leases: dict[str, float]) -> None:
-        self._certificates.cover(leases)
+        self._preparations.cover(leases)
         self.supervisor.cover(leases)
 
     def stop(self, run: str, grace_s: float) -> None:
-        self._certificates.abandon(run, "cancelled before it started")
+        self._preparations.abandon(run, "cancelled before it started")
         self.supervisor.stop(run, grace_s)
 
     def forget(self, run: str) -> None:

@@ -28,10 +28,10 @@ import msgspec
 from raftos.agent.accounts import Account
 from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
-from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
+from raftos.state.domains.tasks.instance import ImageDigests, InstanceOptions, SessionOptions
 
 GRACE_S = 10.0
-"""The time from SIGTERM to SIGKILL for a cancelled task."""
+"""The default time from the stop signal to SIGKILL for a cancelled task."""
 MIN_LEASE_S = 0.3
 """The remaining lease needed to start an attempt. With less, it would be killed before doing any work."""
 MAX_QUEUED_S = 1.0
@@ -62,6 +62,19 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     password: str = ""
     """The password of the app that an interactive session runs."""
     is_container: bool = False
+    grace_s: float = GRACE_S
+    image: ImageDigests | None = None
+    start_marker: str = ""
+    """The file that the job launcher creates when it starts an instance's program."""
+
+    @property
+    def volumes(self) -> set[str]:
+        """The names of its volumes' directories."""
+        return {each.directory for each in self.service.volumes} if self.service else set()
+
+    def grace_for(self, *, cancelled: bool) -> float:
+        """An attempt that the node no longer owns is killed, unless a volume keeps its successor waiting."""
+        return self.grace_s if cancelled or self.volumes else 0.0
 
 
 class Executor(Protocol):
@@ -130,6 +143,14 @@ class Attempts:
     @property
     def ports(self) -> set[int]:
         return {port for held in self._held.values() for port in held.taken.ports.values()}
+
+    @property
+    def volumes_in_use(self) -> set[str]:
+        running = (held for held in self._held.values() if held.state in {"running", "dropped"})
+        return {directory for held in running for directory in held.taken.volumes}
+
+    def grace_of(self, run: str) -> float:
+        return self._held[run].taken.grace_s if run in self._held else GRACE_S
 
     def is_running(self, run: str) -> bool:
         return run in self._held and self._held[run].state in {"running", "dropped"}
@@ -202,7 +223,8 @@ class Attempts:
 
     def apply_response(self, sync: Sync, sent_s: float, response: Told, now_s: float) -> None:
         """Apply the response to the heartbeat sent at `sent_s`. Leases count from that time."""
-        stopped = {run_of(each.task, each.attempt) for each in response.stop}
+        # A cancelled attempt keeps its lease, which would otherwise end before its grace period.
+        revoked = {run_of(each.task, each.attempt) for each in response.stop if not each.cancelled}
         for stop in response.stop:
             self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled)
         for assigned in response.assigned:
@@ -218,7 +240,7 @@ class Attempts:
         if response.lease_ms:
             covered = {run_of(each.task, each.attempt) for each in sync.held}
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
-            self._renew_leases(covered - stopped, sent_s, response.lease_ms / 1000)
+            self._renew_leases(covered - revoked, sent_s, response.lease_ms / 1000)
         self.start_ready(now_s)
         self._return_overdue(now_s)
 
@@ -231,6 +253,7 @@ class Attempts:
                 service=assigned.service,
                 session=assigned.session,
                 is_container=spec.image is not None,
+                grace_s=spec.stop_timeout_ms / 1000,
             )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(
@@ -246,7 +269,7 @@ class Attempts:
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it started")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
         elif held.state == "running":
-            self._executor.stop(run, GRACE_S if cancelled else 0.0)
+            self._executor.stop(run, held.taken.grace_for(cancelled=cancelled))
             if not cancelled:
                 held.state = "dropped"
         elif held.state == "ended" and not cancelled:
@@ -278,7 +301,7 @@ class Attempts:
         for run, held in ready:
             if held.taken.needs == oversized or not _fits(free, held.taken.needs):
                 oversized = held.taken.needs
-            else:
+            elif not (held.taken.volumes and held.taken.volumes & self.volumes_in_use):
                 assert held.assigned is not None
                 _take(free, held.taken.needs)
                 gpus = self._free_gpus(held.taken.needs.get("gpu", 0))

@@ -1,7 +1,7 @@
 """Provides the certificates of this node's instances with `--tls`, and renews them.
 
-An order is held back until its files exist. Their directory belongs to the daemon, which reads only its own
-copy of the identity and never a file that the task can change.
+The files' directory belongs to the daemon, which reads only its own copy of the identity and never a file
+that the task can change.
 """
 
 from __future__ import annotations
@@ -20,10 +20,11 @@ import psutil
 import structlog
 
 from raftos.agent.attempts import attempt_of
+from raftos.agent.preparations import CannotPrepare
 from raftos.agent.supervisor.commands import make_scratch
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor.spawn import user
-from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
+from raftos.agent.supervisor_client import Running, SupervisorClient
 from raftos.client.services import identity
 from raftos.client.services.identity import TlsIdentity
 from raftos.errors import NotFound, RaftosError, Unavailable
@@ -38,22 +39,16 @@ _log = structlog.get_logger(__name__)
 
 
 class InstanceCertificates:
-    """`on_end` is called for orders that never reach the supervisor."""
-
     def __init__(
         self,
         work: Path,
         supervisor: SupervisorClient,
         sign: Callable[[SignInstance], Awaitable[WorkloadCertificate]],
-        on_end: Callable[[Ended], None],
     ) -> None:
         self._work = work
         self._supervisor = supervisor
         self._sign = sign
-        self._on_end = on_end
-        self._held: dict[str, Order] = {}
         self._running: dict[str, tuple[int, TlsOptions]] = {}
-        self._issuing: set[asyncio.Task[None]] = set()
 
     def folder(self, run: str) -> Path:
         return self._work / (run + TLS_SUFFIX)
@@ -61,23 +56,6 @@ class InstanceCertificates:
     def identity_of(self, run: str) -> TlsIdentity:
         """Raises OSError."""
         return msgspec.json.decode((self.folder(run) / OWN_FILE).read_bytes(), type=TlsIdentity)
-
-    def start(self, order: Order) -> None:
-        """Pass an order to the supervisor once it has a certificate."""
-        self._held[order.run] = order
-        task = asyncio.create_task(self._prepare(order.run), name="certificate")
-        self._issuing.add(task)
-        task.add_done_callback(self._issuing.discard)
-
-    def cover(self, leases: dict[str, float]) -> None:
-        for run in leases.keys() & self._held.keys():
-            self._held[run] = self._held[run]._replace(until_s=leases[run])
-
-    def abandon(self, run: str, reason: str) -> None:
-        """End an order if it is still held back."""
-        if (order := self._held.pop(run, None)) is not None:
-            ended = Ended(run, End("not_started", None, reason), order.note)
-            asyncio.get_running_loop().call_soon(self._on_end, ended)
 
     def watch(self, event: Running, options: TlsOptions) -> None:
         self._running[event.run] = event.pid, options
@@ -89,22 +67,16 @@ class InstanceCertificates:
 
     async def keep_renewing(self) -> None:
         """Run until cancelled."""
-        try:
-            while True:
-                failure = ""
-                for run in list(self._running):
-                    try:
-                        await self._renew(run)
-                    except (RaftosError, OSError) as error:
-                        failure = str(error) if run in self._running else failure
-                if failure:
-                    _log.warning("cannot renew the certificate of an instance; retrying", reason=failure)
-                await asyncio.sleep(identity.REFRESH_S)
-        finally:
-            for task in self._issuing:
-                task.cancel()
-            for run in list(self._held):
-                self.abandon(run, "its agent stopped")
+        while True:
+            failure = ""
+            for run in list(self._running):
+                try:
+                    await self._renew(run)
+                except (RaftosError, OSError) as error:
+                    failure = str(error) if run in self._running else failure
+            if failure:
+                _log.warning("cannot renew the certificate of an instance; retrying", reason=failure)
+            await asyncio.sleep(identity.REFRESH_S)
 
     async def _request(self, run: str, current: TlsIdentity | None) -> TlsIdentity:
         return await identity.renewed(
@@ -113,17 +85,16 @@ class InstanceCertificates:
 
     async def _first_identity(self, run: str) -> TlsIdentity:
         deadline = time.monotonic() + ISSUE_S
-        while time.monotonic() < deadline and run in self._held:
+        while time.monotonic() < deadline:
             with suppress(NotFound, Unavailable):  # The member may not have applied the launch yet.
                 return await self._request(run, None)
             await asyncio.sleep(RETRY_S)
         return await self._request(run, None)
 
-    async def _prepare(self, run: str) -> None:
+    async def provide(self, order: Order) -> None:
+        """Write the first certificate of an instance. Raises CannotPrepare."""
         try:
-            issued, folder = await self._first_identity(run), self.folder(run)
-            if (order := self._held.get(run)) is None:
-                return
+            issued, folder = await self._first_identity(order.run), self.folder(order.run)
             make_scratch(str(folder), user(None))
             _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
             os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
@@ -131,9 +102,7 @@ class InstanceCertificates:
             self._work.chmod(0o711)  # The daemon's umask may have removed bits.
             folder.chmod(0o755)
         except (RaftosError, OSError) as error:
-            self.abandon(run, f"cannot provide its certificate: {error}")
-        else:
-            self._supervisor.start(self._held.pop(run))
+            raise CannotPrepare(f"cannot provide its certificate: {error}") from error
 
     async def _renew(self, run: str) -> None:
         current = self.identity_of(run)

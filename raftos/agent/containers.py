@@ -8,21 +8,47 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import signal
 import subprocess
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
 
+import msgspec
 import psutil
 import structlog
 
 from raftos.agent.supervisor.run import RESULT, Order
 from raftos.agent.supervisor.spawn import oom_score
+from raftos.state.domains.tasks.instance import ImageDigests
 
 PODMAN_TIMEOUT_S = 60
+PULL_TIMEOUT_S = 3_600
 RETRY_S = 5
 _ENGINE_VARIABLE = re.compile("CONTAINERS_.*|REGISTRY_AUTH_FILE|(?i:(https?|no)_proxy)")
 _ENV_FILE_LINE = re.compile(r"\w[^\s=]*=[^\r\n]{0,15000}")
 
 _log = structlog.get_logger(__name__)
+
+
+class Mount(NamedTuple):
+    source: str
+    target: str
+    is_read_only: bool = False
+
+
+class Image(NamedTuple):
+    reference: str
+    """What to give to `podman run`."""
+    digests: ImageDigests | None = None
+    stop_signal: int | None = None
+
+
+class _Inspected(msgspec.Struct, rename="pascal"):
+    id: str
+    digest: str = ""
+    repo_tags: list[str] | None = None
+    config: dict[str, object] = {}
 
 
 class ContainerEngine:
@@ -34,8 +60,31 @@ class ContainerEngine:
         }
         self.sweep_due = asyncio.Event()
 
-    def wrap(self, order: Order, image: str, read_only: Sequence[str]) -> Order:
-        """The order that runs this one in a container, with the directories `read_only` mounted."""
+    async def resolve(self, name: str, pinned: ImageDigests | None, *, pull: bool) -> Image:
+        """Find an image, and pull it if necessary. If that fails, `podman run` will report why."""
+        if pinned is not None:
+            name = f"{re.sub(':[^/]*$', '', name)}@{pinned.manifest}"
+        # An image that was built or loaded on each node has the same id there, but no registry.
+        found = (await self._inspect(pinned.id) if pinned else None) or await self._inspect(name)
+        if found is None or (pull and not any(tag.startswith("localhost/") for tag in found.repo_tags or ())):
+            with suppress(OSError, subprocess.SubprocessError):
+                await self._call("pull", "--quiet", "--", name, timeout_s=PULL_TIMEOUT_S)
+            found = await self._inspect(name)
+        if found is None:
+            return Image(name)
+        digests = ImageDigests(found.digest, f"sha256:{found.id}")
+        is_valid = all(re.fullmatch("sha256:[0-9a-f]{64}", each) for each in (digests.manifest, digests.id))
+        return Image(found.id, digests if is_valid else None, _signal_of(found.config.get("StopSignal")))
+
+    async def _inspect(self, name: str) -> _Inspected | None:
+        with suppress(OSError, subprocess.SubprocessError, msgspec.DecodeError, IndexError):
+            return msgspec.json.decode(
+                await self._call("image", "inspect", "--", name), type=list[_Inspected]
+            )[0]
+        return None
+
+    def wrap(self, order: Order, image: str, mounts: Sequence[Mount]) -> Order:
+        """The order that runs this one in a container."""
         variables = {**order.environment, "RAFTOS_RESULT": f"{order.scratch}/{RESULT}"}
         # Values stay off the command line. Those that do not fit a line of an env file are inherited.
         inherited = {
@@ -57,7 +106,7 @@ class ContainerEngine:
             self._podman, "run", "--rm", "--quiet", f"--name={self._prefix}{order.run}", "--network=host",
             "--cgroup-manager=cgroupfs", "--cgroups=no-conmon", "--log-driver=none", "--http-proxy=false",
             "--no-healthcheck", "--env-file=/dev/stdin", f"--volume={order.scratch}:{order.scratch}:Z",
-            *(f"--volume={path}:{path}:ro,Z" for path in read_only),
+            *(f"--volume={each.source}:{each.target}:{'ro,' * each.is_read_only}Z" for each in mounts),
             *(f"--env={name}" for name in inherited),
             *(f"--{name}={value}" for name, value in optional.items() if value),
             "--", image, *order.argv,
@@ -87,9 +136,29 @@ class ContainerEngine:
             else:
                 await self.sweep_due.wait()
 
-    async def _call(self, *arguments: str) -> str:
+    async def _call(self, *arguments: str, timeout_s: float = PODMAN_TIMEOUT_S) -> str:
+        """Run podman, and kill it if this is cancelled. Raises OSError, SubprocessError."""
         command = [self._podman, "--cgroup-manager=cgroupfs", *arguments]
-        done = await asyncio.to_thread(
-            subprocess.run, command, capture_output=True, text=True, check=True, timeout=PODMAN_TIMEOUT_S
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
         )
-        return done.stdout
+        try:
+            async with asyncio.timeout(timeout_s):
+                output, errors = (each.decode(errors="replace") for each in await process.communicate())
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()
+        if process.returncode:
+            raise subprocess.CalledProcessError(process.returncode, command, output, errors)
+        return output
+
+
+def _signal_of(value: object) -> int | None:
+    """The number of an image's STOPSIGNAL: `3`, `QUIT`, `SIGQUIT` or `SIGRTMIN+3`. podman forwards it."""
+    name, _, offset = str(value).upper().removeprefix("SIG").partition("+")
+    with suppress(KeyError, ValueError):
+        number = (int(name) if name.isdigit() else signal.Signals[f"SIG{name}"]) + int(offset or 0)
+        if number in signal.valid_signals():
+            return number
+    return None

@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from raftos.agent.address import find_address
-from raftos.agent.attempts import GRACE_S, Attempts
+from raftos.agent.attempts import Attempts
 from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.instances import InstanceMonitor
 from raftos.agent.output_names import OutputNames
@@ -27,8 +27,16 @@ from raftos.agent.session.monitor import SessionMonitor
 from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import SupervisorClient
+from raftos.agent.volumes import VolumeStore
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
-from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, GROUPS_SINCE, SERVICES_SINCE, TASK_OUTPUT_SINCE
+from raftos.levels import (
+    AGENT_LEVELS_SINCE,
+    GPU_LOAD_SINCE,
+    GROUPS_SINCE,
+    SERVICES_SINCE,
+    TASK_OUTPUT_SINCE,
+    VOLUMES_SINCE,
+)
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
@@ -52,6 +60,7 @@ URGENT_CHECK_S = 0.25
 DEFAULT_LEASE_MS = 4_000
 """The lease duration assumed for timing heartbeats until the leader has granted a lease."""
 RETRY_S = 0.5
+STOPPING_S = 0.2
 REFUSED_S = 2.0
 """The retry interval after the cluster rejects the agent's registration; each retry proposes a command."""
 LOST_S = 5.0
@@ -93,6 +102,7 @@ class Heartbeats:
         sessions: SessionMonitor,
         ports: PortReservations,
         output_names: OutputNames,
+        volumes: VolumeStore,
         gpus: GpuSampler,
         load: Callable[[], Load],
         stop: Callable[[str, float], None],
@@ -101,6 +111,8 @@ class Heartbeats:
         self._attempts, self._supervisor, self._stop = attempts, supervisor, stop
         self._instances, self._sessions, self._ports = instances, sessions, ports
         self._output_names, self._gpus, self._load = output_names, gpus, load
+        self._volumes = volumes
+        self._stopping: tuple[agents.Stop, ...] = ()
         self.on_calls: Callable[[Sequence[Errand]], None] | None = None
         """Handles the RPCs that arrive in heartbeat responses, for an agent without an API listener."""
         self._in_flight: set[asyncio.Task[None]] = set()
@@ -191,6 +203,7 @@ class Heartbeats:
             load=self._current_load(), held=held, starts=starts, ends=ends,
             wait_ms=wait_ms if self._cluster_level else 0,
             instances=self._instances.reports() if self._cluster_level >= SERVICES_SINCE else (),
+            deleted_volumes=self._volumes.deleted if self._cluster_level >= VOLUMES_SINCE else (),
         )  # fmt: skip
         delay_s = RETRY_S
         try:
@@ -206,13 +219,10 @@ class Heartbeats:
                 self._introduce, self._cluster_level = response.introduce, response.level
                 self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
                 if response.lease_ms:
+                    self._volumes.delete(response.delete_volumes, self._attempts.volumes_in_use)
                     self._lease_ms, self._renewed_s = response.lease_ms, sent_s
                     self.registered.set()
-            delay_s = (
-                0.0 if response.introduce or self._has_unreported(heartbeat) else response.next_ms / 1000
-            )
-            if response.refused:
-                delay_s = REFUSED_S
+            delay_s = self._delay_after(heartbeat, response)
         except RaftosError as error:
             self._on_error(error)
         except Exception:  # noqa: BLE001 - a bug in handling one response must not stop the heartbeats
@@ -223,6 +233,17 @@ class Heartbeats:
         if number == self._last_regular:
             self._schedule_next(delay_s)
 
+    def _delay_after(self, heartbeat: Sync, response: agents.Told) -> float:
+        is_repeated, self._stopping = response.stop == self._stopping, response.stop
+        if response.refused:
+            return REFUSED_S
+        if response.introduce or self._has_unreported(heartbeat):
+            return 0.0
+        # While an attempt stops, every response repeats that, and so no heartbeat is held open.
+        return (
+            STOPPING_S if response.stop and is_repeated and not response.assigned else response.next_ms / 1000
+        )
+
     def _on_error(self, error: RaftosError) -> None:
         # Rediscover the feature level: the cluster may have been restored on an older version.
         if isinstance(error, InvalidInput):
@@ -232,7 +253,7 @@ class Heartbeats:
             # The token seems revoked. Stop service instances and sessions, whose leases would never expire.
             if boot_s() - self._rejected_s >= REVOKED_S:
                 for run in (*self._instances.monitors, *self._sessions.running):
-                    self._stop(run, GRACE_S)
+                    self._stop(run, self._attempts.grace_of(run))
         self._log_connectivity(error.message)
 
     def _schedule_next(self, delay_s: float) -> None:

@@ -6,6 +6,7 @@ Everything a check needs is in the attempt's `Allocation`, so checks resume afte
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import socket
 import time
@@ -19,6 +20,7 @@ import psutil
 from raftos.agent.attempts import Allocation, attempt_of
 from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.exec import EXEC_PREFIX, Session
+from raftos.agent.preparations import Preparations
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
 from raftos.client.services.identity import DIRECTORY_VARIABLE
@@ -30,6 +32,7 @@ from raftos.state.domains.tasks import port_variable
 from raftos.state.domains.tasks.instance import HealthCheck
 
 SAMPLE_S = 3.0
+MARKER_POLL_S = 0.1
 
 
 class InstanceMonitor:
@@ -41,7 +44,10 @@ class InstanceMonitor:
         address: Callable[[], str],
         on_change: Callable[[], None],
         certificates: InstanceCertificates,
+        preparations: Preparations,
     ) -> None:
+        self._preparations = preparations
+        self._allocations: dict[str, Allocation] = {}
         self._supervisor = supervisor
         self._address = address
         self._certificates = certificates
@@ -52,34 +58,49 @@ class InstanceMonitor:
 
     def watch(self, run: str, taken: Allocation) -> None:
         if taken.service is not None and run not in self.monitors:
-            check = taken.service.check
+            check, self._allocations[run] = taken.service.check, taken
             self.monitors[run] = HealthMonitor(
-                check, partial(self._check, run, check, taken), self._on_change
+                check,
+                partial(self._check, run, check, taken),
+                self._on_change,
+                partial(_program_start, taken),
             )
 
     def forget(self, run: str) -> None:
         if (monitor := self.monitors.pop(run, None)) is not None:
             monitor.close()
+            del self._allocations[run]
 
     def close(self) -> None:
         for run in list(self.monitors):
             self.forget(run)
 
     def reports(self) -> tuple[InstanceReport, ...]:
-        return tuple(
-            InstanceReport(attempt_of(run).task, monitor.healthy, monitor.detail, self._cpu.get(run))
-            for run, monitor in self.monitors.items()
-            if monitor.healthy is not None
-        )
+        held_back = [each.run for each in self._preparations.orders if each.note.get("service")]
+        reports = [
+            InstanceReport(attempt_of(run).task, healthy=False, is_preparing=True) for run in held_back
+        ]
+        for run, monitor in self.monitors.items():
+            task, image = attempt_of(run).task, self._allocations[run].image
+            if monitor.began_s is None:
+                reports.append(InstanceReport(task, healthy=False, is_preparing=True, image=image))
+            elif monitor.healthy is not None:
+                running_ms = round(1000 * (time.monotonic() - monitor.began_s))
+                reports.append(
+                    InstanceReport(
+                        task, monitor.healthy, monitor.detail, self._cpu.get(run), False, running_ms, image
+                    )
+                )
+        return tuple(reports)
 
     async def sample_cpu(self) -> None:
-        """Sample until cancelled. Only healthy instances count, since start-up work is not load."""
+        """Sample until cancelled. An instance counts once it has been healthy: start-up work is not load."""
         before: dict[str, int] = {}
         before_s = time.monotonic()
         while True:
             await asyncio.sleep(SAMPLE_S)
             used: dict[str, int] = {}
-            if healthy := {run for run, monitor in self.monitors.items() if monitor.healthy}:
+            if healthy := {run for run, monitor in self.monitors.items() if monitor.was_healthy}:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(SAMPLE_S):
                         pids = {
@@ -98,10 +119,13 @@ class InstanceMonitor:
         if check.kind == "command":
             return await self._run_command(run, check, taken)
         endpoint = _local(self._address()), next(iter(taken.ports.values()), 0)
-        if check.kind == "http" and taken.service and taken.service.tls:
+        assert taken.service is not None
+        if check.kind == "http" and taken.service.tls:
             context = self._certificates.identity_of(run).client_context()
-            return await probe(check, *endpoint, context, dns_name(taken.service.name))
-        return await probe(check, *endpoint)
+            return await probe(
+                check, *endpoint, context, dns_name(taken.service.name), host=taken.service.host
+            )
+        return await probe(check, *endpoint, host=taken.service.host)
 
     async def _run_command(self, run: str, check: HealthCheck, taken: Allocation) -> str:
         assert taken.account is not None
@@ -125,6 +149,12 @@ class InstanceMonitor:
             ).ended:
                 position = page.next
         return "" if page.exit_code == 0 else f"the check command exited with code {page.exit_code}"
+
+
+async def _program_start(taken: Allocation) -> None:
+    """Wait while the job launcher fetches inputs and libraries, which has its own deadlines."""
+    while taken.start_marker and not os.path.lexists(taken.start_marker):  # noqa: ASYNC110, ASYNC240
+        await asyncio.sleep(MARKER_POLL_S)
 
 
 def _local(address: str) -> str:

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.agent.attempts import GRACE_S, Allocation, attempt_of, run_of
+from raftos.agent.attempts import Allocation, attempt_of, run_of
 from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Running, connect, decode_event
@@ -101,11 +101,12 @@ class LeaseRenewer:
         leases = {
             run: sent_s + max(response.lease_ms / 1000, allocation.lease_s)
             for run, allocation in self._runs.items()
-            if response.lease_ms and run not in stopped
+            if response.lease_ms and stopped.get(run, True)
         }
         messages: list[dict[str, object]] = [{"do": "cover", "runs": leases}]
         for run, cancelled in stopped.items():
-            messages.append({"do": "stop", "run": run, "grace_s": GRACE_S if cancelled else 0.0})
+            grace_s = self._runs.get(run, Allocation({})).grace_for(cancelled=cancelled)
+            messages.append({"do": "stop", "run": run, "grace_s": grace_s})
         self._writer.write(b"".join(msgspec.json.encode(message) + b"\n" for message in messages))
 
 

@@ -24,6 +24,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The system user that commands run as; None for the daemon's own user."""
     work: Path
     """The parent of the commands' working directories; `user` must be able to enter it."""
+    volumes: Path | None = None
+    """The parent of the volumes, which `user` must be able to reach; by default in the agent's directory."""
     access: Target | None = None
     """How the lease renewer reaches the cluster while this daemon is down; None disables the renewer."""
     accounts: Accounts = Accounts()

@@ -183,7 +183,7 @@ class SupervisorClient:
         self._send({"do": "cover", "runs": leases})
 
     def stop(self, run: str, grace_s: float) -> None:
-        """Stop a command with SIGTERM, then SIGKILL after `grace_s`."""
+        """Stop a command with its stop signal, then SIGKILL after `grace_s`."""
         self._send({"do": "stop", "run": run, "grace_s": grace_s})
 
     def forget(self, run: str) -> None:

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.client.core import Core
+from raftos.client.options.spec import finished
 from raftos.errors import Conflict, InvalidInput
 from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
 from raftos.state.domains.services import PutService
@@ -23,14 +24,16 @@ async def staged(
     """The command, changed to run with the script and inputs that the options name. Raises InvalidInput."""
     script, inputs, keep_logs = options.get("script"), options.get("inputs"), options.get("keep_logs")
     if not (script or inputs or keep_logs):
-        return command
+        return replace(command, spec=finished(command.spec))
     from raftos.client.files import AsyncFiles
     from raftos.client.jobs import AsyncJobs
     from raftos.client.tasks import AsyncTasks
 
-    if not (script or argv):
+    if not (script or argv or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
-    replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
+    replace(
+        command, spec=replace(command.spec, argv=("script", *argv), launcher_token=False)
+    ).validate()  # Before uploading.
     spec = await AsyncJobs(core, AsyncFiles(core), AsyncTasks(core)).stage(
         script,
         argv,

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from raftos.client.tasks import AsyncTasks, BlockingTasks
     from raftos.client.triggers import AsyncTriggers, BlockingTriggers
     from raftos.client.usage import AsyncUsage, BlockingUsage
+    from raftos.client.volumes import AsyncVolumes, BlockingVolumes
 
 
 class AsyncNouns:
@@ -152,6 +153,13 @@ class AsyncNouns:
         from raftos.client.services import AsyncServices
 
         return AsyncServices(self._core)
+
+    @cached_property
+    def volumes(self) -> AsyncVolumes:
+        """Directories on one node that outlast a service's instances."""
+        from raftos.client.volumes import AsyncVolumes
+
+        return AsyncVolumes(self._core)
 
     @cached_property
     def sessions(self) -> AsyncSessions:
@@ -305,6 +313,13 @@ class BlockingNouns(Blocking):
         from raftos.client.services import BlockingServices
 
         return BlockingServices(self._background, self._verbs.services)
+
+    @cached_property
+    def volumes(self) -> BlockingVolumes:
+        """Directories on one node that outlast a service's instances."""
+        from raftos.client.volumes import BlockingVolumes
+
+        return BlockingVolumes(self._background, self._verbs.volumes)
 
     @cached_property
     def sessions(self) -> BlockingSessions:

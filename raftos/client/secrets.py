@@ -98,3 +98,17 @@ def secret_variables(references: Sequence[str]) -> dict[str, str]:
         if found.setdefault(variable, name) != name:
             raise InvalidInput(f"the secrets {found[variable]!r} and {name!r} would set the same variable")
     return found
+
+
+def secret_paths(references: Sequence[str]) -> dict[str, str]:
+    """`Spec.secret_files` for `NAME=PATH` references; empty ones are skipped. Raises InvalidInput."""
+    if isinstance(references, str | dict):
+        raise TypeError("`secret_files` must be a list of NAME=PATH")
+    found: dict[str, str] = {}
+    for reference in filter(None, references):
+        name, _, path = reference.partition("=")
+        if not (path := path.removeprefix("./")):
+            raise InvalidInput(f"write the secret file {name!r} as NAME=PATH, like db/key=key.pem")
+        if found.setdefault(path, name) != name:
+            raise InvalidInput(f"the secrets {found[path]!r} and {name!r} would be written to the same file")
+    return found

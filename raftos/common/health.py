@@ -25,19 +25,26 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 
 
 async def probe(
-    check: HealthCheck, address: str, port: int, tls: ssl.SSLContext | None = None, host: str | None = None
+    check: HealthCheck,
+    address: str,
+    port: int,
+    tls: ssl.SSLContext | None = None,
+    tls_name: str | None = None,
+    *,
+    host: str = "",
 ) -> str:
     """Run one health check; return why it failed, or "" if it passed. Raises OSError.
 
-    The result never contains text sent by the checked server.
+    `host` is the `Host` header; by default the address. The result never contains text sent by the checked
+    server.
     """
     if check.kind == "none":
         return ""
-    reader, writer = await asyncio.open_connection(address, port, ssl=tls, server_hostname=host)
+    reader, writer = await asyncio.open_connection(address, port, ssl=tls, server_hostname=tls_name)
     try:
         if check.kind == "tcp":
             return ""
-        headers = f"Host: {with_port(address, port)}\r\nUser-Agent: raftos-check\r\nConnection: close"
+        headers = f"Host: {host or with_port(address, port)}\r\nUser-Agent: raftos-check\r\nConnection: close"
         writer.write(f"GET {check.path} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
         status = None
         with suppress(asyncio.IncompleteReadError, TimeoutError, ConnectionError):
@@ -62,6 +69,7 @@ class Thresholds:
     def __init__(self) -> None:
         self.healthy: bool | None = None
         """Whether the checked instance is healthy; None until there are enough check results."""
+        self.was_healthy = False
         self._rise = 1
         self._passes = self._failures = 0
 
@@ -70,19 +78,28 @@ class Thresholds:
         if self._passes >= CALM:
             self._rise = 1
         if self._passes >= self._rise:
-            self.healthy = True
+            self.healthy = self.was_healthy = True
         elif self._failures >= FALL:
             self._rise = min(2 * self._rise, MAX_RISE) if self.healthy else self._rise
             self.healthy = False
 
 
 class HealthMonitor(Thresholds):
-    """Repeats one health check in its own asyncio task, so that a hanging check delays no other."""
+    """Repeats one health check in its own asyncio task, so that a hanging check delays no other.
+
+    The checks begin once `started()` returns.
+    """
 
     def __init__(
-        self, check: HealthCheck, run: Callable[[], Awaitable[str]], on_change: Callable[[], None]
+        self,
+        check: HealthCheck,
+        run: Callable[[], Awaitable[str]],
+        on_change: Callable[[], None],
+        started: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         super().__init__()
+        self.began_s: float | None = None
+        self._started = started
         self.detail = ""
         """The error of the latest failed health check; empty while the checked instance is healthy."""
         self._check = check
@@ -94,7 +111,10 @@ class HealthMonitor(Thresholds):
         self._task.cancel()
 
     async def _repeat(self) -> None:
-        interval_s, pause_s, began_s = self._check.interval_ms / 1000, FIRST_PAUSE_S, time.monotonic()
+        if self._started is not None:
+            await self._started()
+        interval_s, pause_s = self._check.interval_ms / 1000, FIRST_PAUSE_S
+        began_s = self.began_s = time.monotonic()
         while True:
             before, failure = self.healthy, await self._once()
             # Ignore failures during the first check interval, when the program may still be starting and is

@@ -100,6 +100,9 @@ def _check(setting: str, value: Any) -> None:
         check_range(setting, value)
     elif isinstance(value, dict):
         _check_entries(value)
+    elif setting == "task_address":
+        if not is_host(value):
+            split_address(value)  # Releases accepted only host:port.
     elif setting.endswith(("_address", "_listen")):
         split_address(value)
     if setting == "names" and not all(map(is_host, value)):

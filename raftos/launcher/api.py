@@ -43,10 +43,10 @@ class JobError(Exception):
 class Api(threading.local):
     """Each thread has its own connection. All methods raise JobError."""
 
-    def __init__(self) -> None:
-        if "RAFTOS_TOKEN" not in os.environ:
+    def __init__(self, token: str | None = None) -> None:
+        self._token = token or os.environ.get("RAFTOS_TOKEN", "")
+        if not self._token:
             raise JobError("the task has no credential; submit it with --access user")
-        self._token = os.environ["RAFTOS_TOKEN"]
         self._endpoints = os.environ["RAFTOS_ENDPOINTS"].split(",")
         self._connection: HTTPConnection | None = None
 

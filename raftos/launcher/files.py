@@ -60,9 +60,13 @@ class StagedFiles:
             raise JobError(f"{name} was changed in the file store after it was staged; run the job again")
 
 
-def upload_tree(api: Api, directory: Path, folder: str) -> None:
+def upload_tree(api: Api, directory: Path, folder: str, *, follow_links: bool = True) -> None:
+    """A container's links must not be followed, because they would name the host's files."""
+
     def upload(local: Path) -> None:
         name = local.relative_to(directory)
+        if not follow_links and (local.is_symlink() or directory.is_symlink()):
+            raise JobError(f"the output {str(name)!r} is a link, which a container cannot store")
         try:
             with local.open("rb", buffering=0) as file:
                 api.upload(f"{folder}/{name}", file)

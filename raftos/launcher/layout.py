@@ -19,6 +19,13 @@ LAUNCHER_LABEL = "launcher"
 UV_LABEL = "uv"
 UV_VARIABLE = "RAFTOS_JOB_UV"
 AFTER_VARIABLE = "RAFTOS_FLOW_AFTER"
+TOKEN_VARIABLE = "RAFTOS_JOB_TOKEN"  # noqa: S105 - a name
+STOP_VARIABLE = "RAFTOS_JOB_STOP"
+"""The number of the stop signal, then 1 if only the launcher gets it and 0 if the program does too."""
+CONTAINER_VARIABLE = "RAFTOS_JOB_CONTAINER"
+WORK_FOLDER, OUTPUT_FOLDER, START_MARKER = "job", "output", ".raftos-started"
+"""In the task's scratch directory."""
+CONTAINER_INPUTS, CONTAINER_OUTPUT = "/inputs", "/output"
 RESULT_FILE = "result.json"
 STEPS_FOLDER = "steps"
 

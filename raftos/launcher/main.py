@@ -34,14 +34,19 @@ def main() -> int:
 
 
 def launch(manifest_path: str, argv: list[str]) -> int:
-    api, env, root = Api(), os.environ, layout.root_of(manifest_path)
+    env, root = os.environ, layout.root_of(manifest_path)
+    api, in_container = Api(env.pop(layout.TOKEN_VARIABLE, None)), layout.CONTAINER_VARIABLE in env
     folder, _, sha256 = manifest_path.rpartition("/")
     staged = StagedFiles(api, folder)
     manifest: layout.Manifest = staged.read_json(sha256)
     result = Path(env["RAFTOS_RESULT"])
-    work, output, logs = (result.with_name(name) for name in ("job", "output", "logs"))
+    work, output, logs = (
+        result.with_name(name) for name in (layout.WORK_FOLDER, layout.OUTPUT_FOLDER, "logs")
+    )
     for directory in (work, output, logs):
-        directory.mkdir()
+        directory.mkdir(exist_ok=True)  # Secret files are there already.
+    if in_container:  # The image may run as any user. The host's users cannot enter the parent.
+        output.chmod(0o777)
     env.update({"RAFTOS_OUTPUT": str(output), "RAFTOS_JOB_ROOT": root})
     if not os.access(env["HOME"], os.W_OK):  # As for `nobody`. Caches then last for one attempt.
         env["HOME"] = str(result.parent)
@@ -58,11 +63,12 @@ def launch(manifest_path: str, argv: list[str]) -> int:
         if manifest["environment"]:
             venv = stack.enter_context(virtual_environment(staged, manifest["environment"]))
             env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
+        result.with_name(layout.START_MARKER).touch()
         code = run_program(argv, work, logs if manifest["keep_logs"] else None)
     attempt = f"{layout.task_folder(root, env['RAFTOS_TASK_ID'])}/{env['RAFTOS_TASK_ATTEMPT']}"
-    upload_tree(api, logs, attempt)
+    upload_tree(api, logs, attempt, follow_links=not in_container)
     if code == 0:
-        upload_tree(api, output, f"{attempt}/output")
+        upload_tree(api, output, f"{attempt}/output", follow_links=not in_container)
         if after:  # Written last: it marks the step's task as complete after the task has expired.
             api.upload(f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result)))
     return code

@@ -11,6 +11,8 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from raftos.launcher.layout import STOP_VARIABLE
+
 POLL_S = 0.2
 DRAIN_S = 1.0
 """How long background processes may keep the pipes open after the program has exited."""
@@ -18,16 +20,18 @@ DRAIN_S = 1.0
 
 def run_program(argv: list[str], directory: Path, logs: Path | None) -> int:
     """Return the exit code as a shell reports it."""
-    # The supervisor signals the whole process group. The program decides when to exit.
-    signal.signal(signal.SIGTERM, lambda *_: None)
+    stop_signal, is_alone = map(int, os.environ.pop(STOP_VARIABLE, f"{signal.SIGTERM:d} 0").split())
+    # The program decides when to exit.
+    signal.signal(stop_signal, lambda *_: None)
     pipe = subprocess.PIPE if logs else None
     try:
         process = subprocess.Popen(argv, cwd=directory, stdout=pipe, stderr=pipe)
     except OSError as error:
         sys.stderr.write(f"cannot run {argv[0]} on this node: {error.strerror}\n")
         return 127 if isinstance(error, FileNotFoundError) else 126
-    for reload_signal in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-        signal.signal(reload_signal, lambda number, _: process.send_signal(number))
+    forwarded = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, stop_signal}
+    for each in forwarded if is_alone else forwarded - {stop_signal}:
+        signal.signal(each, lambda number, _: process.send_signal(number))
     with process:
         if logs:
             _copy_output(process, logs)

@@ -127,7 +127,9 @@ class Member:
 
     def _connect_credentials(self) -> None:
         self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
-        self.credentials.find_task = lambda task: self.read_now(lambda db: owners.credential_of(db, task))
+        self.credentials.find_task = lambda task, launcher: self.read_now(
+            lambda db: owners.credential_of(db, task, launcher=launcher)
+        )
         self.credentials.cluster = self.config.cluster
         self.credentials.ahead_ms = lambda: self.machine.ahead_ms
         self.credentials.grants_of = lambda principal: self.read_now(lambda db: grants_of(db, principal))

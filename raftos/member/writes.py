@@ -153,7 +153,9 @@ class WritePath:
         return {
             index: (self._spec_rule, command)
             for index, (_, command) in writes.items()
-            if (spec := getattr(command, "spec", None)) and spec.secrets and who is not MEMBER
+            if (spec := getattr(command, "spec", None))
+            and (spec.secrets or spec.secret_files)
+            and who is not MEMBER
         }
 
     def done(

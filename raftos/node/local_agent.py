@@ -116,6 +116,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         gpus=gpus,
         user=user,
         work=work,
+        volumes=None if user is None else task_directories(config).homes / "volumes",
         task_env=config.task_env,
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,

@@ -19,8 +19,8 @@ The agent records an attempt on disk before starting its command, so that after 
 as ended (`exit_code` None) and never starts it twice.
 
 **Leases.** An attempt may run only under a lease. A response covers the attempts that its heartbeat held or
-asked to start, and those that it assigns, except those that it stops. The lease lasts `lease_ms` **from when
-that heartbeat was sent**, by a clock that runs during suspend (CLOCK_BOOTTIME). For a task with
+asked to start, and those that it assigns, unless it takes them from the node. The lease lasts `lease_ms`
+**from when that heartbeat was sent**, by a clock that runs during suspend (CLOCK_BOOTTIME). For a task with
 `lost_after_ms` in its spec, it lasts the longer of `lease_ms` and 0.8 x that value. The agent kills an
 attempt before its lease expires, and reports it with `exit_code` None.
 
@@ -41,13 +41,13 @@ from typing import Annotated
 import msgspec
 
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
-from raftos.levels import GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE
+from raftos.levels import GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE, VOLUMES_SINCE
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Origin
 from raftos.state.domains.agents import Address, Level
 from raftos.state.domains.tasks import Spec, Usage
-from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
+from raftos.state.domains.tasks.instance import ImageDigests, InstanceOptions, SessionOptions
 from raftos.state.features import since
 
 MAX_GPUS = 64
@@ -136,6 +136,13 @@ class InstanceReport(msgspec.Struct, frozen=True, omit_defaults=True):
     healthy: bool
     detail: Annotated[str, msgspec.Meta(max_length=256)] = ""
     cpu: Annotated[int, msgspec.Meta(ge=0, le=10**9, description="In thousandths of a core.")] | None = None
+    is_preparing: Annotated[bool, described("Its image, inputs or libraries are still being fetched.")] = (
+        False
+    )
+    running_ms: (
+        Annotated[int, msgspec.Meta(ge=0, le=2**53, description="Since its program started.")] | None
+    ) = None
+    image: ImageDigests | None = None
 
 
 class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
@@ -157,6 +164,11 @@ class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     ] = 0
     instances: Annotated[
         tuple[InstanceReport, ...], msgspec.Meta(max_length=MAX_HELD), since(SERVICES_SINCE)
+    ] = ()
+    deleted_volumes: Annotated[
+        tuple[str, ...],
+        described("The directories of `delete_volumes` that no longer exist.", maxItems=MAX_HELD),
+        since(VOLUMES_SINCE),
     ] = ()
 
 
@@ -185,13 +197,14 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         dict[str, str],
         described("Variables from the leader, such as credentials. The agent never stores them."),
     ] = {}
+    files: Annotated[dict[str, bytes], described("The contents of the spec's `secret_files`.")] = {}
 
 
 class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
     """An attempt that must stop.
 
-    If `cancelled`, the agent sends TERM, then KILL after ten seconds, and reports the exit, even for an
-    unknown attempt. Otherwise the node no longer owns it: the agent kills it immediately and sends no report.
+    If `cancelled`, the agent stops it as its spec says, and reports the exit, even for an unknown attempt.
+    Otherwise the node no longer owns it: the agent sends no report, and kills it unless it has a volume.
     """
 
     task: str
@@ -242,6 +255,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     next_ms: Annotated[int, described("When to sync again at the latest, counted from this response.")] = 0
     level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
     cluster_id: Annotated[str, described("The cluster's id; empty from members before 0.4.0.")] = ""
+    delete_volumes: Annotated[tuple[str, ...], described("The directories of removed volumes.")] = ()
 
     def brings_news(self) -> bool:
         """Whether this response contains an update, and so must be sent without long polling."""

@@ -29,6 +29,7 @@ _ADDED: dict[Role, str] = {
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
         triggers.list triggers.show sessions.list sessions.show
         services.list services.show services.instances services.catalog services.prometheus services.traefik
+        volumes.list
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk files.retained
@@ -44,6 +45,7 @@ _ADDED: dict[Role, str] = {
         definitions.compare
         sessions.open sessions.extend sessions.connect sessions.read sessions.write sessions.disconnect
         services.put services.scale services.rollback services.stop services.remove services.sign_client
+        services.restart volumes.remove
         chunks.group chunks.lacking chunks.store files.warm
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
@@ -102,7 +104,7 @@ _NOT_AUDITED = {
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED
-    | {"login", "secrets.get", "secrets.set", "secrets.remove"}
+    | {"login", "secrets.get", "secrets.set", "secrets.remove", "volumes.remove"}
 )
 """The names of the requests that are recorded in the audit log."""
 
@@ -117,6 +119,11 @@ LASTING = {
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
 }  # fmt: skip
 """Requests that a JWT cannot authorize: their effect outlasts the JWT, which third parties may have seen."""
+
+LAUNCHER = frozenset(
+    {"files.open", "files.stat", "files.list", "files.commit", "files.commit_many", "tasks.show"}
+)
+"""What a job launcher's token may send."""
 
 SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender", "chat.mark": "reader"}
 """Command -> the field that is overwritten with the caller's name if its role is `user`."""

@@ -64,6 +64,13 @@ class TaskLocation(msgspec.Struct, gc=False):
     """Whether the node reported that it cannot start tasks."""
 
 
+class Hold(NamedTuple):
+    """The resources of an ended service instance, kept for its successor."""
+
+    service: str
+    demand: Demand
+
+
 class Node(msgspec.Struct):
     """A node as the scheduler sees it: its capacity, free resources and assigned tasks."""
 
@@ -175,6 +182,10 @@ class SchedulerCache:
         self.places: dict[int, TaskLocation] = {}
         self.ahead: set[int] = set()
         """Tasks that are assigned to a node but not yet allowed to start."""
+        self.instances: dict[int, str] = {}
+        """The service of each task that is an instance, as the service planner last saw it."""
+        self.holds: dict[str, dict[int, Hold]] = {}
+        """By node, and by the task that ended. The service planner releases those that are not needed."""
         self.avoid: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.resting: list[tuple[int, int]] = []
@@ -450,6 +461,20 @@ class SchedulerCache:
         node = self._node(place.node)
         node.tasks.add(task)
         self._use(node, queue.demand, 1)
+        if self.holds and (ended := self.hold_for(task, place.node)) is not None:
+            self.release_hold(place.node, ended)
+
+    def hold_for(self, task: int, node: str) -> int | None:
+        """The ended instance whose resources this task may take over on a node."""
+        service = self.instances.get(task)
+        return next(
+            (ended for ended, hold in self.holds.get(node, {}).items() if hold.service == service), None
+        )
+
+    def release_hold(self, node: str, ended: int) -> None:
+        del self.holds[node][ended]
+        if not self.holds[node]:
+            del self.holds[node]
 
     def _unplace(self, task: int) -> TaskLocation | None:
         """Remove a task from its node, and return its former location, if any."""
@@ -462,6 +487,8 @@ class SchedulerCache:
             self._use(node, queue.demand, -1)
             self._sync_demand_queue(queue)
             self._updates.setdefault(place.node, [])
+            if task in self.instances and place.state != ASSIGNED:
+                self.holds.setdefault(place.node, {})[task] = Hold(self.instances[task], queue.demand)
         return place
 
     def _drop(self, number: int) -> None:

@@ -1,6 +1,6 @@
-"""The variables that the leader adds to an attempt's environment.
+"""The variables and secret files that the leader adds to an attempt.
 
-They travel only to the assigned agent, and are stored neither in the state nor on the node.
+They travel only to the assigned agent, and are not stored in the state.
 """
 
 from __future__ import annotations
@@ -11,8 +11,10 @@ from functools import partial
 import msgspec
 
 from raftos.errors import RaftosError
+from raftos.launcher.layout import TOKEN_VARIABLE
+from raftos.member.handlers.secret_cipher import TaskSecrets
 from raftos.member.member import Member
-from raftos.scheduler.secrets import secret_variables
+from raftos.scheduler.secrets import read_secrets
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import port_variable
 from raftos.state.domains.tasks.queries import Work
@@ -20,18 +22,22 @@ from raftos.state.domains.tasks.queries import Work
 
 def with_environment(member: Member, task: int, work: Work) -> Work | None:
     """None if its secrets became unavailable after it was assigned; `SecretGate` then reports why."""
-    variables: dict[str, str] = {}
-    if work.spec.secrets:
+    spec, (variables, files) = work.spec, TaskSecrets({}, {})
+    if spec.secrets or spec.secret_files:
         try:
-            variables = member.read_now(partial(secret_variables, member, work.spec.secrets, work.origin))
+            variables, files = member.read_now(partial(read_secrets, member, spec, work.origin))
         except RaftosError:
             return None
-    if work.spec.access is not None and work.origin is not None:
-        variables["RAFTOS_TOKEN"] = member.credentials.task_token(task, work.token, work.origin.principal)
+    if (spec.access or spec.launcher_token) and work.origin is not None:
+        token = partial(member.credentials.task_token, task, work.token, work.origin.principal)
         variables["RAFTOS_ENDPOINTS"] = ",".join(member.roster.endpoints())
+        if spec.access:
+            variables["RAFTOS_TOKEN"] = token()
+        if spec.launcher_token:
+            variables[TOKEN_VARIABLE] = token(launcher=True)
     if work.together > 1:
         variables |= member.read_now(lambda db: _head_variables(db, work))
-    return msgspec.structs.replace(work, environment=variables) if variables else work
+    return msgspec.structs.replace(work, environment=variables, files=files) if variables or files else work
 
 
 def _head_variables(db: sqlite3.Connection, work: Work) -> dict[str, str]:

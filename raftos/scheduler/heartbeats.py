@@ -29,6 +29,7 @@ import msgspec
 from raftos.errors import UNDECODABLE
 from raftos.levels import GROUPS_SINCE, LEVEL, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
+from raftos.scheduler import stealing
 from raftos.scheduler.cache import Node, SchedulerCache, TaskLocation
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
@@ -117,6 +118,8 @@ class HeartbeatTracker:
         self._work_of = work_of
         self._last_heartbeats: dict[str, LastHeartbeat] = {}
         self.on_health_change: Callable[[], None] = lambda: None
+        self.volumes_to_delete: dict[str, tuple[str, ...]] = {}
+        """The directories of removed volumes, by node. The service controller sets them."""
         self._given_up: set[Key] = set()
         self._withheld: dict[Key, float] = {}
         """Since when each assigned attempt could not be sent to its agent, and so has had no lease.
@@ -157,6 +160,9 @@ class HeartbeatTracker:
                 )
                 if not ended.started and ended.reason:
                     self.cache.nodes[name].obstacle = ended.reason
+            ended_tasks = (task_of(each.task) for each in sync.ends)
+            recalled = stealing.in_the_way_of_successors(self.cache, self.cache.nodes[name], ended_tasks)
+            commands += [tasks.Recall(self._term, tuple(part)) for part in _batches(recalled)]
             starts += [
                 Starting(name, task_of(wanted.task), wanted.attempt, wanted.ports)
                 for wanted in sync.starts
@@ -241,6 +247,7 @@ class HeartbeatTracker:
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
             granted=tuple(_attempt(key) for key in sorted(starting) if self._may_run(name, key)),
             noted=tuple(Attempt(each.task, each.attempt) for each in sync.ends),
+            delete_volumes=self.volumes_to_delete.get(name, ()),
         )
         if last and is_latest:
             last.waits = sync.wait_ms > 0 and not response.brings_news()
@@ -281,6 +288,12 @@ class HeartbeatTracker:
                 own = {name_of(task): task for task in node.tasks}
                 reports |= {own[each.task]: each for each in last.sync.instances if each.task in own}
         return reports
+
+    def deleted_volumes(self, name: str) -> tuple[str, ...]:
+        """The directories that a node has deleted, according to its latest heartbeat."""
+        agent = self.cache.nodes[name].agent
+        last = self._last_heartbeats.get(agent.id) if agent else None
+        return last.sync.deleted_volumes if last else ()
 
     def silent_ms(self, name: str) -> float:
         """Milliseconds since a node's last heartbeat, or since this term began if it has sent none."""
@@ -364,6 +377,7 @@ class HeartbeatTracker:
                 service=work.service,
                 session=work.session,
                 environment=work.environment if level >= PRINCIPALS_SINCE else {},
+                files=work.files,
             )
 
     def _head(self, task: int, together: int) -> str | None:
@@ -478,7 +492,7 @@ def _is_flat(value: Any, depth: int) -> bool:
 
 def _size_of(work: Work) -> int:
     spec = work.spec
-    return sum(
+    return sum(map(len, work.files.values())) + sum(
         map(len, (*spec.argv, *spec.env, *spec.env.values(), *work.environment.values(), work.item or ""))
     )
 

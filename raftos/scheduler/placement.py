@@ -16,6 +16,8 @@ turns out to be long, the node returns those queued behind it.
 **Large tasks.** Smaller tasks would starve a large one by taking all capacity as it becomes free. So after a
 few seconds, the node that is closest to fitting the large task is reserved for it.
 
+**Service instances.** When an instance ends, its resources are held for its successor, which is placed first.
+
 **Groups.** The tasks of a group (`together`) are placed atomically. As many nodes as the group needs are
 reserved for it, provided that enough exist.
 """
@@ -61,6 +63,7 @@ def plan(
     if not cache.demand_queues:
         return []
     round_ = _Round(cache, now_ms, under_way)
+    most -= round_.place_successors(most) if cache.holds else 0
     short: list[tuple[Queue, int]] = []
     while most > 0 and (queue := round_.next_queue()) is not None:
         count = round_.count_to_place(queue, most)
@@ -143,6 +146,40 @@ class _Round:
                     self._use(given.node, queue.demand, 1)
         for key in self._orders:
             self.advance_queue(key)
+
+    def place_successors(self, most: int) -> int:
+        """Withhold the resources of ended instances, and give them to their successors; return how many."""
+        cache, placed = self._cache, 0
+        holds = {
+            name: list(held.values())
+            for name, held in cache.holds.items()
+            if cache.nodes[name].alive and not cache.nodes[name].draining
+        }
+        for name, held in holds.items():
+            for hold in held:
+                self._use(name, hold.demand, 1)
+        for task, service in cache.instances.items():
+            queue = cache.queues.get(task >> NUMBER_BITS)
+            if queue is None or placed >= most or not self.placeable(queue):
+                continue
+            name, demand = queue.demand.where["node"], queue.demand
+            if (own := next((each for each in holds.get(name, ()) if each.service == service), None)) is None:
+                continue
+            self._use(name, own.demand, -1)
+            node = cache.nodes[name]
+            if (
+                node.rests_until_ms <= self._now_ms
+                and matches(node, demand)
+                and fits(self._free[name], demand)
+            ):
+                holds[name].remove(own)
+                self._use(name, demand, 1)
+                self._placed[name, not demand.ports].append(task)
+                self._in_flight[queue.number].add(task)
+                placed += 1
+            else:
+                self._use(name, own.demand, 1)
+        return placed
 
     # Choosing the next submission
 
@@ -266,7 +303,7 @@ class _Round:
             (node.used(self._free.get(node.name, node.free)), node.name)
             for node in self._cache.nodes.values()
             if node.alive and not node.draining and node.name not in self._reserved
-            and node.rests_until_ms <= self._now_ms
+            and node.rests_until_ms <= self._now_ms and node.name not in self._cache.holds
             and matches(node, demand) and self._has_room_ahead(node.name, demand, times)
         ]  # fmt: skip
         heapq.heapify(found)

@@ -3,28 +3,27 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Mapping
 from functools import partial
 
 from raftos.errors import RaftosError
+from raftos.member.handlers.secret_cipher import TaskSecrets
 from raftos.member.member import Member
 from raftos.scheduler.cache import SchedulerCache
 from raftos.state.domains import access, secrets
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.grants import ADMIN_GRANTS, NO_GRANTS
 from raftos.state.domains.access.policies import grants_of
+from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.queries import submission_of
 
 
-def secret_variables(
-    member: Member, wanted: Mapping[str, str], origin: Origin | None, db: sqlite3.Connection
-) -> dict[str, str]:
+def read_secrets(member: Member, spec: Spec, origin: Origin | None, db: sqlite3.Connection) -> TaskSecrets:
     """A task's secrets, under the current grants of its owner. Raises RaftosError."""
     role = origin and principals.role_of(db, origin)
     grants = grants_of(db, origin.principal) if origin and role else NO_GRANTS
     if grants is ADMIN_GRANTS and role != "admin":
         grants = NO_GRANTS
-    return member.secret_cipher.variables(db, wanted, grants)
+    return member.secret_cipher.for_task(db, spec, grants)
 
 
 class SecretGate:
@@ -46,16 +45,18 @@ class SecretGate:
         reasons: dict[object, str] = {}
         for number in cache.unchecked:
             kept = submission_of(db, str(number))
-            if (key := (kept.origin, *kept.spec.secrets.values())) not in reasons:
-                reasons[key] = self._reason(db, kept.spec.secrets, kept.origin)
+            if (
+                key := (kept.origin, *kept.spec.secrets.values(), None, *kept.spec.secret_files.values())
+            ) not in reasons:
+                reasons[key] = self._reason(db, kept.spec, kept.origin)
             cache.block(number, reasons[key])
         cache.unchecked.clear()
 
-    def _reason(self, db: sqlite3.Connection, wanted: Mapping[str, str], origin: Origin | None) -> str:
+    def _reason(self, db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> str:
         if origin and principals.role_refusal(db, origin):
             return ""  # Assigning it cancels it.
         try:
-            secret_variables(self._member, wanted, origin, db)
+            read_secrets(self._member, spec, origin, db)
         except RaftosError as error:
             return f"its secrets: {error.message}"
         return ""

@@ -5,6 +5,7 @@
 | is draining or in backoff     | all                                         |
 | has more tasks than fit       | as many as other nodes have capacity for    |
 | has less capacity than before | those that it can never start               |
+| is full, and an instance ends | all, so that its successor finds room       |
 
 Free capacity that a pending task could use is left for that task. A recalled task is not moved directly: the
 next round places it by the usual rules. If its node requests the start concurrently, the first command in the
@@ -14,6 +15,7 @@ log wins.
 from __future__ import annotations
 
 import heapq
+from collections.abc import Iterable
 
 from raftos.scheduler.cache import Node, SchedulerCache
 from raftos.scheduler.placement import MAX_TASKS_PER_NODE, can_take, fits, matches
@@ -44,6 +46,17 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
     return (recalled + _steal_queued(cache, now_ms))[:MAX_STOLEN]
 
 
+def in_the_way_of_successors(cache: SchedulerCache, node: Node, ended: Iterable[int]) -> list[Attempt]:
+    """The unstarted attempts that would take the resources of instances that have ended, or `ended` now."""
+    holds = cache.holds.get(node.name, {}).values()
+    if not holds and cache.instances.keys().isdisjoint(ended):
+        return []
+    if all(free >= sum(hold.demand.needs.get(name, 0) for hold in holds) for name, free in node.free.items()):
+        return []
+    places = ((task, cache.places[task]) for task in sorted(node.tasks - cache.instances.keys()))
+    return [(task, place.attempt) for task, place in places if place.state == ASSIGNED]
+
+
 def _steal_queued(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
     """The attempts queued on full nodes that could move to idle nodes which no pending task can use."""
     full = [node for node in cache.nodes.values() if node.alive and min(node.free.values(), default=0) < 0]
@@ -54,7 +67,7 @@ def _steal_queued(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
         for node in cache.nodes.values()
         if node.alive and not node.draining and node.rests_until_ms <= now_ms
         and min(node.free.values(), default=0) >= 0 and node.used(node.free) < 1
-        and len(node.tasks) < MAX_TASKS_PER_NODE
+        and len(node.tasks) < MAX_TASKS_PER_NODE and node.name not in cache.holds
     ]  # fmt: skip
     waiting = [
         cache.queues[next(iter(demand_queue.members))].demand for demand_queue in cache.demand_queues.values()

@@ -7,4 +7,11 @@ ACTIONS = (
     "INSERT INTO chat_terms (chat_terms, rank) VALUES ('automerge', 8)",
     "INSERT INTO chat_terms (chat_terms, rank) VALUES ('crisismerge', 64)",
     "CREATE TABLE chat_deleted (number INTEGER PRIMARY KEY) STRICT",
+    # Volumes
+    """CREATE TABLE volumes (
+        name TEXT PRIMARY KEY, state TEXT NOT NULL, node TEXT NOT NULL, service TEXT NOT NULL,
+        owner TEXT NOT NULL, principal TEXT NOT NULL, principal_number INTEGER NOT NULL,
+        directory TEXT NOT NULL, created_ms INTEGER NOT NULL
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX volumes_service ON volumes (service)",
 )

@@ -86,7 +86,7 @@ MAY_IMPORT = {
         "errors",
     },
     "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
-    "scheduler.environment": {"scheduler", "member", "state", "errors"},
+    "scheduler.environment": {"launcher.layout", "scheduler", "member", "state", "errors"},
     "scheduler.services.controller": {"scheduler", "common.health", "member", "rpc", "state", "errors"},
     "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "errors"},
     "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
@@ -102,7 +102,7 @@ MAY_IMPORT = {
         "member.handlers.trigger_sources",
         "member.requests.proposer", "member.requests.batcher", "member.health.quarantine",
         "member.handlers.beacons",
-        "ledger", "security.keys", "security.passwords", "security.jwt",
+        "launcher.layout", "ledger", "security.keys", "security.passwords", "security.jwt",
         "consensus", "state", "rpc", "levels", "config", "errors",
     },
     "member.health.monitor": {
@@ -205,7 +205,8 @@ DOMAIN_USES = {
     "usage": {"access", "ledger", "tasks"},
     "tasks": {"access", "agents"},
     "sessions": {"access", "agents", "tasks"},
-    "services": {"access", "agents", "tasks"},
+    "services": {"access", "agents", "secrets", "tasks", "volumes"},
+    "volumes": {"access"},
     "triggers": {"access", "services", "tasks"},
 }
 

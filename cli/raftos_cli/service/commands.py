@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from raftos.errors import InvalidInput, RaftosError, StartupError
-from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.base import Duration, Group, Invocation, Moment, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import json_line
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -103,13 +103,22 @@ def create(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **opti
 def update(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **options: Any) -> None:
     """Change a service by a rolling update, or start a stopped one.
 
-    Options that are not given keep their values. --port and --route replace the whole list, and --route ""
-    removes all routes. A failed update is rolled back.
+    Options that are not given keep their values. --port, --route, --volume and --secret-file replace the
+    whole list, and "" empties the last three. --image looks up its tag again. A failed update is rolled back.
     """
     arguments = service_arguments(options)
     _change(
         run, "version {version}", wait, lambda services: services.update(name, words_of(ctx), **arguments)
     )
+
+
+@service.command("restart", examples="raftos service restart web --wait")
+@name_argument
+@wait_option
+@pass_invocation
+def restart(run: Invocation, name: str, wait: bool) -> None:
+    """Replace all instances by a rolling update, with the current secrets."""
+    _change(run, "version {version}", wait, lambda services: services.restart(name))
 
 
 @service.command("ls", examples="raftos service ls")
@@ -119,6 +128,9 @@ def ls(run: Invocation) -> None:
     with run.client() as client:
         items = client.services.list()
     run.output.data({"items": items}, lambda: display.print_services(items))
+    for each in items:
+        if each.outdated_secrets:
+            run.output.say(f"{each.name}: {display.outdated_secrets(each)}")
 
 
 @service.command("show", examples="raftos service show web")
@@ -190,13 +202,17 @@ def call(run: Invocation, /, targets: tuple[str, ...], data: str | None, **optio
 @click.option(
     "--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines of each instance."
 )
+@click.option("-p", "--previous", is_flag=True, help="Also print the last 20 instances that have ended.")
+@click.option(
+    "--since", "since_ms", type=Moment(), metavar="TIME", help="Start at this date, or this long ago."
+)
 @pass_invocation
-def logs(run: Invocation, name: str, follow: bool, tail: int | None) -> int:
-    """Print the output of all instances. Exits 1 if part of it is missing."""
+def logs(run: Invocation, /, name: str, **options: Any) -> int:
+    """Print the output of all instances. Exits 1 if that of one is unavailable."""
     import asyncio
 
     from raftos.client import AsyncClient
-    from raftos_cli.service.logs import print_logs
+    from raftos_cli.service.logs import Selection, print_logs
     from raftos_cli.task.printer import Printer
 
     printer = Printer(run)
@@ -205,7 +221,7 @@ def logs(run: Invocation, name: str, follow: bool, tail: int | None) -> int:
         async with AsyncClient(
             list(run.endpoints) or None, context=run.context, timeout_s=run.timeout_s
         ) as client:
-            await print_logs(client, printer, name, tail=tail, follow=follow)
+            await print_logs(client, printer, name, Selection(**options))
 
     asyncio.run(read())
     return 0 if printer.is_complete else 1

@@ -46,6 +46,11 @@ def print_services(services: Sequence[Service]) -> None:
     print_table(_columns("NAME STATE HEALTHY VERSION OWNER ROUTES"), rows)
 
 
+def outdated_secrets(service: Service) -> str:
+    names = ", ".join(service.outdated_secrets)
+    return names and f"{names} changed after an instance started; run `raftos service restart {service.name}`"
+
+
 def print_instances(instances: Sequence[ServiceInstance]) -> None:
     rows = [
         [
@@ -83,7 +88,12 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
         "routes": _routes(service),
         "tls": "yes" if service.current and service.current.tls else None,
         "waits for": service.waits_for,
+        "outdated": outdated_secrets(service),
     }
+    if current := service.current:
+        facts["image"] = current.image_digest and f"{current.spec.image} ({current.image_digest})"
+        facts["volumes"] = ", ".join(f"{name}:{path}".rstrip(":") for name, path in current.volumes.items())
+        facts["before"] = current.before
     if scale is not None:
         facts["autoscaling"] = f"{scale.min} to {scale.max}, at {scale.cpu_percent}% of the reserved CPU"
     if rollout.version:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import NamedTuple
 
 from raftos.client import AsyncClient
 from raftos.errors import NotFound, RaftosError, Unavailable
@@ -15,33 +16,43 @@ POLL_S = 1.0
 MAX_LINE_BYTES = 64 * 1024
 
 
+class Selection(NamedTuple):
+    follow: bool = False
+    tail: int | None = None
+    previous: bool = False
+    since_ms: int | None = None
+
+
 def _tasks_of(service: ServiceDetail) -> list[str]:
     """Return the tasks whose logs to show, including the last failed one if the service is unhealthy."""
     failed = [service.failure.task] if service.failure is not None and service.state != "healthy" else []
     started = [each.id for each in service.instances if each.node and each.state != "pending"]
-    return list(dict.fromkeys(failed + started))
+    return list(dict.fromkeys([*failed, *started, *filter(None, [service.before_task])]))
 
 
-async def print_logs(
-    client: AsyncClient, printer: Printer, name: str, *, tail: int | None, follow: bool
-) -> None:
+async def print_logs(client: AsyncClient, printer: Printer, name: str, selection: Selection) -> None:
     """With `follow`, also print new instances, until the service is removed."""
     service = await client.services.show(name)
-    if not follow:
-        for task in _tasks_of(service):
-            await _print(client, printer, task, tail, follow=False)
+    current = _tasks_of(service)
+    ended = [task for task in service.previous if selection.previous and task not in current]
+    for task in ended if selection.follow else ended + current:
+        await _print(client, printer, task, selection._replace(follow=False))
+    if not selection.follow:
         return
     readers: dict[str, asyncio.Task[None]] = {}
     try:
         while True:
             for task in _tasks_of(service):
                 if task not in readers:
-                    readers[task] = asyncio.create_task(_print(client, printer, task, tail, follow=True))
+                    readers[task] = asyncio.create_task(_print(client, printer, task, selection))
             await asyncio.sleep(POLL_S)
             for reader in filter(asyncio.Task.done, readers.values()):
                 reader.result()
             with suppress(Unavailable):
-                service, tail = await client.services.show(name, stale=True), None
+                service, selection = (
+                    await client.services.show(name, stale=True),
+                    selection._replace(tail=None),
+                )
     except NotFound:
         await asyncio.gather(*readers.values())
     finally:
@@ -49,13 +60,20 @@ async def print_logs(
             reader.cancel()
 
 
-async def _print(client: AsyncClient, printer: Printer, task: str, tail: int | None, *, follow: bool) -> None:
+async def _print(client: AsyncClient, printer: Printer, task: str, selection: Selection) -> None:
     prefix = f"[{task}] ".encode()
     unfinished: dict[str, Piece] = {}
     try:
-        async for piece in client.tasks.logs(task, tail=tail, follow=follow):
+        async for piece in client.tasks.logs(task, tail=selection.tail, follow=selection.follow):
+            if piece.stream == "gap":
+                printer.run.output.say(
+                    f"{task}: {piece.missing_bytes} bytes of older output are no longer kept."
+                )
+            elif piece.time_ms < (selection.since_ms or 0):
+                continue
             if piece.stream == "gap" or printer.run.output.as_json:
-                printer.write(task, piece)
+                if printer.run.output.as_json:
+                    printer.write(task, piece, gap_is_error=False)
                 continue
             before = unfinished.pop(piece.stream, None)
             *lines, rest = ((before.data if before else b"") + piece.data).split(b"\n")
@@ -66,6 +84,8 @@ async def _print(client: AsyncClient, printer: Printer, task: str, tail: int | N
             printer.write(
                 task, Piece(piece.time_ms, piece.stream, b"".join(prefix + line + b"\n" for line in lines))
             )
+    except NotFound:
+        printer.run.output.say(f"{task}: its output has expired.")
     except RaftosError as error:
         printer.fail(f"the output of {task} is incomplete: {error.message}")
     for piece in unfinished.values():

@@ -52,7 +52,7 @@ _OPTIONS = (
         "--rate-limit", type=WholeNumber(0), metavar="N", help="Gateway requests per second and client."
     ),
     _duration("--replace-after", "Replace instances of a silent node.  [default: 30s]", or_none=True),
-    _duration("--drain", "From leaving discovery to SIGTERM.  [default: 5s]", or_none=True),
+    _duration("--drain", "From leaving discovery to the stop signal.  [default: 5s]", or_none=True),
     _duration("--min-healthy", "Healthy time before an update goes on.  [default: 3s]", or_none=True),
     _duration("--healthy-deadline", "Time allowed to become healthy.  [default: 1m]"),
     click.option(
@@ -65,6 +65,15 @@ _OPTIONS = (
         "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
     ),
     job_options,
+    click.option(
+        "--volume",
+        "volumes",
+        type=Text(),
+        multiple=True,
+        metavar="NAME[:PATH]",
+        help="A lasting directory on one node, in $RAFTOS_VOLUME_NAME; repeatable.",
+    ),
+    click.option("--before", metavar="CMD", help="A shell command that runs once before each new version."),
     task_options("service", cpu="CPU cores to reserve.  [default: 0.1]"),
 )
 

@@ -37,7 +37,7 @@ class Printer:
         self._separator: str | None = None
         """Precedes the next piece inside a JSON document; None outside one."""
 
-    def write(self, task: str, piece: Piece | MissingOutput) -> None:
+    def write(self, task: str, piece: Piece | MissingOutput, *, gap_is_error: bool = True) -> None:
         if isinstance(piece, MissingOutput):
             self.fail(f"the output of {task} is incomplete: {piece.reason}")
             return
@@ -47,7 +47,7 @@ class Printer:
             self._separator = None if self._separator is None else ","
         elif piece.stream != "gap":
             write_piece(piece)
-        if piece.stream == "gap":
+        if piece.stream == "gap" and gap_is_error:
             self.fail(
                 f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (over the "
                 "output limit, evicted, the node's disk was full, or a backup was restored); "

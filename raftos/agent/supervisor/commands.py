@@ -5,6 +5,7 @@ Nothing here blocks: descriptors are registered with the event loop, and `check`
 
 from __future__ import annotations
 
+import binascii
 import errno
 import os
 import resource
@@ -23,7 +24,15 @@ from raftos.agent.supervisor import procfs, user_names
 from raftos.agent.supervisor.containment import MARK, Containment, Group
 from raftos.agent.supervisor.record import Record
 from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
-from raftos.agent.supervisor.spawn import CannotRun, DescriptorReserve, User, environment, launch, user
+from raftos.agent.supervisor.spawn import (
+    CannotRun,
+    DescriptorReserve,
+    User,
+    acting_as,
+    environment,
+    launch,
+    user,
+)
 from raftos.common.system import memfd_create
 
 MEASURE_S = 1.0
@@ -102,6 +111,7 @@ class Commands:
         own = {**order.environment, **_identity(order, account), MARK: mark}
         if order.scratch is not None:
             make_scratch(order.scratch, account)
+            _write_files(order, account)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
         group = self.containment.group(order.run, mark, order.limits)
         reads: list[int] = []
@@ -110,7 +120,8 @@ class Commands:
             on_failure.callback(group.remove)
             argv = order.argv
             if order.container_env is not None:
-                argv = [*argv[:2], f"--cgroup-parent={group.container_parent()}", *argv[2:]]
+                at = argv.index("run") + 1
+                argv = [*argv[:at], f"--cgroup-parent={group.container_parent()}", *argv[at:]]
                 variables = always.enter_context(os.fdopen(memfd_create("environment"), "wb"))
                 variables.write(order.container_env.encode())
                 variables.seek(0)
@@ -206,7 +217,7 @@ class Commands:
         next_s = now_s + MEASURE_S
         for run in list(self.runs.values()):
             next_s = min(next_s, run.check(now_s))
-            if run.state == "closing" and now_s >= run.closing_s + DRAIN_S:
+            if run.state == "closing" and (not run.open_streams or now_s >= run.closing_s + DRAIN_S):
                 self._finish(run)
         if now_s >= self._measured_s + MEASURE_S:
             self._measured_s = now_s
@@ -232,8 +243,9 @@ class Commands:
             run.apply_limits()
 
     def stop_all(self, grace_s: float) -> None:
+        """`grace_s` is for the commands that have no grace period of their own."""
         for run in self.runs.values():
-            run.stop("lost", boot_s(), grace_s)
+            run.stop("lost", boot_s(), run.order.grace_s or grace_s)
 
 
 def account_of(order: Order) -> User:
@@ -246,6 +258,18 @@ def account_of(order: Order) -> User:
     os.chown(order.home, order.uid, order.uid, follow_symlinks=False)
     _lock_other_homes(order.home, order.uid)
     return account
+
+
+def _write_files(order: Order, account: User) -> None:
+    """Write as the command's user, who owns the directory. In a container, any user may read them."""
+    mode = 0o400 if order.container_env is None else 0o444
+    for name, content in (order.files or {}).items():
+        path = f"{order.scratch}/{name}"
+        with acting_as(account):
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+                os.fchmod(file.fileno(), mode)
+                file.write(binascii.a2b_base64(content))
 
 
 def _identity(order: Order, account: User) -> dict[str, str]:

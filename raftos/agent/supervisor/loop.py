@@ -4,7 +4,7 @@ The agent connects to a Unix socket in the supervisor's directory. Each line is 
 
     {"do": "cover", "runs": {ID: S}}                extend leases until S seconds of CLOCK_BOOTTIME
     {"do": "start", "order": {...}}                 see `Order`
-    {"do": "stop", "run": ID, "grace_s": 10.0}      SIGTERM, then SIGKILL after the grace period
+    {"do": "stop", "run": ID, "grace_s": 10.0}      the stop signal, then SIGKILL after the grace period
     {"do": "forget", "run": ID}                     the cluster has acknowledged the run's end
     {"do": "count"}                                 list the pids of each command
     {"do": "lead", "argv": [...], "say": "..."}     sent by the daemon: configures its lease renewer
@@ -147,6 +147,10 @@ class Supervisor:
             end.setblocking(False)
         signal.set_wakeup_fd(wakes.fileno(), warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
+        for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
+            # Commands would inherit an ignored signal, as after `nohup`, and could not be stopped with it.
+            if signal.getsignal(number) == signal.SIG_IGN:
+                signal.signal(number, lambda *_: None)
         signal.signal(signal.SIGTERM, lambda *_: self._end())
         self._selector.register(woken, selectors.EVENT_READ, lambda: self._wake(woken))
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)

@@ -25,6 +25,8 @@ class ProcessStat(NamedTuple):
     pid: int
     state: str
     started_ticks: int
+    parent: int
+    group: int
 
 
 @cache
@@ -34,12 +36,12 @@ def boot_id() -> str:
 
 
 def read_stat(pid: int) -> ProcessStat | None:
-    """Read a process's state and start time, fields 3 and 22 of proc_pid_stat(5).
+    """Read a process's state, parent, group and start time: fields 3 to 5 and 22 of proc_pid_stat(5).
 
     Fields are counted from after the process name, which may contain any character.
     """
     fields = read(f"/proc/{pid}/stat").rpartition(")")[2].split()
-    return ProcessStat(pid, fields[0], int(fields[19])) if fields else None
+    return ProcessStat(pid, fields[0], int(fields[19]), int(fields[1]), int(fields[2])) if fields else None
 
 
 def all_processes() -> Iterator[ProcessStat]:

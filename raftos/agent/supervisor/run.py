@@ -6,8 +6,11 @@
 | closing | remaining processes are killed, and output drained  | end of output, or at most 1 s   |
 | ended   | the outcome is in the record                        | the agent forgets it            |
 
-A command is stopped with SIGTERM, then SIGKILL after a grace period; the first reason to stop it is reported.
-If its lease is not renewed, it gets SIGTERM shortly before the expiry and SIGKILL at the expiry.
+A command is stopped with its stop signal, then SIGKILL after a grace period; the first reason to stop it is
+reported. It then counts as running until its last process exits, so that a shell that dies of the signal does
+not cut its children short. A process that was not signalled gets the signal once its parent is gone.
+
+If its lease is not renewed, a command gets the signal shortly before the expiry and SIGKILL at the expiry.
 
 Times are seconds of CLOCK_BOOTTIME, which runs during suspend and ignores changes to the wall clock.
 """
@@ -28,15 +31,17 @@ from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import Group, Limits, OomCause
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
-from raftos.levels import PRINCIPALS_SINCE, SESSIONS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, SESSIONS_SINCE, STOP_OPTIONS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 
 GRACE_S = 10.0
-"""The default time from SIGTERM to SIGKILL."""
+"""The default time from the stop signal to SIGKILL."""
 LEASE_GRACE_S = 1.0
-"""How long before its lease expires a command gets SIGTERM; at most a quarter of the lease."""
+"""How long before its lease expires a command gets its stop signal; at most a quarter of the lease."""
 NEVER_S = math.inf
 RETRY_S = 0.1
 """The interval at which SIGKILL is repeated until the command has exited."""
+ORPHANS_S = 0.05
+"""The interval at which the processes that outlive a stopped command's main process are checked."""
 DRAIN_S = 1.0
 """How long output is read after a command exits, as a surviving process may hold the pipe open."""
 MAX_RESULT_BYTES = 64 * 1024
@@ -81,7 +86,14 @@ class Order(NamedTuple):
     enforced: bool = False
     """Whether to kill the command if the kernel cannot enforce all its resource limits."""
     container_env: str | None = None
-    """If set, `argv` starts with `podman run`, which gets a cgroup and reads this text from stdin."""
+    """If set, `argv` has a `podman run`, which gets a cgroup and reads this text from stdin."""
+    stop_signal: int | None = None
+    """None for SIGTERM."""
+    grace_s: float | None = None
+    """The time from the stop signal to SIGKILL; None for the default."""
+    signals_main_only: bool = False
+    files: dict[str, str] | None = None
+    """Files to create below `scratch`, by relative path, in base64."""
 
     @property
     def limits(self) -> Limits:
@@ -93,6 +105,8 @@ class Order(NamedTuple):
     @property
     def level(self) -> int:
         """The lowest supervisor protocol version that supports every field set; older ones ignore fields."""
+        if self.grace_s or self.signals_main_only or self.files:
+            return STOP_OPTIONS_SINCE
         if self.enforced or self.container_env is not None:
             return SESSIONS_SINCE
         if self.uid is not None:
@@ -151,6 +165,9 @@ class Run:
         self._warn_s = self._kill_s = NEVER_S
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0
+        self._waited: resource.struct_rusage | None = None
+        """Set once the main process has exited."""
+        self._signalled: set[int] = set()
         self._oom_cause: OomCause | None = None
         if order.until_s is not None:
             self.until_s = 0.0
@@ -159,15 +176,33 @@ class Run:
 
     # Stopping the command, and enforcing its lease and limits.
 
-    def stop(self, reason: Reason, now_s: float, grace_s: float = GRACE_S) -> None:
-        """Send SIGTERM, and schedule SIGKILL for the end of the grace period."""
+    def stop(self, reason: Reason, now_s: float, grace_s: float | None = None) -> None:
+        """Send the stop signal, and schedule SIGKILL for the end of the grace period."""
         if self.state == "running":
             self._reason = self._reason or reason
             if self._kill_s == NEVER_S:
-                for number in (signal.SIGTERM, signal.SIGCONT):  # A stopped process needs SIGCONT to react.
-                    with suppress(ProcessLookupError):
-                        os.killpg(self.pid, number)
+                self._signal(self.pid if self.order.signals_main_only else -self.pid)
+            grace_s = (self.order.grace_s or GRACE_S) if grace_s is None else grace_s
             self._kill_s = min(self._kill_s, now_s + grace_s)
+
+    def _signal(self, target: int) -> None:
+        # A stopped process needs SIGCONT to react.
+        for number in (self.order.stop_signal or signal.SIGTERM, signal.SIGCONT):
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(target, number)
+
+    def _signal_orphans(self) -> bool:
+        """Pass the stop signal on to processes whose parent is gone. Returns whether any process is left."""
+        stats = filter(None, map(procfs.read_stat, self.group.pids()))
+        left = {each.pid: each for each in stats if each.state != "Z"}
+        for pid, process in left.items():
+            had_it = pid in self._signalled or (
+                process.group == self.pid and not self.order.signals_main_only
+            )
+            if process.parent not in left and not had_it:
+                self._signalled.add(pid)
+                self._signal(pid)
+        return bool(left)
 
     def cover(self, until_s: float) -> None:
         """Extend the lease to `until_s`. A lease is never shortened."""
@@ -183,6 +218,10 @@ class Run:
             self.stop("lease", now_s, self.until_s - now_s)
         if now_s >= self._limit_s:
             self.stop("time_limit", now_s)
+        if self._waited is not None:
+            if now_s >= self._kill_s or not self._signal_orphans():
+                self._close(self._waited, now_s)
+            return now_s + ORPHANS_S
         if now_s >= self._kill_s:
             self.group.kill()
             self.was_killed = True
@@ -210,11 +249,17 @@ class Run:
             self.group.kill()
 
     def on_main_exit(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
-        """Handle the exit of the main process: kill the remaining processes and record the usage."""
+        """Handle the exit of the main process. Other processes are killed, unless they have grace left."""
         self.group.first = None  # The main process has been reaped, so the kernel may reuse its pid.
+        self._status, self._waited = status, waited
+        # What podman leaves behind is its own cleanup, and no part of the container.
+        has_grace = now_s < self._kill_s < NEVER_S and self.order.container_env is None
+        if not (has_grace and self._signal_orphans()):
+            self._close(waited, now_s)
+
+    def _close(self, waited: resource.struct_rusage, now_s: float) -> None:
         self.group.kill()
         self.was_killed = True
-        self._status = status
         self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
         self._oom_cause = self.group.oom_cause()
         if self._oom_cause == "limit":

@@ -12,6 +12,8 @@ from raftos.rpc import services as rpc
 from raftos.rpc.base import Identity
 from raftos.state.domains.services import CatalogEntry, ReadCatalog, Route
 
+MAX_PATH_LENGTH = 256
+
 
 class DiscoveryViews:
     def __init__(self, member: Member) -> None:
@@ -60,8 +62,14 @@ class DiscoveryViews:
                 }
             http["middlewares"] |= middlewares
             http["services"][name] = {"loadBalancer": _load_balancer(service)}
-            for number, route in enumerate(service.routes):
-                router = {"rule": _rule(route), "service": name, "middlewares": list(middlewares)}
+            for number, route in enumerate((*service.routes, *service.wildcard_routes)):
+                router: dict[str, Any] = {
+                    "rule": _rule(route),
+                    "service": name,
+                    "middlewares": list(middlewares),
+                }
+                if route.is_wildcard:  # Below every exact host, whose priority is the length of its rule.
+                    router["priority"] = len(route.path) - MAX_PATH_LENGTH - 1
                 http["routers"][f"{name}_{number}"] = router
         return rpc.TraefikConfiguration(dict(http))
 
@@ -80,5 +88,6 @@ def _load_balancer(service: CatalogEntry) -> dict[str, Any]:
 def _rule(route: Route) -> str:
     """Traefik tries the longest rule first, which is that of the longest path."""
     route.validate()
-    host = f"Host(`{route.host}`)"
+    pattern = route.host.replace(".", r"\.").replace("*", "[^.]+")
+    host = f"HostRegexp(`^{pattern}$`)" if route.is_wildcard else f"Host(`{route.host}`)"
     return host if route.path == "/" else f"{host} && (Path(`{route.path}`) || PathPrefix(`{route.path}/`))"

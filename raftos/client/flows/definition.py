@@ -17,7 +17,7 @@ from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.submission import task_arguments
 from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
-from raftos.client.options.spec import build_spec
+from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import options_of, to_arguments
 from raftos.common.documents import parse_toml
 from raftos.common.textinput import read_text
@@ -179,7 +179,7 @@ def _checked_count(arguments: dict[str, Any]) -> int | None:
     if max(count or 1, arguments.get("parallel", 1)) > spec.MAX_ARRAY:
         raise InvalidInput(f"`count`, `together` and `parallel` are at most {spec.MAX_ARRAY:,}")
     Submit(
-        build_spec("flow", spec.Spec(arguments["argv"]), arguments),
+        finished(build_spec("flow", spec.Spec(arguments["argv"]), arguments)),
         count=together,
         together=together,
         parallel=arguments.get("parallel"),

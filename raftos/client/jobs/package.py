@@ -12,6 +12,7 @@ import msgspec
 
 from raftos.bundled import catalog
 from raftos.client.jobs.script import read_script
+from raftos.client.options.spec import finished
 from raftos.common.portable import IS_WINDOWS
 from raftos.errors import InvalidInput, TooLarge
 from raftos.launcher import layout
@@ -48,6 +49,7 @@ class Package:
         self.contents: dict[str, bytes | Path] = {}
         self.sources: dict[str, Path] = {}
         """The local path of each input, by its name in the task."""
+        self._has_script = script is not None
         self._directory = directory.resolve()
         self._hashes = {} if hashes is None else hashes
         self._roots: dict[Path, Path] = {}
@@ -73,20 +75,22 @@ class Package:
 
     def spec(self, folder: str, base: Spec) -> Spec:
         """`base`, changed to run this job once its contents are in `folder`. Raises InvalidInput."""
-        if base.image is not None:
-            raise InvalidInput("scripts and inputs cannot be used in a container; omit --image")
-        if base.cwd is not None:
+        if base.image is not None and (self._manifest["environment"] or self.bundled):
+            raise InvalidInput("libraries cannot be installed in a container; put them in the image")
+        if base.cwd is not None and (base.image is None or self._has_script):
             raise InvalidInput("a job runs in a private directory with its inputs; omit --cwd")
-        if base.access == "viewer":
-            raise InvalidInput("a job needs `user` access to store its outputs; omit --access")
+        if clashes := base.secret_files.keys() & {*self.sources, *self._manifest["files"]}:
+            raise InvalidInput(f"the secret file {min(clashes)} has the name of an input; choose another")
         labels = [layout.LAUNCHER_LABEL, *([layout.UV_LABEL] if self._manifest["environment"] else [])]
-        return msgspec.structs.replace(
+        spec = msgspec.structs.replace(
             base,
             argv=(layout.PROGRAM, f"{folder}/{self.sha256}", *self.command),
             where={**base.where, **dict.fromkeys(labels, "yes")},
-            access="user",
+            access=base.access if base.launcher_token else base.access or "user",
+            cwd=layout.CONTAINER_INPUTS if base.image and self._has_script else base.cwd,
             lost_after_ms=base.lost_after_ms or LOST_AFTER_MS,
         )
+        return finished(spec)
 
     def _add(self, content: bytes | Path) -> str:
         if isinstance(content, Path):

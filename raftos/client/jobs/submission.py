@@ -31,7 +31,8 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
             raise InvalidInput(f"{package.bundled.name} runs as one group; set its size with --together only")
         given["ports"] = sorted({*given.get("ports", ()), package.bundled.group_port})
     given.setdefault("lost_after_s", (spec.lost_after_ms or 0) / 1000)
-    return {**given, "argv": (*launcher, *command), "where": spec.where, "access": spec.access}
+    given |= {"argv": (*launcher, *command), "where": spec.where, "access": spec.access or "none"}
+    return {**given, "cwd": spec.cwd} if spec.cwd else given
 
 
 def with_group_secret(arguments: Mapping[str, Any]) -> dict[str, Any]:

@@ -3,20 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 from msgspec.structs import replace
 
 from raftos.client.machines import absolute_cwd
 from raftos.client.options.table import Kind, options_of
-from raftos.client.secrets import secret_variables
+from raftos.client.options.values import parse_signal
+from raftos.client.secrets import secret_paths, secret_variables
 from raftos.errors import InvalidInput
-from raftos.state.domains.tasks.spec import Access, Spec
+from raftos.launcher.layout import JOBS_FOLDER, PROGRAM
+from raftos.state.domains.tasks.spec import Access, Spec, StopTarget
+
+AccessOption = Access | Literal["none"]
+
+
+def _stop_signal(value: object) -> str:
+    try:
+        return parse_signal(str(getattr(value, "name", value)))
+    except ValueError as error:
+        raise InvalidInput(str(error)) from None
+
 
 _CONVERSIONS: Mapping[str, Callable[[Any], Any]] = {
     "cwd": absolute_cwd,
     "ports": tuple,
     "secrets": secret_variables,
+    "secret_files": secret_paths,
+    "stop_signal": _stop_signal,
 }
 
 
@@ -28,16 +42,21 @@ class TaskOptions(TypedDict, total=False):
     needs: Mapping[str, int]
     where: Mapping[str, str]
     cwd: str
-    access: Access
+    access: AccessOption
     image: str
     time_limit_s: float
     lost_after_s: float
     output_limit_bytes: int
+    secret_files: Sequence[str]
+    stop_signal: str
+    stop_timeout_s: float
+    stop_target: StopTarget
 
 
 def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
     """`base` with the arguments that apply to `kind` and are not None. Mappings are merged.
 
+    `access="none"` is recorded as `launcher_token`, so pass the final spec through `finished`.
     Raises InvalidInput, but leaves the validation of values to the command.
     """
     changes = {}
@@ -54,10 +73,21 @@ def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
             except (TypeError, ValueError):
                 raise InvalidInput(f"`{option.argument}` must be a mapping of names to values") from None
         changes[option.field] = value
+    if changes.get("access") == "none":
+        changes.update(access=None, launcher_token=True)
     spec = replace(base, **changes)
     if not spec.image:  # A container starts despite such a name, so existing programs may pass one.
         check_port_names(spec.ports)
     return spec
+
+
+def finished(spec: Spec) -> Spec:
+    """The spec with a token for the job launcher exactly if it has one that cannot use the program's."""
+    is_job = (
+        spec.argv[:1] == (PROGRAM,) and spec.argv[1:2] != () and spec.argv[1].startswith(f"{JOBS_FOLDER}/")
+    )
+    is_needed = spec.launcher_token or spec.access == "viewer" or spec.image is not None
+    return replace(spec, launcher_token=is_job and is_needed)
 
 
 def check_port_names(names: Sequence[str]) -> None:

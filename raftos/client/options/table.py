@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple
 
-from raftos.client.options.values import parse_cores, parse_duration, parse_memory, parse_size, whole_number
+from raftos.client.options.values import (
+    parse_cores,
+    parse_duration,
+    parse_memory,
+    parse_signal,
+    parse_size,
+    whole_number,
+)
 
 Kind = Literal["task", "flow", "trigger", "service", "session"]
 """The kind of object that options apply to. A job has the options of a task."""
@@ -62,14 +69,22 @@ OPTIONS = (
            "K=V", "Set an environment variable; its value is never shown.", "pairs"),
     Option("secret", str, "secrets", "secrets", _COMMANDS,
            "NAME[=VARIABLE]", "Set a variable to a secret; db/password sets DB_PASSWORD by default.", "list"),
-    Option("access", ("viewer", "user"), "access", "access", _COMMANDS,
-           None, "Give the task a token with at most this role, in RAFTOS_TOKEN."),
+    Option("secret-file", str, "secret_files", "secret_files", _COMMANDS,
+           "NAME=PATH", "Write a secret to a file: relative, or absolute in a container.", "list"),
+    Option("access", ("none", "viewer", "user"), "access", "access", _COMMANDS,
+           None, "The role of a token in RAFTOS_TOKEN.  [default: none; user with a script or inputs]"),
     Option("image", str, "image", "image", _COMMANDS, "IMAGE", "Run in a podman container; admins only."),
     Option("cwd", str, "cwd", "cwd", _COMMANDS, "DIR", "Working directory.  [default: a private directory]"),
     Option("output-limit", parse_size, "output_limit_bytes", "output_limit_bytes", _COMMANDS,
            "SIZE", "Output to keep, up to 8GiB.  [default: 16MiB]"),
     Option("time-limit", parse_duration, "time_limit_s", "time_limit_ms", _COMMANDS,
            "DURATION", "Stop the task after this duration."),
+    Option("stop-signal", parse_signal, "stop_signal", "stop_signal", _COMMANDS,
+           "SIGNAL", "The signal that stops it.  [default: the image's, or TERM]"),
+    Option("stop-timeout", parse_duration, "stop_timeout_s", "stop_timeout_ms", _COMMANDS,
+           "DURATION", "From the stop signal to SIGKILL.  [default: 10s]"),
+    Option("stop-target", ("all", "main"), "stop_target", "stop_target", _COMMANDS,
+           None, "Signal all its processes, or only the main one.  [default: all]"),
     Option("retries", whole_number(0), "retries", "retries", _FINITE,
            "N", "Retry up to N times after a failure."),
     Option("losses", whole_number(0), "losses", "losses", _FINITE,

@@ -14,6 +14,7 @@ from datetime import UTC, date, datetime
 
 MAX_CORES = 1_000_000
 MIN_BARE_MEMORY_BYTES = 1 << 20
+STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH")
 
 UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
 _SPELLINGS_S = {
@@ -147,6 +148,13 @@ def parse_cores(text: str) -> int:
     raise ValueError(
         f"{text!r} is not a number of cores above 0 and up to {MAX_CORES:,}, like 2, 0.5 or 500m"
     )
+
+
+def parse_signal(text: str) -> str:
+    """The name of a stop signal, written as `INT`, `int` or `SIGINT`."""
+    if (name := text.strip().upper().removeprefix("SIG")) not in STOP_SIGNALS:
+        raise ValueError(f"{text!r} is not a stop signal; use one of {', '.join(STOP_SIGNALS)}")
+    return name
 
 
 def parse_pair(text: str) -> tuple[str, str]:

@@ -71,14 +71,16 @@ class AsyncServices:
     ) -> ServiceChange:
         """Change the given options and keep the others; start the service if it is stopped.
 
-        `env`, `secrets`, `needs` and `where` are merged; `ports` and `routes` are replaced. A new script or
-        command needs the `inputs` again, or `inputs=[]` to remove them. Raises NotFound,
-        InvalidInput, Denied, and Conflict if another client changed the service meanwhile.
+        `env`, `secrets`, `needs` and `where` are merged, and other lists are replaced. A new script or
+        command needs the `inputs` again, or `inputs=[]` to remove them. `image` looks up its tag again.
+        Raises NotFound, InvalidInput, Denied, and Conflict if another client changed the service meanwhile.
         """
         from raftos.client.files import AsyncFiles
         from raftos.client.services.script import carry_over
 
-        base = definition_of(await self.show(name))
+        base = definition_of(service := await self.show(name))
+        if service.current and service.current.image_digest and options.get("image") == base.spec.image:
+            base = msgspec.structs.replace(base, pull=True)
         return await self._put(base, *await carry_over(AsyncFiles(self._core), base.spec.argv, argv, options))
 
     async def apply(
@@ -101,6 +103,10 @@ class AsyncServices:
     async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
         command = await staged(self._core, with_options(base, argv, options), argv, options)
         return await self._core.command(command, _decode_change)
+
+    async def restart(self, name: str) -> ServiceChange:
+        """Replace all instances by a rolling update, with the current secrets. Raises NotFound, Denied."""
+        return await self._core.command(services.RestartService(name), _decode_change)
 
     async def scale(self, name: str, replicas: int) -> ServiceChange:
         """Set the number of instances. Raises NotFound, Denied, Conflict."""
@@ -228,6 +234,7 @@ class AsyncServices:
                 if _has_settled(service, version):
                     return service
                 progress = f"{service.updated} of {service.desired} instances are healthy"
+                progress += service.waits_for and f", and it waits for {service.waits_for}"
             if time.monotonic() >= deadline:
                 raise Unavailable(f"the service {name} did not settle within {timeout_s:g} s: {progress}")
             await asyncio.sleep(POLL_S)
@@ -254,6 +261,7 @@ class BlockingServices(Blocking):
     run = blocking(AsyncServices.run)
     update = blocking(AsyncServices.update)
     apply = blocking(AsyncServices.apply)
+    restart = blocking(AsyncServices.restart)
     scale = blocking(AsyncServices.scale)
     rollback = blocking(AsyncServices.rollback)
     stop = blocking(AsyncServices.stop)

@@ -30,6 +30,8 @@ class ServiceOptions(TaskOptions, total=False):
     script: str | Path
     inputs: Sequence[str | Path]
     keep_logs: bool
+    volumes: Sequence[str]
+    before: str
     replicas: int
     every_node: bool
     singleton: bool
@@ -89,6 +91,8 @@ def definition_of(service: ServiceDetail) -> PutService:
         tuple(version.env),
         service.revision,
         tls=version.tls,
+        volumes=version.volumes or msgspec.UNSET,
+        before=version.before or msgspec.UNSET,
     )
 
 
@@ -102,6 +106,8 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         spec = replace(spec, ports=names)
     if argv or "script" in given:
         spec = replace(_without_launcher(spec), argv=tuple(argv))
+    if "secret_files" in given:
+        spec = replace(spec, secret_files={})
     given["cwd"] = given.get("cwd") or None
     added = build_spec("service", Spec(()), given)
     replaced = {*given.get("unset_env", ()), *added.env, *added.secrets}
@@ -118,6 +124,8 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         fixed_ports=fixed_ports,
         tls=_tls(base.tls, given),
         settings=settings,
+        volumes=_parse_volumes(given["volumes"]) if "volumes" in given else base.volumes,
+        before=given.get("before", base.before) or msgspec.UNSET,
         keep_env=tuple(name for name in base.keep_env if name not in replaced),
     )
 
@@ -131,7 +139,24 @@ def _without_launcher(spec: Spec) -> Spec:
     if spec.argv[:1] != (layout.PROGRAM,):
         return spec
     added = {layout.LAUNCHER_LABEL, layout.UV_LABEL}
-    return replace(spec, access=None, where={k: v for k, v in spec.where.items() if k not in added})
+    return replace(
+        spec,
+        # `none` and `viewer` were chosen by the user, and must not widen to the default of a script.
+        access=spec.access if spec.access == "viewer" else None,
+        launcher_token=spec.access is None,
+        cwd=None if spec.cwd == layout.CONTAINER_INPUTS else spec.cwd,
+        where={name: value for name, value in spec.where.items() if name not in added},
+    )
+
+
+def _parse_volumes(texts: Sequence[str]) -> dict[str, str]:
+    if isinstance(texts, str | dict):
+        raise TypeError("`volumes` must be a list of NAME or NAME:PATH")
+    parts = [text.partition(":") for text in texts if text]
+    volumes = {name: path.rstrip("/") or path for name, _, path in parts}
+    if len(volumes) < len(parts):
+        raise InvalidInput("a volume is given twice")
+    return volumes
 
 
 def _parse_ports(texts: Sequence[str]) -> tuple[tuple[str, ...], dict[str, int]]:

@@ -21,7 +21,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark
-from raftos.client.options.spec import build_spec
+from raftos.client.options.spec import AccessOption, build_spec, finished
 from raftos.client.tasks.output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.tasks.template import Quote, compile_command
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
@@ -30,8 +30,8 @@ from raftos.state.domains.tasks.spec import (
     MAX_ARRAY,
     MAX_COUNT,
     MAX_ITEMS_BYTES,
-    Access,
     Spec,
+    StopTarget,
     check_argument_size,
     without_hints,
 )
@@ -91,9 +91,13 @@ class AsyncTasks:
         replace: str = "{}",
         output_limit_bytes: int | None = None,
         large_output: bool = False,
-        access: Access | None = None,
+        access: AccessOption | None = None,
         secrets: Sequence[str] = (),
         image: str | None = None,
+        secret_files: Sequence[str] = (),
+        stop_signal: str | None = None,
+        stop_timeout_s: float | None = None,
+        stop_target: StopTarget | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -102,6 +106,8 @@ class AsyncTasks:
         submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
         at most that role, so `Client()` works inside the task. `count` defaults to `together`.
         Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
+        Each of `secret_files`, `NAME=PATH`, writes one to a file. A task is stopped with `stop_signal`, sent
+        to `all` its processes or the `main` one (`stop_target`), and with SIGKILL after `stop_timeout_s`.
         With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
@@ -117,7 +123,7 @@ class AsyncTasks:
         _check_array(count, items, together)
         if items is not None:
             argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
-        spec = build_spec("task", Spec(tuple(argv), large_output=large_output), arguments)
+        spec = finished(build_spec("task", Spec(tuple(argv), large_output=large_output), arguments))
         parts = _parts(count, items, together or 1)
         command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))
         return await self._send(command, parts)

@@ -6,6 +6,7 @@ Queries need no credential and share the event loop with Raft, so they get a bou
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
@@ -96,4 +97,6 @@ class _Server:
         if member.lost is not None or member.machine.level < SERVICES_SINCE:
             raise NotReady("this member cannot look up services")
         query = FindInstances(name, member.config.name, labels.get("zone", ""), labels.get("region", ""))
-        return member.read_now(lambda db: queries.find_instances(db, query)).items
+        found = member.read_now(lambda db: queries.find_instances(db, query)).items
+        random.shuffle(found)  # Most clients take the first record, so equally near instances take turns.
+        return sorted(found, key=lambda each: queries.distance(each, query.near, query.zone, query.region))

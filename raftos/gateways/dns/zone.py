@@ -25,6 +25,7 @@ HEADER_BYTES, PLAIN_UDP_BYTES, EDNS_UDP_BYTES, TCP_BYTES = 12, 512, 1_232, 65_53
 MIN_RECORD_BYTES = 16
 ZONE = name.from_text(DNS_ZONE)
 _SOA = rrset.from_text(ZONE, TTL_S, "IN", "SOA", f"{ZONE} hostmaster.{ZONE} 1 3600 600 86400 {TTL_S}")
+_NS = rrset.from_text(ZONE, TTL_S, "IN", "NS", str(ZONE))
 _ADDRESS_TYPES = {4: rdatatype.A, 6: rdatatype.AAAA}
 
 Find = Callable[[str], Sequence[ServiceInstance]]
@@ -80,8 +81,8 @@ def _add_records(response: message.Message, find: Find, max_records: int) -> boo
     addresses: list[IPv4Address | IPv6Address] = []
     endpoints: list[tuple[str, int | None]] = []
     match [label.lower().decode("latin-1") for label in question.name.relativize(ZONE).labels]:
-        case [] if question.rdtype == rdatatype.SOA:
-            response.answer.append(_SOA)
+        case [] if question.rdtype in {rdatatype.SOA, rdatatype.NS}:
+            response.answer.append(_SOA if question.rdtype == rdatatype.SOA else _NS)
         case [] | ["service" | "addr"] | ["_tcp" | "_udp", _, "service"]:
             pass  # NXDOMAIN would deny all names below these (RFC 8020).
         case [digits, "addr"] if len(digits) in {8, 32} and not digits.strip("0123456789abcdef"):

@@ -15,11 +15,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from raftos.launcher import layout
 from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
 from raftos.state.domains.access import Credential
-from raftos.state.domains.access.grants import ADMIN_GRANTS, DEFAULT_GRANTS, Grants
+from raftos.state.domains.access.grants import ADMIN_GRANTS, DEFAULT_GRANTS, Grants, Mode
 from raftos.state.domains.access.policies import ANONYMOUS
+from raftos.state.domains.tasks import name_of
 from raftos.state.domains.tasks.owners import TaskCredential
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ class Credentials:
         self._legacy_tokens = [secret.hex() for secret in secrets if accept_secret]
         self.secrets = tuple(secrets)
         self.find = find
-        self.find_task: Callable[[int], TaskCredential | None] = lambda _task: None
+        self.find_task: Callable[[int, bool], TaskCredential | None] = lambda _task, _launcher: None
         self.pin = keys.PLAIN
         self.grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS
         """Returns the permissions that access policies currently grant to a user or token."""
@@ -88,7 +90,7 @@ class Credentials:
     def refresh(self, who: Identity) -> Identity | None:
         """Return `who` with its current role and permissions, or None if its token expired or was revoked."""
         if who.attempt is not None:
-            current = self._task_identity(who.attempt[0])
+            current = self._task_identity(who.attempt[0], launcher=who.is_launcher)
             return current if current is not None and current.attempt == who.attempt else None
         if not who.token:
             return self.with_grants(who) if who.principal == ANONYMOUS else who
@@ -105,23 +107,32 @@ class Credentials:
             grants = DEFAULT_GRANTS
         return msgspec.structs.replace(who, grants=grants)
 
-    def task_token(self, task: int, fencing_token: int, principal: str) -> str:
-        """Return the API token for one run of a task, identified by its fencing token."""
-        return str(keys.task_credential(self.secrets[0], self.pin, task, fencing_token, principal))
+    def task_token(self, task: int, fencing_token: int, principal: str, *, launcher: bool = False) -> str:
+        """Return the API token for one run of a task, or for its job launcher."""
+        subject = _subject(principal, launcher=launcher)
+        return str(keys.task_credential(self.secrets[0], self.pin, task, fencing_token, subject))
 
-    def _task_identity(self, task: int) -> Identity | None:
-        found = self.find_task(task)
+    def _task_identity(self, task: int, *, launcher: bool) -> Identity | None:
+        found = self.find_task(task, launcher)
         if found is None:
             return None
-        return msgspec.structs.replace(self._identity(found.rights, ""), attempt=(task, found.fencing_token))
+        who = self._identity(found.rights, "")
+        grants = _launcher_grants(who.grants, found.manifest, task) if launcher else who.grants
+        attempt = (task, found.fencing_token)
+        return msgspec.structs.replace(who, attempt=attempt, grants=grants, is_launcher=launcher)
 
     def _verify_task_credential(self, credential: keys.Credential) -> Identity | None:
         task = keys.task_in(credential)
-        who = None if task is None else self._task_identity(task)
-        if who is None or who.attempt is None:
-            return None
-        expected = (keys.task_credential(secret, "", *who.attempt, who.principal) for secret in self.secrets)
-        return who if any(hmac.compare_digest(credential.secret, each.secret) for each in expected) else None
+        for launcher in (False, True):
+            who = None if task is None else self._task_identity(task, launcher=launcher)
+            if who is not None and who.attempt is not None:
+                subject = _subject(who.principal, launcher=launcher)
+                expected = (
+                    keys.task_credential(secret, "", *who.attempt, subject) for secret in self.secrets
+                )
+                if any(hmac.compare_digest(credential.secret, each.secret) for each in expected):
+                    return who
+        return None
 
     def s3_keys(self, login: str) -> tuple[str, str]:
         """Derive the S3 access key and secret key of a login, given the id of its token."""
@@ -202,3 +213,18 @@ class Credentials:
             return None
         expires_ms = min(expires_ms, found.expires_ms or expires_ms)
         return msgspec.structs.replace(self._identity(found, claims.sid), expires_ms=expires_ms, by_jwt=True)
+
+
+def _subject(principal: str, *, launcher: bool) -> str:
+    return f"launcher:{principal}" if launcher else principal
+
+
+def _launcher_grants(owner: Grants, manifest: str, task: int) -> Grants:
+    """Read the job's staged files and earlier steps' outputs, and write its own, if the owner may."""
+    root, staged = layout.root_of(manifest), manifest.rpartition("/")[0]
+
+    def granted(mode: Mode, *folders: str) -> tuple[str, ...]:
+        return tuple(sorted(f"files:{each}/" for each in folders if owner.allows(mode, "files", each)))
+
+    read = granted("read", *{staged, f"{root}/runs"})
+    return Grants(True, read, granted("write", layout.task_folder(root, name_of(task))), owner.rate)

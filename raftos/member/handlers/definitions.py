@@ -56,15 +56,17 @@ def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection)
     )
     if service_records.load(db, name):
         record = _accepted(services.editable(db, name, origin))
+    current = service_records.template_of(db, name, record.version)
     _accepted(
         services.refuse_mode(record, command.settings)
         or services.refuse_routes(db, record, command.settings.routes)
+        or services.refuse_volumes(db, record, command, current)
     )
-    current = service_records.template_of(db, name, record.version)
-    old = (current, record.settings) if current else (service_records.Template(Spec(())), ServiceSettings())
+    defaults = (service_records.Template(Spec(())), ServiceSettings())
+    old = (current.definition, record.settings) if current else defaults
     changes = _changes(old, services.resolve(command, record, current), is_new=current is None)
-    if record.stopped:
-        changes.append(rpc.FieldChange("state", "stopped", "running"))
+    if services.needs_restart(record):
+        changes.append(rpc.FieldChange("state", "stopped" if record.stopped else "failed", "running"))
     return rpc.Difference(name, record.revision, changes, record.version)
 
 

@@ -9,12 +9,14 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from raftos.errors import Conflict, Fault, InvalidInput, TooLarge
 from raftos.security.keys import derive
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.secrets import Store, WrapKey
 from raftos.state.domains.secrets.domain import stored, wrapped_keys
+from raftos.state.domains.tasks import Spec
 from raftos.state.limits import shown
 
 KEY_BYTES = 64
@@ -25,6 +27,11 @@ LOCKED = (
 UNWRAPPED = "the store key is not yet wrapped under both cluster secrets; keep the old secret until it is"
 _FORMAT = b"\x01"
 """Precedes each plaintext, because some versions of OpenSSL reject an empty one."""
+
+
+class TaskSecrets(NamedTuple):
+    variables: dict[str, str]
+    files: dict[str, bytes]
 
 
 class SecretCipher:
@@ -67,15 +74,19 @@ class SecretCipher:
             return LOCKED
         return UNWRAPPED if self.missing_wraps(db) else None
 
-    def variables(self, db: sqlite3.Connection, wanted: Mapping[str, str], grants: Grants) -> dict[str, str]:
-        """A task's variables. Raises Denied, NotFound, Conflict (locked) or InvalidInput, in that order."""
-        for name in wanted.values():
+    def for_task(self, db: sqlite3.Connection, spec: Spec, grants: Grants) -> TaskSecrets:
+        """A task's secrets. Raises Denied, NotFound, Conflict (locked) or InvalidInput, in that order."""
+        names = [*spec.secrets.values(), *spec.secret_files.values()]
+        for name in names:
             grants.require("read", "secret", name)
-        rows, keys = {variable: stored(db, name) for variable, name in wanted.items()}, self.keys(db)
-        values = {variable: decrypt(row, keys) for variable, row in rows.items()}
-        if sum(map(len, values.values())) > MAX_TASK_BYTES:
+        rows, keys = [stored(db, name) for name in names], self.keys(db)
+        values = {row.name: decrypt(row, keys) for row in rows}
+        if sum(len(values[name]) for name in names) > MAX_TASK_BYTES:
             raise TooLarge(f"the secrets of one task may have {MAX_TASK_BYTES:,} bytes together; use fewer")
-        return {variable: _as_text(wanted[variable], value) for variable, value in values.items()}
+        return TaskSecrets(
+            {variable: _as_text(name, values[name]) for variable, name in spec.secrets.items()},
+            {path: values[name] for path, name in spec.secret_files.items()},
+        )
 
 
 def id_of(key: bytes) -> str:
@@ -97,7 +108,7 @@ def _as_text(name: str, value: bytes) -> str:
     if b"\0" not in value:
         with suppress(UnicodeDecodeError):
             return value.decode()
-    raise InvalidInput(f"the secret {shown(name)} is not UTF-8 text, as a variable needs; store it as base64")
+    raise InvalidInput(f"the secret {shown(name)} is not UTF-8 text, as a variable needs; use --secret-file")
 
 
 def _encrypt(key: bytes, plaintext: bytes, associated: list[bytes]) -> bytes:

@@ -21,6 +21,8 @@
 | `COLD_TIER`  | a member's cold disk is offline, full or failing                                     |
 | `SECRET_KEY` | the store key of the secrets is not wrapped under each cluster secret of a member    |
 
+The leader's service controller raises `SERVICE_DOWN` while a service has had no healthy instance for 30 s.
+
 Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
 status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
 which the leader keeps (`LagTracker`) and shares in its report.
@@ -57,9 +59,10 @@ FEW_COPIES = "FEW_COPIES"
 STORE_FULL = "STORE_FULL"
 COLD_TIER = "COLD_TIER"
 SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
+SERVICE_DOWN = "SERVICE_DOWN"
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
-    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW,
+    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.

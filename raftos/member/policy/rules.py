@@ -107,13 +107,15 @@ _TABLE: dict[str, Rule] = {
     "secrets.set secrets.remove": needs("write", "secret", "name"),
     "secrets.list": Rule(answer=secrets.list_readable, everyone=True),
     # Services
-    "services.put services.scale services.rollback": Rule(services.check_launch),
+    "services.put services.scale services.rollback services.restart": Rule(services.check_launch),
     "services.stop services.remove": needs("write", "service", "name"),
     "services.show services.instances": needs("read", "service", "name"),
     "services.catalog": Rule(answer=services.read_catalog),
     "services.prometheus services.traefik": PUBLIC,  # They read the catalog as the caller.
     "services.sign_client": FORBIDDEN,  # The certificate is valid at every service.
     "services.list": Rule(answer=services.list_services),
+    "volumes.list": Rule(answer=services.list_volumes),
+    "volumes.remove": Rule(lookup=services.check_volume_owner),
     # Triggers
     "triggers.put triggers.resume triggers.fire": Rule(triggers.check_launch),
     "triggers.pause triggers.remove": needs("write", "trigger", "name"),

@@ -20,4 +20,4 @@ def list_readable(db: sqlite3.Connection, who: Identity, query: List) -> Secrets
 def check_spec(cipher: SecretCipher, db: sqlite3.Connection, who: Identity, command: Any) -> None:
     """Raises Denied, NotFound, InvalidInput."""
     with suppress(Conflict):  # The tasks will wait until the secrets are unlocked.
-        cipher.variables(db, command.spec.secrets, who.grants)
+        cipher.for_task(db, command.spec, who.grants)

@@ -44,8 +44,14 @@ class Capacity:
             footprint, node.capacity, self._held[node.name]
         )
 
-    def can_start_now(self, node: Node, footprint: Footprint, now_ms: int) -> bool:
-        return node.rests_until_ms <= now_ms and _fits(footprint, node.free, self._unassigned[node.name])
+    def can_start_now(self, node: Node, service: ServiceView, now_ms: int) -> bool:
+        """Whether the node has the resources now, apart from those held for other services."""
+        taken, holds = self._unassigned[node.name], self._cache.holds.get(node.name, {}).values()
+        if any(hold.service == service.record.name for hold in holds):
+            return node.rests_until_ms <= now_ms
+        for hold in holds:
+            taken = taken + Counter(hold.demand.needs)
+        return node.rests_until_ms <= now_ms and _fits(service.footprint, node.free, taken)
 
     def cpu_share(self, node: Node) -> float:
         return self._held[node.name]["cpu"] / (node.capacity.get("cpu") or 1)

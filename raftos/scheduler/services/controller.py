@@ -1,8 +1,9 @@
-"""Runs the service planner and the checks of external instances for as long as this member leads."""
+"""Runs the service planner, checks external instances and removes volumes, while this member leads."""
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,16 +15,18 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from raftos.common.health import HealthMonitor, probe
 from raftos.errors import RaftosError
-from raftos.member.health.alarms import SUSPENDED
+from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.services.outages import Outages, healthy_since
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import ServiceView, read_services
 from raftos.state.command import Command
-from raftos.state.domains.services import SERVICES, HealthCheck
+from raftos.state.domains.services import SERVICES, HealthCheck, host_for_checks
 from raftos.state.domains.services.steps import MarkExternal
-from raftos.state.domains.tasks import RUNNING
+from raftos.state.domains.volumes import VOLUMES, ForgetVolume, ListVolumes, Volume
+from raftos.state.domains.volumes.domain import list_volumes
 from raftos.state.tally import SCHEDULING
 
 TICK_S = 0.5
@@ -38,12 +41,15 @@ _log = structlog.get_logger(__name__)
 class ServiceController:
     def __init__(self, member: Member, tracker: HeartbeatTracker, term: int, submit: Submit) -> None:
         self._member = member
+        self._tracker = tracker
         self._nodes = tracker.cache.nodes
+        self._outages = Outages()
+        self._volumes: list[Volume] = []
         self._term = term
         self._submit = submit
         self._planner = ServicePlanner(tracker, term)
         self._services: list[ServiceView] = []
-        self._monitors: dict[tuple[tuple[str, int], HealthCheck], HealthMonitor] = {}
+        self._monitors: dict[tuple[tuple[str, int], HealthCheck, str], HealthMonitor] = {}
         self._woken = asyncio.Event()
         self.wake = tracker.on_health_change = self._woken.set
         self._task = asyncio.create_task(self._run(), name="services")
@@ -71,23 +77,46 @@ class ServiceController:
         member = self._member
         is_needed = member.machine.tallies.get(SERVICES) and member.machine.limits.get(SCHEDULING) != 0
         self._services = (await member.read_at_once(read_services))[1] if is_needed else []
-        commands = self._check_externals() + self._planner.plan(
-            self._services, member.consensus.cluster_time_ms()
+        self._volumes = []
+        if member.machine.tallies.get(VOLUMES) and member.machine.limits.get(SCHEDULING) != 0:
+            self._volumes = member.read_now(lambda db: list_volumes(db, ListVolumes())).items
+        now_ms = member.consensus.cluster_time_ms()
+        self._outages.observe(self._services, self._nodes, now_ms)
+        commands = (
+            self._check_externals() + self._remove_volumes() + self._planner.plan(self._services, now_ms)
         )
         for at in range(0, len(commands), COMMANDS_AT_ONCE):
             await self._submit(commands[at : at + COMMANDS_AT_ONCE])
+
+    def _remove_volumes(self) -> list[Command]:
+        """Ask nodes to delete the directories of removed volumes, and delete the records of those done."""
+        commands: list[Command] = []
+        pending: dict[str, tuple[str, ...]] = {}
+        for volume in (each for each in self._volumes if each.state == "removing"):
+            node = self._nodes.get(volume.node)
+            if (
+                node is None
+                or not node.is_known
+                or volume.directory in self._tracker.deleted_volumes(node.name)
+            ):
+                commands.append(ForgetVolume(volume.name, volume.directory))
+            else:
+                pending[node.name] = (*pending.get(node.name, ()), volume.directory)
+        self._tracker.volumes_to_delete = pending
+        return commands
 
     def _check_externals(self) -> list[Command]:
         commands: list[Command] = []
         unused = set(self._monitors)
         for service in self._services:
             head = (service.record.name, self._term, service.record.revision)
+            host = host_for_checks(service.record.settings.routes)
             for each in service.externals:
-                key = (each.endpoint, each.check)
+                key = (each.endpoint, each.check, host)
                 unused.discard(key)
                 if key not in self._monitors:
                     self._monitors[key] = HealthMonitor(
-                        each.check, partial(probe, each.check, *each.endpoint), self.wake
+                        each.check, partial(probe, each.check, *each.endpoint, host=host), self.wake
                     )
                 monitor = self._monitors[key]
                 if monitor.healthy is not None and each.phase != (
@@ -98,13 +127,20 @@ class ServiceController:
             self._monitors.pop(key).close()
         return commands
 
-    def alarms(self) -> tuple[Alarm, ...]:
-        count = sum(bool(each.suspended) and not each.record.stopped for each in self._services)
-        message = (
-            f"{count} service(s) cannot start instances because their owner may no longer run tasks; find "
-            "them with `raftos service ls`, and use `service chown` or `service rm`"
-        )
-        return (Alarm(SUSPENDED, message),) if count else ()
+    def alarms(self) -> Iterator[Alarm]:
+        """They name no service, because every user can read them."""
+        if count := sum(bool(each.suspended) and not each.record.stopped for each in self._services):
+            yield Alarm(
+                SUSPENDED,
+                f"{count} service(s) cannot start instances because their owner may no longer run tasks; "
+                "find them with `raftos service ls`, and use `service chown` or `service rm`",
+            )
+        if down := self._outages.down:
+            yield Alarm(
+                SERVICE_DOWN,
+                f"{len(down)} service(s) have no healthy instance; find them with `raftos service ls`, and "
+                "the cause with `raftos service show NAME`",
+            )
 
     def metrics(self) -> Iterator[Metric]:
         labels = ["service_name"]  # Kubernetes service discovery sets the label `service`.
@@ -113,14 +149,15 @@ class ServiceController:
             "raftos_service_healthy_instances", "Instances in discovery.", labels=labels
         )
         launches = CounterMetricFamily("raftos_service_launches", "Instances launched.", labels=labels)
-        alive = {name for name, node in self._nodes.items() if node.alive}
+        down = GaugeMetricFamily("raftos_service_down", "1 while it counts for SERVICE_DOWN.", labels=labels)
         for service in self._services:
             record, name = service.record, [service.record.name]
-            phases = [
-                each.phase for each in service.instances if each.task_state == RUNNING and each.node in alive
-            ]
-            phases += [each.phase for each in service.externals]
-            desired.add_metric(name, len(phases) if record.settings.mode == "external" else record.desired)
-            healthy.add_metric(name, phases.count("healthy"))
+            is_external = record.settings.mode == "external"
+            desired.add_metric(name, len(service.externals) if is_external else record.desired)
+            healthy.add_metric(name, len(healthy_since(service, self._nodes)))
             launches.add_metric(name, record.launches)
-        yield from (desired, healthy, launches)
+            down.add_metric(name, record.name in self._outages.down)
+        volumes = GaugeMetricFamily("raftos_volumes", "Volumes on a node.", labels=["node"])
+        for node, count in Counter(each.node for each in self._volumes if each.node).items():
+            volumes.add_metric([node], count)
+        yield from (desired, healthy, launches, down, volumes)

@@ -3,6 +3,8 @@
 An **outdated** instance has an old version or is on a draining node. It is retired only when enough **ready**
 instances (current, and healthy for `min_healthy_ms`) take its place. A quarter of the instances, at least
 one, are replaced at a time. All progress is in the replicated state, so a new leader continues a rollout.
+
+A rollout is complete once every new instance has been healthy for `WATCH_MS`, and the old ones have ended.
 """
 
 from __future__ import annotations
@@ -17,21 +19,24 @@ from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.scheduler.services.capacity import Capacity
 from raftos.scheduler.services.view import Instance, ServiceView
 from raftos.state.command import Command
+from raftos.state.domains.agents import SHUTTING_DOWN
 from raftos.state.domains.services.steps import (
     ACTIVE,
+    EndBefore,
     EndRollout,
     Launch,
     MarkInstance,
+    PinImage,
     Reap,
     Retire,
+    RunBefore,
     SetStatus,
 )
-from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, Lose
+from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, Lose, name_of
 
 MAX_BACKOFF_MS = 60_000
 MOVE_PENDING_AFTER_MS = 5_000
-STOP_MS = 10_000
-"""The grace period from SIGTERM to SIGKILL. A rollout may wait this long for an old instance."""
+WATCH_MS = 10_000
 MAX_LAUNCHES = 100
 """The maximum number of instances launched for one service in one planning round."""
 
@@ -54,11 +59,36 @@ class ServicePlanner:
         managed = {each.record.name: each for each in services if each.record.settings.mode != "external"}
         self._autoscalers = {name: self._autoscalers.get(name) or Autoscaler() for name in managed}
         commands: list[Command] = []
+        self._update_holds(managed)
         for name, service in managed.items():
             commands += _Round(service, self._tracker, capacity, self._term, now_ms).plan(
                 reports, self._autoscalers[name]
             )
         return commands
+
+    def _update_holds(self, services: dict[str, ServiceView]) -> None:
+        """Keep one hold for each instance that a service is missing, the newest first."""
+        cache = self._tracker.cache
+        cache.instances = {
+            each.task: name for name, service in services.items() for each in service.instances
+        }
+        holds = [
+            (task, node, hold.service) for node, held in cache.holds.items() for task, hold in held.items()
+        ]
+        kept: Counter[str] = Counter()
+        for task, node, name in sorted(holds, reverse=True):
+            service = services.get(name)
+            if (
+                service
+                and not service.suspended
+                and cache.nodes[node].alive
+                and not cache.nodes[node].draining
+            ):
+                placed = sum(each.phase in ACTIVE and each.task in cache.places for each in service.instances)
+                kept[name] += 1
+                if placed + kept[name] <= service.record.desired:
+                    continue
+            cache.release_hold(node, task)
 
 
 class _Round:
@@ -85,26 +115,50 @@ class _Round:
         record, instances = self._record, self._service.instances
         for instance in instances:
             self._observe(instance, reports.get(instance.task))
+        if record.before is not None and (self._service.before_state or 0) > STOPPING:
+            self._commands.append(EndBefore(*self._head, record.before.task))
         if any(
-            isinstance(each, Reap) or (isinstance(each, Retire) and each.failure) for each in self._commands
+            isinstance(each, Reap | EndBefore) or (isinstance(each, Retire) and each.failure)
+            for each in self._commands
         ):
             return self._commands  # The backoff and the rollout depend on the outcome.
         desired = self._desired(reports, autoscaler)
         if failure := self._rollout_failure(desired):
             return [*self._commands, EndRollout(*self._head, failure)]
-        if self._settings.mode == "every_node" and not record.stopped:
+        if record.stopped:
+            self._reconcile(instances, 0, [])
+        elif record.target and self._settings.mode == "every_node":
             self._reconcile_nodes()
-        else:
+        elif record.target:
             self._reconcile(instances, desired, self._eligible)
-        if record.rollout.state in {"running", "failed"} and 0 < desired <= sum(
-            map(self._is_ready, instances)
-        ):
+        if record.fallback is not None:
+            self._prepare(desired)
+        elif record.rollout.state in {"running", "failed"} and self._has_rolled_out(desired):
             self._commands.append(EndRollout(*self._head))
         if self._service.suspended and not record.stopped:
             self._waits_for = f"an owner who may run tasks; {self._service.suspended}"
         if (self._waits_for, desired) != (record.waits_for, record.desired):
             self._commands.append(SetStatus(*self._head, self._waits_for, desired))
         return self._commands
+
+    def _prepare(self, desired: int) -> None:
+        """Run the `before` command that the current version is waiting for."""
+        record = self._record
+        if record.rollout.state != "running" or not desired:
+            return
+        if record.before is not None:
+            queue = self._tracker.cache.queues.get(record.before.task >> NUMBER_BITS)
+            blocker = f", which waits for {queue.explained}" if queue and queue.explained else ""
+            self._waits_for = f"its --before command, task {name_of(record.before.task)}{blocker}"
+        elif not self._service.suspended:
+            self._commands.append(RunBefore(*self._head))
+
+    def _has_rolled_out(self, desired: int) -> bool:
+        instances = self._service.instances
+        if any(each.phase not in ACTIVE and self._node(each).alive for each in instances):
+            return False
+        watched = [each for each in instances if self._now_ms - each.since_ms >= WATCH_MS]
+        return 0 < desired <= sum(map(self._is_ready, watched))
 
     # One instance
 
@@ -115,7 +169,7 @@ class _Round:
         return instance.phase == "healthy" and instance.task_state == RUNNING and self._node(instance).alive
 
     def _is_current(self, instance: Instance) -> bool:
-        return instance.version == self._record.version and not self._node(instance).draining
+        return instance.version == self._record.target and not self._node(instance).draining
 
     def _is_ready(self, instance: Instance) -> bool:
         has_settled = self._now_ms - instance.since_ms >= self._settings.min_healthy_ms
@@ -127,6 +181,8 @@ class _Round:
 
     def _observe(self, instance: Instance, report: InstanceReport | None) -> None:
         """Act on what happened to an instance, whatever the desired count is."""
+        if report is not None:
+            self._note_start(instance, report)
         settings, age_ms = self._settings, self._now_ms - instance.since_ms
         if instance.task_state > STOPPING:
             self._commands.append(Reap(*self._head, instance.task))
@@ -143,20 +199,29 @@ class _Round:
         elif instance.phase == "draining":
             if age_ms >= settings.drain_ms:
                 self._retire(instance)
-        elif instance.phase in ACTIVE and report is not None:
-            if report.healthy != (instance.phase == "healthy") or (report.detail and not instance.detail):
-                self._commands.append(MarkInstance(*self._head, instance.task, report.healthy, report.detail))
-                if report.healthy or instance.phase == "healthy":
-                    instance.phase, instance.since_ms = (
-                        "healthy" if report.healthy else "unhealthy",
-                        self._now_ms,
-                    )
-            elif (
-                not report.healthy and age_ms >= settings.healthy_deadline_ms and not self._service.suspended
-            ):
-                self._retire(
-                    instance, f"not healthy within {settings.healthy_deadline_ms / 1000:g} s: {report.detail}"
-                )
+        elif instance.phase in ACTIVE and instance.footprint.has_volumes and self._is_shutting_down(instance):
+            self._retire(instance)  # It cannot move, and would be killed with its node.
+        elif instance.phase in ACTIVE and report is not None and not report.is_preparing:
+            self._observe_health(instance, report, age_ms)
+
+    def _observe_health(self, instance: Instance, report: InstanceReport, age_ms: int) -> None:
+        deadline_ms = self._settings.healthy_deadline_ms
+        if report.healthy != (instance.phase == "healthy") or (report.detail and not instance.detail):
+            self._commands.append(MarkInstance(*self._head, instance.task, report.healthy, report.detail))
+            if report.healthy or instance.phase == "healthy":
+                instance.phase, instance.since_ms = "healthy" if report.healthy else "unhealthy", self._now_ms
+        elif not report.healthy and age_ms >= deadline_ms and not self._service.suspended:
+            self._retire(instance, f"not healthy within {deadline_ms / 1000:g} s: {report.detail}")
+
+    def _is_shutting_down(self, instance: Instance) -> bool:
+        return self._node(instance).labels.get(SHUTTING_DOWN) == "yes"
+
+    def _note_start(self, instance: Instance, report: InstanceReport) -> None:
+        """Count an instance's deadlines from the start of its program, and pin the image that it got."""
+        if instance.phase == "starting" and (report.is_preparing or report.running_ms is not None):
+            instance.since_ms = max(instance.since_ms, self._now_ms - (report.running_ms or 0))
+        if report.image and self._service.awaits_digest and instance.version == self._record.target:
+            self._commands.append(PinImage(*self._head, instance.version, report.image))
 
     def _should_move(self, instance: Instance, age_ms: int) -> bool:
         """Whether an instance that has not started should give up its node."""
@@ -171,7 +236,7 @@ class _Round:
         footprint, capacity = self._service.footprint, self._capacity
         is_blocked = instance.task_state == PENDING or min(self._node(instance).free.values(), default=0) < 0
         return is_blocked and any(
-            capacity.has_room(node, footprint) and capacity.can_start_now(node, footprint, self._now_ms)
+            capacity.has_room(node, footprint) and capacity.can_start_now(node, self._service, self._now_ms)
             for node in others
         )
 
@@ -186,7 +251,9 @@ class _Round:
         if scale is None:
             return record.desired
         reserved = self._service.footprint.demand.needs["cpu"] or 1
-        samples = (reports.get(each.task) for each in self._service.instances if self._is_serving(each))
+        # An overloaded instance fails its check, and is the best reason to scale up.
+        running = [each for each in self._service.instances if each.phase in {"healthy", "unhealthy"}]
+        samples = (reports.get(each.task) for each in running if self._node(each).alive)
         percents = [
             100 * each.cpu / reserved for each in samples if each is not None and each.cpu is not None
         ]
@@ -200,15 +267,19 @@ class _Round:
             or not (desired or settings.mode == "every_node")
         ):
             return ""
-        if record.failure is not None:
-            return f"instance {record.failure.task} failed: {record.failure.reason}"
+        if (failure := record.failure) is not None and failure.version == record.version:
+            subject = "instance" if record.fallback is None else "the --before command in task"
+            return f"{subject} {failure.task} failed: {failure.reason}"
+        if (self._service.before_state or 0) >= RUNNING:  # Its time limit is the deadline.
+            return ""
         current = [each for each in self._service.instances if each.version == record.version]
         for instance in current:
             if instance.phase == "unhealthy":
                 return f"an instance on {instance.node} became unhealthy"
         started = (each.since_ms for each in current if each.task_state == RUNNING)
         idle_ms = self._now_ms - max((record.rollout.since_ms, *started))
-        if idle_ms < settings.healthy_deadline_ms + settings.min_healthy_ms + settings.drain_ms + STOP_MS:
+        stop_ms = settings.drain_ms + self._service.stop_timeout_ms
+        if idle_ms < settings.healthy_deadline_ms + settings.min_healthy_ms + stop_ms:
             return ""
         if 0 < desired <= sum(map(self._is_ready, current)):
             return ""
@@ -233,7 +304,7 @@ class _Round:
         for node, instances in untouched[: max(0, at_once - changing)]:
             self._reconcile(instances, 1, [node])
         # A node that a failing version or a revoked owner excludes keeps its instance.
-        is_final = self._record.version == self._record.stable and not self._service.suspended
+        is_final = self._record.target == self._record.stable and not self._service.suspended
         for instances in by_node.values():
             node = self._node(instances[0])
             if node.draining or (node.alive and is_final):
@@ -243,6 +314,8 @@ class _Round:
 
     def _reconcile(self, instances: list[Instance], desired: int, nodes: list[Node]) -> None:
         """Move these instances one step towards `desired` current ones on these nodes."""
+        if self._service.volumes:  # An automatic rollback can return to a volume with a higher count.
+            desired = min(desired, 1)
         active = [each for each in instances if each.phase in ACTIVE]
         current = self._trim([each for each in active if self._is_current(each)], desired)
         ready = sum(map(self._is_ready, current))
@@ -250,17 +323,14 @@ class _Round:
         outdated = self._trim(outdated, min(desired - ready, sum(map(self._is_serving, outdated))))
         if self._service.suspended or len(current) == desired:
             return
-        if self._settings.mode == "singleton" and instances:
-            if not nodes:
-                self._waits_for = self._capacity.obstacle(self._service.footprint)
-            elif outdated:
-                self._retire(outdated[0])
+        if (self._settings.mode == "singleton" or self._service.volumes) and instances:
+            self._stop_first(outdated, nodes)
             return
         count = desired - len(current) - max(0, len(outdated) - max(1, desired // 4))
         launches = self._launches
         if self._launch(count, current, nodes):
             return
-        self._waits_for = self._capacity.obstacle(self._service.footprint)
+        self._waits_for = self._obstacle()
         names = {node.name for node in nodes}
         in_the_way = [each for each in outdated if each.node in names]
         if in_the_way and not self._settings.max_unavailable:
@@ -269,6 +339,29 @@ class _Round:
             allowed = ready + len(outdated) - desired + self._settings.max_unavailable
             for instance in in_the_way[: max(0, allowed)]:
                 self._retire(instance)
+
+    def _stop_first(self, outdated: list[Instance], nodes: list[Node]) -> None:
+        """Retire the one instance, if its successor has somewhere to go."""
+        service, capacity = self._service, self._capacity
+        if outdated and self._node(outdated[0]).draining:
+            nodes = [
+                node
+                for node in nodes
+                if capacity.has_room(node, service.footprint)
+                and capacity.can_start_now(node, service, self._now_ms)
+            ]
+        if not nodes:
+            self._waits_for = self._obstacle()
+        elif outdated:
+            self._retire(outdated[0])
+
+    def _obstacle(self) -> str:
+        for volume in (each for each in self._service.volumes if each.node):
+            node = self._tracker.cache.nodes.get(volume.node) or Node(volume.node)
+            if not node.alive or node.draining:
+                state = "draining" if node.alive else "down" if node.is_known else "not in the cluster"
+                return f"the node {volume.node}, which has the volume {volume.name} and is {state}"
+        return self._capacity.obstacle(self._service.footprint)
 
     def _domain(self, node: Node) -> str:
         return node.labels.get(self._settings.spread, "")
@@ -292,16 +385,21 @@ class _Round:
         """Launch instances unless the service is backing off. Returns False if one fits on no node."""
         failure, footprint, capacity = self._record.failure, self._service.footprint, self._capacity
         suspect = None
-        if failure is not None and failure.version == self._record.version:
+        if failure is not None and failure.version == self._record.target:
             if self._now_ms < failure.at_ms + backoff_ms(failure.count):
                 return True
             if failure.count > 2 and self._now_ms < failure.at_ms + 2 * MAX_BACKOFF_MS:
                 suspect = failure.node
+        if self._service.awaits_digest and self._record.rollout.state == "running":
+            # One instance goes first, so that the others get its image. An older node never reports one.
+            phases = {each.phase for each in self._service.instances if self._is_current(each)}
+            if "healthy" not in phases:
+                count = min(count, 0 if "starting" in phases or self._launches else 1)
         on_node = Counter(each.node for each in beside)
         in_domain = Counter(self._domain(self._node(each)) for each in beside)
 
         def rank(node: Node) -> tuple[bool, bool, int, int, float, str]:
-            must_wait = not capacity.can_start_now(node, footprint, self._now_ms)
+            must_wait = not capacity.can_start_now(node, self._service, self._now_ms)
             crowding = in_domain[self._domain(node)], on_node[node.name], capacity.cpu_share(node)
             return must_wait, node.name == suspect, *crowding, node.name
 

@@ -7,14 +7,18 @@ from collections import defaultdict
 
 import msgspec
 
+from raftos.levels import ROLLOUTS_SINCE
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.services import HealthCheck, queries, records
 from raftos.state.domains.services.records import ServiceRecord
-from raftos.state.domains.tasks import Demand
-from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks import Demand, Spec
+from raftos.state.domains.tasks.instance import InstanceOptions, VolumeMount
 from raftos.state.domains.tasks.lifecycle import Kept, demand_of
-from raftos.state.domains.tasks.queries import submission_of_task
+from raftos.state.domains.tasks.queries import state_of, submission_of_task
+from raftos.state.domains.volumes import Volume
+from raftos.state.domains.volumes import domain as volumes
+from raftos.state.tally import enabled_level
 
 
 class Footprint(msgspec.Struct, frozen=True):
@@ -22,6 +26,7 @@ class Footprint(msgspec.Struct, frozen=True):
 
     demand: Demand = Demand()
     ports: frozenset[int] = frozenset()
+    has_volumes: bool = False
 
 
 class Instance(msgspec.Struct):
@@ -51,6 +56,14 @@ class ServiceView(msgspec.Struct):
     """The resources and ports that a new instance would occupy."""
     suspended: str = ""
     """Why the service's owner cannot launch tasks; empty if the owner can."""
+    volumes: list[Volume] = []
+    """Those of a new instance."""
+    awaits_digest: bool = False
+    """Whether new instances have an image whose digest is not pinned yet."""
+    stop_timeout_ms: int = 0
+    """The longest that an instance of the current or the stable version may take to stop."""
+    before_state: int | None = None
+    """The state of the task of the `before` command, if there is one."""
 
 
 def read_services(db: sqlite3.Connection) -> list[ServiceView]:
@@ -61,7 +74,7 @@ def read_services(db: sqlite3.Connection) -> list[ServiceView]:
 
 
 def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instance]) -> ServiceView:
-    template = records.template_of(db, record.name, record.version)
+    template = records.template_of(db, record.name, record.target or record.version)
     if template is None:
         externals = [
             ExternalInstance((address, port), phase, options.check)
@@ -71,17 +84,40 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
     spec = template.spec
     if principals.needs_isolation(db, record.origin):
         spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
-    options = InstanceOptions(record.name, record.version, HealthCheck("none"), template.fixed_ports)
-    footprints = {record.version: _footprint(Kept(spec, service=options))}
+    attached = volumes.of_service(db, record.name) if template.volumes else []
+    attached = [each for each in attached if each.name in template.volumes]
+    if node := next((each.node for each in attached if each.node), None):
+        spec = msgspec.structs.replace(spec, where={**spec.where, "node": node})
+    mounts = tuple(VolumeMount(each.name, each.directory) for each in attached)
+    options = InstanceOptions(record.name, 0, HealthCheck("none"), template.fixed_ports, volumes=mounts)
+    footprint = _footprint(Kept(spec, service=options))
+    footprints = {record.target: footprint}
     for instance in instances:
         if instance.version not in footprints:
             kept = submission_of_task(db, instance.task)
             footprints[instance.version] = _footprint(kept) if kept else Footprint()
         instance.footprint = footprints[instance.version]
-    suspended = records.suspension(db, record, spec)
-    return ServiceView(record, instances, footprint=footprints[record.version], suspended=suspended)
+    stable = (
+        template if record.stable == record.target else records.template_of(db, record.name, record.stable)
+    )
+    return ServiceView(
+        record,
+        instances,
+        footprint=footprint,
+        suspended=records.suspension(db, record, spec),
+        volumes=attached,
+        awaits_digest=_has_tag(spec) and template.image is None and enabled_level(db) >= ROLLOUTS_SINCE,
+        stop_timeout_ms=max(each.spec.stop_timeout_ms for each in (template, stable) if each),
+        before_state=state_of(db, record.before.task) if record.before else None,
+    )
+
+
+def _has_tag(spec: Spec) -> bool:
+    return spec.image is not None and "@" not in spec.image
 
 
 def _footprint(kept: Kept) -> Footprint:
     assert kept.service is not None
-    return Footprint(demand_of(kept), frozenset(kept.service.fixed_ports.values()))
+    return Footprint(
+        demand_of(kept), frozenset(kept.service.fixed_ports.values()), bool(kept.service.volumes)
+    )

@@ -26,6 +26,7 @@ from raftos.state.domains.sessions import domain as sessions
 from raftos.state.domains.tasks import domain as tasks
 from raftos.state.domains.triggers import domain as triggers
 from raftos.state.domains.usage import domain as usage
+from raftos.state.domains.volumes import domain as volumes
 
 DOMAINS: tuple[Domain, ...] = (
     members.DOMAIN,
@@ -36,6 +37,7 @@ DOMAINS: tuple[Domain, ...] = (
     agents.DOMAIN,
     tasks.DOMAIN,
     services.DOMAIN,
+    volumes.DOMAIN,
     triggers.DOMAIN,
     sessions.DOMAIN,
     access.DOMAIN,

@@ -52,7 +52,7 @@ SEED = [
     ("etcd.txn", {"branches": [{"success": [etcd_put(KEY, value=MARKER), etcd_put(MARKER, lease=LEASE)]}]}),
     ("triggers.put", {"name": "hidden", "spec": {"argv": [MARKER]}, "source": {"alarm": "CORRUPT"}}),
     ("secrets.set", {"name": "hidden", "value": MARKER}),
-    ("services.put", {"name": "own-hidden", "spec": {"argv": [MARKER]}}),
+    ("services.put", {"name": "own-hidden", "spec": {"argv": [MARKER]}, "volumes": {"hidden": ""}}),
     (
         "services.put",
         {"name": MARKER, "spec": {**SPEC, "ports": ["http"]}, "settings": {"routes": [{"host": MARKER}]}},
@@ -189,6 +189,9 @@ CASES = [
         for verb in ("show", "instances", "rollback", "stop", "remove")
     ),
     denied("services.put", name="own-hidden", spec=SPEC),
+    denied("services.restart", name="own-hidden"),
+    filtered("volumes.list"),
+    Case("volumes.remove", {"name": "hidden"}, 404),
     denied("services.scale", name="own-hidden", replicas=2),
     *(filtered(f"services.{verb}") for verb in ("list", "catalog", "prometheus", "traefik")),
     denied("services.sign_client", public_key=""),

@@ -97,7 +97,7 @@ async def credentials(api, admin, hidden_task):
     await api.member.submit_own(agents.Register(1, "w", "worker"), deadline)
     both = tasks.Assignment("worker", (tasks.task_of(hidden_task), task), start=True)
     await api.member.submit_own(tasks.Assign(1, (both,)), deadline)
-    running = api.member.credentials.find_task(task)
+    running = api.member.credentials.find_task(task, False)
     tokens["task"] = api.member.credentials.task_token(task, running.fencing_token, running.rights.principal)
     return tokens
 

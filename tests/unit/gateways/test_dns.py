@@ -47,6 +47,7 @@ def find(name):
         ("service.raftos A", "NOERROR", []),
         ("missing.service.raftos A", "NXDOMAIN", []),
         ("broken.service.raftos A", "SERVFAIL", []),
+        ("raftos NS", "NOERROR", ["raftos."]),
         ("other.test A", "REFUSED", []),
         ("raftos AXFR", "REFUSED", []),
     ],

@@ -81,7 +81,7 @@ def test_step_has_an_output_limit():
         (f'{A}memory = "1GiB"\nmemory_mib = 5', "`memory` and `memory_mib`"),
         (f'{A}time_limit_s = 5\ntime-limit = "5s"', "`time_limit_s` and `time-limit`"),
         (f'{A}output-limit = "1MiB"', "output_limit_bytes"),
-        (f'{A}image = "redis"', "container"),
+        (f'{A}image = "redis"\nsecret-file = "key=relative"', "absolute in a container"),
         (f"{A}count = 3\ntogether = 2", "multiple"),
         (f'{A}secrets = ["=x"]', "step a.*secret"),
         (f'{A}{B}after = ["a"]\ninputs = ["steps"]', "steps/a.json"),

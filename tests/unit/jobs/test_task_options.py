@@ -30,6 +30,7 @@ def test_every_spec_field_has_an_option():
     assert {option.field for option in OPTIONS} - {None} == {*Spec.__struct_fields__} - {
         "argv",
         "large_output",
+        "launcher_token",
     }
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.scheduler.planned import Cluster
+from tests.unit.scheduler.world import World
 
 
 @pytest.fixture
@@ -15,3 +16,10 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path / "state")
     yield cluster
     cluster.close()
+
+
+@pytest.fixture
+def world(tmp_path):
+    made = World(tmp_path)
+    yield made
+    made.close()

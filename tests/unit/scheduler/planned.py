@@ -42,6 +42,9 @@ class Cluster(Feeder):
                 if self._reader.at_once(partial(is_ending, submission=number))[1]:
                     self.cache.hold(number)
 
+    def read(self, function):
+        return self._reader.at_once(function)[1]
+
     def node(self, name: str, cores: int = 2) -> None:
         self.ok(agents.Register(1, f"id-{name}", name, capacity={"cpu": cores * tasks.CORE}))
 

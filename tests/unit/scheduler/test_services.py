@@ -6,76 +6,11 @@ import msgspec
 import pytest
 
 from raftos.common.health import Thresholds
-from raftos.rpc.agents import InstanceReport, Sync
-from raftos.scheduler import placement
-from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.heartbeats import HeartbeatTracker
-from raftos.scheduler.loop import _read_all
 from raftos.scheduler.services.autoscaler import Autoscaler
-from raftos.scheduler.services.planner import ServicePlanner
-from raftos.scheduler.services.view import read_services
-from raftos.state.domains import agents, services, tasks
+from raftos.state.domains import services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale, PutService, Route, ServiceSettings
-from raftos.state.domains.tasks import ASSIGNED, STOPPING
-from tests.unit.enabling import enabled
-from tests.unit.state.feeder import Feeder
 from tests.unit.state.test_tasks import rejection_code
-
-
-class World:
-    """Every round has a new leader, so no progress can depend on the planner's memory."""
-
-    def __init__(self, folder):
-        self.state = Feeder(folder)
-        enabled(self.state.machine)
-        self.reader = self.state.machine.reader()
-        for name, zone in (("n1", "a"), ("n2", "a"), ("n3", "b")):
-            self.state.ok(
-                agents.Register(1, name, name, "", "", {"cpu": 1000}, {"zone": zone}, 4, "127.0.0.1")
-            )
-
-    def put(self, program, fixed_ports=None, **settings):
-        spec = tasks.Spec((program,), ports=("http",))
-        chosen = ServiceSettings(drain_ms=1000, min_healthy_ms=1000, healthy_deadline_ms=5000, **settings)
-        self.state.ok(PutService("web", spec, fixed_ports=fixed_ports or {}, settings=chosen))
-
-    def run(self, seconds):
-        """Returns the service as it was after each second."""
-        return [self._round() for _ in range(seconds)]
-
-    def _round(self):
-        self.state.now_ms += 1000
-        cache, commands, now_ms = SchedulerCache(), [], self.state.now_ms
-        cache.load(*self.reader.at_once(_read_all)[1], now_ms)
-        tracker = HeartbeatTracker(cache, 1, leading_s=0, down_after_ms=5000, work_of=dict)
-        for name, node in cache.nodes.items():
-            reports = []
-            for task in node.tasks:
-                place, program = cache.places[task], self.state.ask(tasks.Show(tasks.name_of(task))).argv[0]
-                if place.state == ASSIGNED:
-                    commands.append(
-                        tasks.Start(1, (tasks.Starting(name, task, place.attempt, {"http": 80}),))
-                    )
-                elif place.state == STOPPING or program == "crashes":
-                    commands.append(tasks.Finish((tasks.Ending(name, task, place.attempt, 1),)))
-                else:
-                    reports.append(InstanceReport(tasks.name_of(task), healthy=program != "sick"))
-            tracker.receive([Sync(agent=name, instances=tuple(reports))], "n1", 0)
-        if assignments := placement.plan(cache, now_ms):
-            commands.append(tasks.Assign(1, tuple(assignments)))
-        self.planned = ServicePlanner(tracker, 1).plan(self.reader.at_once(read_services)[1], now_ms)
-        self.state.do(*commands, *self.planned, *self.planned)  # A repeated step must do no harm.
-        return self.state.ask(services.ShowService("web"))
-
-
-@pytest.fixture
-def world(tmp_path):
-    made = World(tmp_path)
-    yield made
-    made.state.machine.check()
-    made.reader.close()
-    made.state.close()
 
 
 @pytest.mark.parametrize("program", ["good", "crashes", "sick"])
@@ -93,9 +28,9 @@ def test_update_stays_within_bounds_and_ends_on_a_healthy_version(
     world, program, options, count, least, most
 ):
     world.put("first", **options)
-    world.run(8)
+    world.run(16)
     world.put(program, **options)
-    history = world.run(35)
+    history = world.run(45)
     assert min(each.healthy for each in history) == least
     assert max(each.total for each in history) <= most
     final = history[-1]
@@ -107,7 +42,7 @@ def test_update_stays_within_bounds_and_ends_on_a_healthy_version(
 
 def test_update_without_room_is_rolled_back_and_says_why(world):
     world.put("first", {"http": 80}, replicas=3)
-    before = world.run(8)[-1]
+    before = world.run(16)[-1]
     world.put("good", {"http": 80}, replicas=3)
     after = world.run(20)[-1]
     assert after.instances == before.instances
@@ -117,7 +52,7 @@ def test_update_without_room_is_rolled_back_and_says_why(world):
 def test_instances_spread_over_zones_and_are_found_nearest_first(world):
     for count in (8, 4):
         world.put("good", replicas=count, spread="zone")
-        assert Counter(each.zone for each in world.run(8)[-1].instances) == {"a": count / 2, "b": count / 2}
+        assert Counter(each.zone for each in world.run(16)[-1].instances) == {"a": count / 2, "b": count / 2}
     found = world.state.ask(services.FindInstances("web", near="n2")).items
     assert [each.node for each in found] == ["n2", "n1", "n3", "n3"]
 
@@ -132,7 +67,7 @@ def test_crash_loop_backs_off(world):
 
 def test_ten_versions_are_kept_including_the_last_healthy_one(world):
     world.put("good")
-    world.run(8)
+    world.run(16)
     for number in range(12):
         world.put(f"untried-{number}")
     assert [each.version for each in world.run(1)[0].versions] == [*range(13, 4, -1), 1]

@@ -62,6 +62,12 @@ def stored(db: sqlite3.Connection, name: str) -> Store:
     return Store(name, *row)
 
 
+def metadata(db: sqlite3.Connection, name: str) -> Secret:
+    """A secret's version and the time of its last write; both are 0 if it does not exist."""
+    version, updated_ms, _ = db.execute(_METADATA, (name,)).fetchone() or (0, 0, 0)
+    return Secret(name, version, updated_ms)
+
+
 def outdated(db: sqlite3.Connection, limit: int) -> list[Store]:
     """Secrets that are encrypted under a former store key."""
     query = "SELECT name, key_id, nonce, ciphertext FROM secrets WHERE key_id < :id OR key_id > :id LIMIT :n"

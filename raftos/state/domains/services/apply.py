@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterable
 
 import msgspec
 from msgspec.structs import replace
 
 from raftos.errors import InvalidInput
+from raftos.levels import VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, Origin, OriginField, principals
@@ -15,11 +17,13 @@ from raftos.state.domains.services import records
 from raftos.state.domains.services.records import External, ServiceRecord, Template
 from raftos.state.domains.services.settings import DEFAULT_CPU, MAX_EXTERNAL, SERVICES, Route, ServiceSettings
 from raftos.state.domains.services.types import (
+    ONE_WRITER,
     ChownService,
     DeregisterInstance,
     PutService,
     RegisterInstance,
     RemoveService,
+    RestartService,
     RollBackService,
     Rollout,
     ScaleService,
@@ -27,9 +31,16 @@ from raftos.state.domains.services.types import (
     StopService,
 )
 from raftos.state.domains.tasks import check_spec
+from raftos.state.domains.volumes import domain as volumes
 from raftos.state.limits import shown
 
-_OTHER_ROUTES = "SELECT path, service, principal FROM service_routes WHERE host = ? AND service != ?"
+_OTHER_ROUTES = """
+SELECT host, path, service, principal FROM service_routes WHERE host IN (?1, ?2) AND service != ?3
+"""
+_OTHER_SUBDOMAINS = """
+SELECT host, path, service, principal FROM service_routes
+WHERE ?2 = '*' || substr(host, instr(host, '.')) AND service != ?3
+"""
 _EXTERNALS = "SELECT address, port FROM service_externals WHERE service = ?"
 _REGISTER = """
 INSERT INTO service_externals VALUES (?1, ?2, ?3, 'starting', '', ?4)
@@ -89,32 +100,60 @@ def refuse_mode(record: ServiceRecord, settings: ServiceSettings) -> Rejected | 
 def refuse_routes(
     db: sqlite3.Connection, record: ServiceRecord, routes: tuple[Route, ...]
 ) -> Rejected | None:
-    """A host belongs to its first owner, because a longer path would take that owner's traffic."""
+    """A host belongs to its first owner, because a longer path would take that owner's traffic.
+
+    So does a wildcard, with every host that it covers.
+    """
     own = record.origin.number if record.revision else principals.number_of(db, record.origin.principal)
     for route in routes:
         if record.revision and route in record.settings.routes:
             continue
-        for path, service, principal in db.execute(_OTHER_ROUTES, (route.host, record.name)).fetchall():
+        query, parent = (
+            _OTHER_SUBDOMAINS if route.is_wildcard else _OTHER_ROUTES,
+            route.host.partition(".")[2],
+        )
+        for host, path, service, principal in db.execute(
+            query, (route.host, f"*.{parent}", record.name)
+        ).fetchall():
             if principal != own:
                 return Rejected("denied", f"the host {route.host} belongs to another user's service")
-            if path == route.path:
+            if (host, path) == (route.host, route.path):
                 return Rejected("conflict", f"the route {route} belongs to the service {service}")
     return None
 
 
-def _commit(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Ok:
+def refuse_volumes(
+    db: sqlite3.Connection, record: ServiceRecord, command: PutService, current: Template | None
+) -> Rejected | None:
+    """An older client, or a file without the line, must not start a database on an empty directory."""
+    if command.volumes is msgspec.UNSET and current is not None and current.volumes:
+        return Rejected(
+            "conflict",
+            f"this would detach the volume {min(current.volumes)} from {record.name}; name it again with "
+            '--volume, or detach it with --volume ""',
+        )
+    return volumes.refuse_use(
+        db, command.volumes or (), record.name, record.origin, command.spec.where.get("node")
+    )
+
+
+def _commit(
+    db: sqlite3.Connection, record: ServiceRecord, context: Context, attached: Iterable[str] = ()
+) -> Ok:
     context.counts[SERVICES] += not record.revision
     record.revision, record.origin = context.revision, principals.bind(db, record.origin, context)
+    for name in attached:
+        volumes.attach(db, name, record.name, record.owner, record.origin, context)
     db.execute("DELETE FROM service_routes WHERE service = ?", (record.name,))
     rows = [(route.host, route.path, record.name, record.origin.number) for route in record.settings.routes]
     db.executemany("INSERT INTO service_routes VALUES (?, ?, ?, ?)", rows)
     return records.save(db, record, context)
 
 
-def _resume(record: ServiceRecord, context: Context) -> None:
+def _resume(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
     """Start a stopped service. Its rollout could make no progress meanwhile, so the deadline restarts."""
     if not record.desired and record.rollout.state in {"running", "failed"}:
-        records.begin_rollout(record, record.version, context)
+        records.begin_rollout(db, record, record.version, context)
     record.stopped = False
 
 
@@ -128,7 +167,13 @@ def resolve(
     spec = replace(spec, env=env, needs={"cpu": DEFAULT_CPU, **spec.needs})
     if (scale := settings.autoscale) is not None:
         settings = replace(settings, replicas=min(max(record.settings.replicas, scale.min), scale.max))
-    return Template(spec, command.check, command.fixed_ports, command.tls), settings
+    mounts, before = command.volumes or {}, command.before or ""
+    return Template(spec, command.check, command.fixed_ports, command.tls, mounts, before), settings
+
+
+def needs_restart(record: ServiceRecord) -> bool:
+    """Whether a service stays without instances until it is put again: stopped, or its `before` failed."""
+    return record.stopped or (record.fallback is not None and record.rollout.state == "failed")
 
 
 def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> Result:
@@ -146,16 +191,34 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
         check_spec(template.spec)
     except InvalidInput as error:
         return Rejected(error.code, error.message)
-    if refusal := refuse_routes(db, record, settings.routes):
+    if refusal := (
+        refuse_routes(db, record, settings.routes)
+        or refuse_volumes(db, record, command, current)
+        or volumes.refuse_new(db, template.volumes, context)
+    ):
         return refusal
-    if (template, settings) == (current, record.settings) and not record.stopped:
+    is_new = current is None or template != current.definition or bool(command.pull)
+    if not is_new and settings == record.settings and not needs_restart(record):
         return Ok(ServiceChange(record.name, record.revision, record.version, changed=False))
-    _resume(record, context)
+    _resume(db, record, context)
     record.settings = settings
-    if template != current:
-        records.add_version(db, record, template, context)
+    if is_new:
+        keeps_image = current is not None and current.spec.image == template.spec.image and not command.pull
+        image = current.image if current and keeps_image else None
+        records.add_version(db, record, replace(template, image=image, pull=bool(command.pull)), context)
     elif record.rollout.state == "failed":
-        records.begin_rollout(record, record.version, context)
+        records.begin_rollout(db, record, record.version, context)
+    return _commit(db, record, context, template.volumes)
+
+
+def apply_restart(db: sqlite3.Connection, command: RestartService, context: Context) -> Result:
+    record = editable(db, command.name, command.origin)
+    if isinstance(record, Rejected):
+        return record
+    if (template := records.template_of(db, record.name, record.version)) is None:
+        return Rejected("conflict", f"{record.name} is external, so the cluster cannot restart it")
+    record.stopped = False
+    records.add_version(db, record, template, context)
     return _commit(db, record, context)
 
 
@@ -169,7 +232,9 @@ def apply_scale(db: sqlite3.Connection, command: ScaleService, context: Context)
         return Rejected(
             "conflict", f"{record.name} is autoscaled from {scale.min} to {scale.max}; update --min or --max"
         )
-    _resume(record, context)
+    if command.replicas > 1 and context.level >= VOLUMES_SINCE and volumes.of_service(db, record.name):
+        return Rejected("conflict", ONE_WRITER)
+    _resume(db, record, context)
     record.settings = replace(record.settings, replicas=command.replicas)
     return _commit(db, record, context)
 
@@ -179,11 +244,19 @@ def apply_rollback(db: sqlite3.Connection, command: RollBackService, context: Co
     if isinstance(record, Rejected):
         return record
     version = command.version or (record.previous if record.version == record.stable else record.stable)
-    if records.template_of(db, record.name, version) is None:
+    if (template := records.template_of(db, record.name, version)) is None:
         wanted = f"version {version}" if version else "earlier version that was healthy"
         return Rejected("not_found", f"the service {record.name} has no {wanted}")
-    records.begin_rollout(record, version, context)
-    return _commit(db, record, context)
+    for name in template.volumes:
+        if volumes.find(db, name) is None:
+            return Rejected("not_found", f"version {version} needs the volume {name}, which was removed")
+    if template.volumes and not record.settings.has_one_instance:
+        return Rejected("conflict", f"version {version} has a volume; {ONE_WRITER}")
+    node = template.spec.where.get("node")
+    if refusal := volumes.refuse_use(db, template.volumes, record.name, record.origin, node):
+        return refusal
+    records.begin_rollout(db, record, version, context)
+    return _commit(db, record, context, template.volumes)
 
 
 def apply_stop(db: sqlite3.Connection, command: StopService, context: Context) -> Result:
@@ -201,6 +274,7 @@ def apply_remove(db: sqlite3.Connection, command: RemoveService, context: Contex
     if isinstance(record, Rejected):
         return record
     record.stopped = record.removing = True
+    records.cancel_before(db, record, context, force=True)
     result = _commit(db, record, context)
     records.delete_if_drained(db, record, context)
     return result
@@ -220,7 +294,8 @@ def apply_chown(db: sqlite3.Connection, command: ChownService, context: Context)
     record.owner, record.origin = name or CLUSTER_LOGIN, origin
     if (template := records.template_of(db, record.name, record.version)) is not None:
         records.add_version(db, record, template, context)
-    return _commit(db, record, context)
+    attached = volumes.of_service(db, record.name) if context.level >= VOLUMES_SINCE else []
+    return _commit(db, record, context, [each.name for each in attached])
 
 
 def apply_register(db: sqlite3.Connection, command: RegisterInstance, context: Context) -> Result:

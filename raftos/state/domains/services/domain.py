@@ -38,6 +38,8 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
             yield f"the service {record.name} keeps the wrong versions: {sorted(versions)}"
         if record.settings.mode == "singleton" and len(queries.instances_of(db, record.name)) > 1:
             yield f"the singleton {record.name} has several instances"
+        if sum(bool(each.volumes) for each in queries.instance_options(db, record.name)) > 1:
+            yield f"several instances of {record.name} have volumes"
 
 
 DOMAIN = Domain(
@@ -46,6 +48,7 @@ DOMAIN = Domain(
     since=SERVICES_SINCE,
     commands={
         types.PutService: apply.apply_put,
+        types.RestartService: apply.apply_restart,
         types.ScaleService: apply.apply_scale,
         types.RollBackService: apply.apply_rollback,
         types.StopService: apply.apply_stop,

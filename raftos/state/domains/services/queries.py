@@ -13,6 +13,7 @@ from msgspec.structs import asdict, replace
 from raftos.errors import NotFound
 from raftos.state.clock import wall_of
 from raftos.state.domains.agents.domain import decode_details
+from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import ServiceRecord
 from raftos.state.domains.services.settings import is_ip_address
@@ -30,7 +31,9 @@ from raftos.state.domains.services.types import (
     ServiceVersion,
     ShowService,
 )
-from raftos.state.domains.tasks import CANCELLED, NUMBER_BITS, RUNNING, STOPPING
+from raftos.state.domains.tasks import CANCELLED, NUMBER_BITS, RUNNING, STOPPING, name_of
+from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.domains.tasks.spec import Spec
 
 _INSTANCES = f"""
@@ -60,6 +63,10 @@ _TEMPLATES_WITH = "SELECT template FROM service_versions WHERE instr(template, ?
 _VERSIONS = (
     "SELECT version, created_ms, template FROM service_versions WHERE service = ? ORDER BY version DESC"
 )
+_SUBMISSIONS = f"""
+SELECT kept FROM service_instances JOIN submissions ON submissions.id = task >> {NUMBER_BITS}
+WHERE service = ?
+"""
 _WALL = f"SELECT {wall_of('?1')}"
 
 _decode_ports = msgspec.msgpack.Decoder(dict[str, int]).decode
@@ -107,10 +114,17 @@ def read_catalog(db: sqlite3.Connection, query: ReadCatalog) -> Catalog:
     items = []
     for record in records.load_all(db):
         if record.settings.routes or not query.routed:
-            instances = [each for each in _discoverable(db, record.name) if each.port]
-            items.append(
-                CatalogEntry(record.name, record.settings.routes, record.settings.rate_limit, instances)
+            routes = record.settings.routes
+            instances = [each for each in instances_of(db, record.name) if each.address and each.port]
+            entry = CatalogEntry(
+                record.name,
+                tuple(each for each in routes if not each.is_wildcard),
+                record.settings.rate_limit,
+                [each for each in instances if each.state == "healthy"],
+                tuple(each for each in routes if each.is_wildcard),
+                [each for each in instances if each.state == "unhealthy" and each.node],
             )
+            items.append(entry)
     return Catalog(items)
 
 
@@ -125,15 +139,33 @@ def find_instances(db: sqlite3.Connection, query: FindInstances) -> ServiceInsta
         row = db.execute("SELECT more FROM agents WHERE name = ?", (query.near,)).fetchone()
         _, zone, region = _location(row[0] if row else None)
     zone, region = query.zone or zone, query.region or region
-    # Zone names may repeat between regions, so the region is compared first.
-    healthy.sort(
-        key=lambda each: (
-            each.node != query.near,
-            bool(region) and each.region != region,
-            bool(zone) and each.zone != zone,
-        )
-    )
+    healthy.sort(key=lambda each: distance(each, query.near, zone, region))
     return ServiceInstances(healthy)
+
+
+def distance(instance: ServiceInstance, node: str, zone: str, region: str) -> tuple[bool, bool, bool]:
+    """The sort key for nearest first. Zone names may repeat between regions, so the region comes first."""
+    return (
+        instance.node != node,
+        bool(region) and instance.region != region,
+        bool(zone) and instance.zone != zone,
+    )
+
+
+def instance_options(db: sqlite3.Connection, name: str) -> list[InstanceOptions]:
+    return list(filter(None, (decode_kept(blob).service for (blob,) in db.execute(_SUBMISSIONS, (name,)))))
+
+
+def _outdated_secrets(db: sqlite3.Connection, service: str, names: list[str]) -> list[str]:
+    """The secrets that were replaced or removed after an instance was launched."""
+    launched = instance_options(db, service) if names else []
+    outdated = []
+    for secret in (secrets.metadata(db, name) for name in names):
+        # An instance that was launched before its secret existed has waited for the first version.
+        current = {secret.updated_ms, 0} if secret.version == 1 else {secret.updated_ms}
+        if any(each.secret_times.get(secret.name, secret.updated_ms) not in current for each in launched):
+            outdated.append(secret.name)
+    return outdated
 
 
 def _wall(db: sqlite3.Connection, time_ms: int) -> int:
@@ -145,11 +177,11 @@ def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[Serv
     desired = len(instances) if is_external else record.desired
     healthy = [each for each in instances if each.state == "healthy"]
     updated = sum(each.version in {None, record.version} for each in healthy)
+    current = records.template_of(db, record.name, record.version)
+    secret_names = current.spec.secret_names if current else []
     if record.stopped or (record.settings.mode == "replicas" and not desired):
         state = "removing" if record.removing else "stopped"
-    elif (current := records.template_of(db, record.name, record.version)) and records.suspension(
-        db, record, current.spec
-    ):
+    elif current and records.suspension(db, record, current.spec):
         state = "suspended"
     elif record.rollout.state == "running" or updated < len(healthy):
         state = "updating"
@@ -171,6 +203,8 @@ def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[Serv
         rollout=replace(record.rollout, since_ms=_wall(db, record.rollout.since_ms)),
         failure=None if failure is None else replace(failure, at_ms=_wall(db, failure.at_ms)),
         waits_for=record.waits_for,
+        secrets=secret_names,
+        outdated_secrets=_outdated_secrets(db, record.name, secret_names),
     )
 
 
@@ -188,10 +222,17 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
         spec, names = replace(stored.spec, env={}), sorted(stored.spec.env)
         versions.append(
             ServiceVersion(
-                version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports, stored.tls
+                version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports, stored.tls,
+                stored.volumes, stored.before, stored.image.manifest if stored.image else "",
             )
-        )
-    return ServiceDetail(**asdict(_summary(db, record, instances)), instances=instances, versions=versions)
+        )  # fmt: skip
+    return ServiceDetail(
+        **asdict(_summary(db, record, instances)),
+        instances=instances,
+        versions=versions,
+        before_task=name_of(record.before.task) if record.before else None,
+        previous=list(map(name_of, record.ended)),
+    )
 
 
 def tls_instance(db: sqlite3.Connection, instance: int) -> tuple[str, str] | None:

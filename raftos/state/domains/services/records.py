@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
+from raftos.levels import VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
@@ -20,7 +22,11 @@ from raftos.state.domains.services.settings import (
     TlsOptions,
 )
 from raftos.state.domains.services.types import InstanceFailure, Rollout, ServiceChange, ServiceChanged
-from raftos.state.domains.tasks import Spec
+from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, SUCCEEDED, Spec
+from raftos.state.domains.tasks.instance import ImageDigests
+from raftos.state.domains.tasks.lifecycle import cancel_submission
+from raftos.state.domains.tasks.queries import state_of
+from raftos.state.domains.volumes import domain as volumes
 from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
@@ -32,6 +38,23 @@ class Template(msgspec.Struct, frozen=True, omit_defaults=True):
     check: HealthCheck | None = None
     fixed_ports: dict[str, int] = {}
     tls: TlsOptions | None = None
+    volumes: dict[str, str] = {}
+    before: str = ""
+    is_prepared: bool = False
+    """Whether `before` has succeeded."""
+    image: ImageDigests | None = None
+    pull: bool = False
+    """Whether the first instance looks up the image's tag again."""
+
+    @property
+    def definition(self) -> Template:
+        """The part that the user gave."""
+        return replace(self, is_prepared=False, image=None, pull=False)
+
+
+class BeforeTask(msgspec.Struct, frozen=True):
+    task: int
+    version: int
 
 
 class ServiceRecord(msgspec.Struct, omit_defaults=True):
@@ -53,6 +76,16 @@ class ServiceRecord(msgspec.Struct, omit_defaults=True):
     waits_for: str = ""
     nodes: int = 0
     """For `every_node`: how many nodes qualify."""
+    fallback: int | None = None
+    """While `version` waits for its `before` command: the version that keeps running, or 0."""
+    before: BeforeTask | None = None
+    """The unfinished `before` command. It may be that of an earlier version, and is then left to finish."""
+    ended: tuple[int, ...] = ()
+
+    @property
+    def target(self) -> int:
+        """The version of new instances; 0 if none may start."""
+        return self.version if self.fallback is None else self.fallback
 
     @property
     def desired(self) -> int:
@@ -73,6 +106,7 @@ decode_template = msgspec.msgpack.Decoder(Template).decode
 decode_external = msgspec.msgpack.Decoder(External).decode
 
 _VERSIONS = "SELECT version, length(template) FROM service_versions WHERE service = ? ORDER BY version"
+_RUNNING_VERSIONS = "SELECT DISTINCT version FROM service_instances WHERE service = ?"
 _TEMPLATE = "SELECT template FROM service_versions WHERE service = ? AND version = ?"
 
 
@@ -91,8 +125,28 @@ def load_all(db: sqlite3.Connection) -> list[ServiceRecord]:
 
 def save(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Ok:
     db.execute("REPLACE INTO services VALUES (?, ?)", (record.name, encode(record)))
+    _release_volumes(db, record, context)
     context.emit(ServiceChanged(record.name))
     return Ok(ServiceChange(record.name, record.revision, record.version))
+
+
+def _release_volumes(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+    """Release the volumes that no instance uses, and that an automatic rollback would not need."""
+    if context.level < VOLUMES_SINCE or not (attached := volumes.of_service(db, record.name)):
+        return
+    versions = {version for (version,) in db.execute(_RUNNING_VERSIONS, (record.name,))}
+    if not record.removing:
+        versions |= {record.version, record.target, record.stable} - {0}
+    templates = [template_of(db, record.name, version) for version in sorted(versions)]
+    for volume in attached:
+        if all(each is not None and volume.name not in each.volumes for each in templates):
+            volumes.save(db, replace(volume, service=""))
+
+
+def cancel_before(db: sqlite3.Connection, record: ServiceRecord, context: Context, *, force: bool) -> None:
+    """Cancel the `before` command; without `force`, only if it has not started."""
+    if record.before and state_of(db, record.before.task) < (SUCCEEDED if force else RUNNING):
+        cancel_submission(db, record.before.task >> NUMBER_BITS, 1, "its rollout has ended", context)
 
 
 def has_instances(db: sqlite3.Connection, name: str) -> bool:
@@ -101,7 +155,7 @@ def has_instances(db: sqlite3.Connection, name: str) -> bool:
 
 def delete_if_drained(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
     """Delete a service that is being removed, once its last instance has ended."""
-    if record.removing and not has_instances(db, record.name):
+    if record.removing and record.before is None and not has_instances(db, record.name):
         _drop_versions(db, record.name, db.execute(_VERSIONS, (record.name,)).fetchall(), context)
         db.execute("DELETE FROM service_externals WHERE service = ?", (record.name,))
         db.execute("DELETE FROM service_routes WHERE service = ?", (record.name,))
@@ -112,6 +166,17 @@ def delete_if_drained(db: sqlite3.Connection, record: ServiceRecord, context: Co
 def template_of(db: sqlite3.Connection, name: str, version: int) -> Template | None:
     row = db.execute(_TEMPLATE, (name, version)).fetchone()
     return decode_template(row[0]) if row else None
+
+
+def amend_version(db: sqlite3.Connection, name: str, version: int, context: Context, **changes: Any) -> None:
+    """Record what a rollout has learned about a version, if that is still kept."""
+    if (old := template_of(db, name, version)) is not None:
+        blob = encode(replace(old, **changes))
+        db.execute(
+            "UPDATE service_versions SET template = ? WHERE service = ? AND version = ?",
+            (blob, name, version),
+        )
+        context.counts[STATE_BYTES] += len(blob) - len(encode(old))
 
 
 class _VersionSize(NamedTuple):
@@ -126,16 +191,18 @@ def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Templat
     kept = [_VersionSize(*row) for row in db.execute(_VERSIONS, (record.name,))]
     version, blob = kept[-1].version + 1 if kept else 1, encode(template)
     if len(kept) >= KEPT_VERSIONS:
-        unneeded = [row for row in kept if row.version not in {record.stable, record.previous}]
+        unneeded = [row for row in kept if row.version not in {record.stable, record.previous, record.target}]
         _drop_versions(db, record.name, unneeded[:1], context)
     db.execute(
         "INSERT INTO service_versions VALUES (?, ?, ?, ?)", (record.name, version, context.time_ms, blob)
     )
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
-    begin_rollout(record, version, context)
+    begin_rollout(db, record, version, context)
 
 
-def begin_rollout(record: ServiceRecord, version: int, context: Context) -> None:
+def begin_rollout(db: sqlite3.Connection, record: ServiceRecord, version: int, context: Context) -> None:
+    template = template_of(db, record.name, version)
+    record.fallback = record.target if template and template.before and not template.is_prepared else None
     record.version, record.failure = version, None
     record.rollout = Rollout(version, "running", context.time_ms)
 

@@ -13,6 +13,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
+from raftos.levels import FIRST_LEVEL, WILDCARD_ROUTES_SINCE
 from raftos.state.command import described
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, MAX_TIME_MS
 from raftos.state.domains.tasks.instance import HealthCheck as HealthCheck
@@ -26,12 +27,15 @@ MAX_REPLICAS = 500
 MAX_EXTERNAL = 100
 MAX_ROUTES = 20
 KEPT_VERSIONS = 10
+KEPT_ENDED = 20
+"""How many ended instances a service lists, for their output."""
+MAX_BEFORE_BYTES = 4_096
 DEFAULT_CPU = 100
 """The default CPU request of an instance, in thousandths of a core."""
 
 _LABEL = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 DNS_LABEL = re.compile(_LABEL)
-ROUTE_HOST = re.compile(rf"(?=.{{1,253}}\Z){_LABEL}(\.{_LABEL})*")
+ROUTE_HOST = re.compile(rf"(?=.{{1,253}}\Z)(\*\.)?{_LABEL}(\.{_LABEL})*")
 ROUTE_PATH = re.compile(r"(?=.{1,256}\Z)(/|(/(?!\.\.?(/|\Z))[A-Za-z0-9._~-]+)+)")
 _CHECK_PATH = re.compile("/[!-~]{0,1023}")
 _NOT_A_HOST = tuple(
@@ -45,7 +49,10 @@ Mode = Literal["replicas", "every_node", "singleton", "external"]
 
 
 class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The gateway sends requests for this host and path prefix to the service's first port."""
+    """The gateway sends requests for this host and path prefix to the service's first port.
+
+    In the host `*.example.com`, the star stands for exactly one label.
+    """
 
     host: str
     path: str = "/"
@@ -64,6 +71,13 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 f"{shown(str(self))} is not a valid route; write HOST/PATH like app.example.com/api, without "
                 "a scheme or port, and with only letters, digits and ._~- between the slashes"
             )
+
+    @property
+    def is_wildcard(self) -> bool:
+        return self.host.startswith("*.")
+
+    def value_level(self) -> int:
+        return WILDCARD_ROUTES_SINCE if self.is_wildcard else FIRST_LEVEL
 
     def __str__(self) -> str:
         return self.host + self.path
@@ -88,12 +102,16 @@ class ServiceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     routes: tuple[Route, ...] = ()
     rate_limit: Annotated[int, described("Gateway requests per second and client address; 0: no limit.")] = 0
     replace_after_ms: Annotated[int, described("How long a node may be silent before replacement.")] = 30_000
-    drain_ms: Annotated[int, described("The time between leaving discovery and SIGTERM.")] = 5_000
+    drain_ms: Annotated[int, described("The time between leaving discovery and the stop signal.")] = 5_000
     max_unavailable: Annotated[int, described("Instances that an update without room may stop first.")] = 0
     min_healthy_ms: Annotated[int, described("How long a new instance is healthy before it counts.")] = 3_000
     healthy_deadline_ms: Annotated[int, described("How long an instance may take to become healthy.")] = (
         60_000
     )
+
+    @property
+    def has_one_instance(self) -> bool:
+        return self.mode != "every_node" and self.replicas <= 1 and self.autoscale is None
 
     def validate(self) -> None:
         check_number("replicas", self.replicas, 0, MAX_REPLICAS)
@@ -113,6 +131,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
         for name in ("replace_after_ms", "drain_ms", "min_healthy_ms"):
             check_number(name, getattr(self, name), 0, MAX_TIME_MS)
         check_number("healthy_deadline_ms", self.healthy_deadline_ms, 1_000, MAX_TIME_MS)
+
+
+def host_for_checks(routes: tuple[Route, ...]) -> str:
+    """The `Host` header of HTTP health checks: that of the first route, if there is one."""
+    return routes[0].host.replace("*", "raftos-check") if routes else ""
 
 
 def dns_name(service: str) -> str:

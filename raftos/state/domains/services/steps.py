@@ -11,20 +11,37 @@ from typing import Annotated, ClassVar, NamedTuple
 
 from msgspec.structs import replace
 
+from raftos.levels import ROLLOUTS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Rejected, Result, described
 from raftos.state.domain import Context, deposed
+from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import records
-from raftos.state.domains.services.records import ServiceRecord
+from raftos.state.domains.services.records import BeforeTask, ServiceRecord, Template
+from raftos.state.domains.services.settings import KEPT_ENDED, host_for_checks
 from raftos.state.domains.services.types import InstanceFailure, Rollout, ServiceCommand
-from raftos.state.domains.tasks import CANCELLED, MAX_TIME_MS, NUMBER_BITS, SUCCEEDED, Submit, Term, name_of
+from raftos.state.domains.tasks import (
+    CANCELLED,
+    MAX_TIME_MS,
+    NUMBER_BITS,
+    SUCCEEDED,
+    Spec,
+    Submit,
+    Term,
+    name_of,
+)
 from raftos.state.domains.tasks.apply import apply_submit
-from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
+from raftos.state.domains.tasks.instance import HealthCheck, ImageDigests, InstanceOptions, VolumeMount
 from raftos.state.domains.tasks.lifecycle import cancel_submission
+from raftos.state.domains.volumes import domain as volumes
 
 PRIORITY = 75
 """Above the default of tasks, so that a long queue does not starve services."""
 STABLE_MS = 60_000
 """An instance that ran this long before it failed is not in a crash loop."""
+BEFORE_LIMIT_MS = 3_600_000
+BEFORE_LOST_AFTER_MS = 60_000
+"""So that a change of leader does not interrupt a `before` command."""
+LAUNCHER = "raftos-job"
 ACTIVE = ("starting", "healthy", "unhealthy")
 
 TaskNumber = Annotated[int, described("The instance's task.")]
@@ -36,7 +53,8 @@ _MARK = """
 UPDATE service_instances SET since_ms = iif(phase = ?1, since_ms, ?2), phase = ?1, detail = ?3 WHERE task = ?4
 """
 _INSTANCE = "SELECT phase, node, version, created_ms FROM service_instances WHERE task = ? AND service = ?"
-_TASK = "SELECT state, exit_code, reason FROM tasks WHERE id = ?"
+_TASK = "SELECT state, exit_code, reason, node FROM tasks WHERE id = ?"
+_GONE = (CANCELLED, None, None, None)
 _IS_ALIVE = "SELECT 1 FROM agents WHERE name = ? AND state = 'alive'"
 
 
@@ -65,29 +83,49 @@ class Step(ServiceCommand, frozen=True):
 
 
 class Launch(Step, frozen=True, tag="services.launch"):
-    """Submit an instance of the current version for a node."""
+    """Submit an instance of the target version for a node."""
 
     node: Annotated[str, described("The node's name.")]
     launches: Annotated[int, described("The number of launches before this one, so that none repeats.")]
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
-        template = records.template_of(db, record.name, record.version)
+        template = records.template_of(db, record.name, record.target)
         is_singleton = record.settings.mode == "singleton"
         if template is None or self.launches != record.launches:
             return _STALE
-        if is_singleton and records.has_instances(db, record.name):
+        if (is_singleton or template.volumes) and records.has_instances(db, record.name):
+            return _STALE
+        attached = volumes.of_service(db, record.name) if template.volumes else []
+        attached = [
+            each for each in attached if each.name in template.volumes and each.node in {"", self.node}
+        ]
+        if len(attached) < len(template.volumes):
             return _STALE
         spec = template.spec
         # A singleton's short lease keeps it from running twice. Other instances outlive a loss of quorum.
         lease_ms = spec.lost_after_ms if is_singleton else MAX_TIME_MS
         spec = replace(spec, where={**spec.where, "node": self.node}, losses=0, lost_after_ms=lease_ms)
         check = template.check or HealthCheck("tcp" if spec.ports else "none")
-        options = InstanceOptions(record.name, record.version, check, template.fixed_ports, template.tls)
+        options = InstanceOptions(record.name, record.target, check, template.fixed_ports, template.tls)
+        if context.level >= ROLLOUTS_SINCE:
+            options = replace(
+                options,
+                volumes=tuple(
+                    VolumeMount(each.name, each.directory, template.volumes[each.name], each.state == "new")
+                    for each in attached
+                ),
+                host=host_for_checks(record.settings.routes),
+                image=template.image,
+                pull=template.pull and template.image is None,
+                secret_times={name: secrets.metadata(db, name).updated_ms for name in spec.secret_names},
+            )
         submit = Submit(spec, priority=PRIORITY, owner=record.owner, origin=record.origin)
         if isinstance(result := apply_submit(db, submit, context, service=options), Rejected):
             return result
+        for volume in attached:
+            volumes.save(db, replace(volume, node=self.node))
         record.launches += 1
-        row = (context.revision << NUMBER_BITS, record.name, record.version, self.node, context.time_ms)
+        row = (context.revision << NUMBER_BITS, record.name, record.target, self.node, context.time_ms)
         db.execute(
             "INSERT INTO service_instances VALUES (?1, ?2, ?3, ?4, ?5, ?5, 'starting', '', ?6)",
             (*row, template.tls is not None),
@@ -108,6 +146,87 @@ class MarkInstance(Step, frozen=True, tag="services.mark"):
             return _STALE
         phase = "healthy" if self.healthy else "starting" if row.phase == "starting" else "unhealthy"
         db.execute(_MARK, (phase, context.time_ms, self.detail, self.task))
+        _settle_new_volumes(db, record, row.node, context, were_used=True)
+        return None
+
+
+def _settle_new_volumes(
+    db: sqlite3.Connection, record: ServiceRecord, node: str, context: Context, *, were_used: bool
+) -> None:
+    """New volumes stay on a node once a program has run on them. Otherwise any node may create them."""
+    for volume in volumes.of_service(db, record.name) if context.level >= VOLUMES_SINCE else ():
+        if (volume.state, volume.node) == ("new", node):
+            volumes.save(db, replace(volume, state="ready") if were_used else replace(volume, node=""))
+
+
+class PinImage(Step, frozen=True, tag="services.pin_image"):
+    """Record the image that a version's first instance runs."""
+
+    since: ClassVar[int] = ROLLOUTS_SINCE
+
+    version: Annotated[int, described("The version.")]
+    image: Annotated[ImageDigests, described("What its node reported.")]
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        template = records.template_of(db, record.name, self.version)
+        if template is None or template.image is not None:
+            return _STALE
+        records.amend_version(db, record.name, self.version, context, image=self.image)
+        return None
+
+
+class RunBefore(Step, frozen=True, tag="services.run_before"):
+    """Submit the current version's `before` command, as a task with the options of its instances."""
+
+    since: ClassVar[int] = ROLLOUTS_SINCE
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        template = records.template_of(db, record.name, record.version)
+        is_due = record.fallback is not None and record.rollout.state == "running" and not record.failure
+        if template is None or record.before is not None or not is_due:
+            return _STALE
+        submit = Submit(before_spec(template), priority=PRIORITY, owner=record.owner, origin=record.origin)
+        if isinstance(result := apply_submit(db, submit, context), Rejected):
+            return result
+        record.before = BeforeTask(context.revision << NUMBER_BITS, record.version)
+        return None
+
+
+def before_spec(template: Template) -> Spec:
+    spec = template.spec
+    launcher = spec.argv[:2] if spec.argv[:1] == (LAUNCHER,) else ()
+    return replace(
+        spec,
+        argv=(*launcher, "sh", "-c", template.before),
+        ports=(),
+        losses=0,
+        lost_after_ms=BEFORE_LOST_AFTER_MS,
+        time_limit_ms=spec.time_limit_ms or BEFORE_LIMIT_MS,
+    )
+
+
+class EndBefore(Step, frozen=True, tag="services.end_before"):
+    """Record the outcome of a `before` command. After a success, its version's instances may start."""
+
+    since: ClassVar[int] = ROLLOUTS_SINCE
+
+    task: Annotated[int, described("The command's task.")]
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        state, exit_code, reason, node = db.execute(_TASK, (self.task,)).fetchone() or _GONE
+        if record.before is None or record.before.task != self.task or state < SUCCEEDED:
+            return _STALE
+        version, record.before = record.before.version, None
+        _note_ended(record, self.task, node, context)
+        if state == SUCCEEDED:
+            records.amend_version(db, record.name, version, context, is_prepared=True)
+        if record.rollout.state != "running" or record.fallback is None:
+            return None
+        if state == SUCCEEDED or version != record.version:
+            records.begin_rollout(db, record, record.version, context)
+        else:
+            why = _outcome(exit_code, reason)
+            record.failure = InstanceFailure(name_of(self.task), node or "", version, why, context.time_ms, 1)
         return None
 
 
@@ -135,8 +254,8 @@ class Retire(Step, frozen=True, tag="services.retire"):
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
         row = _load_instance(db, self.task, record.name)
-        state, _, _ = db.execute(_TASK, (self.task,)).fetchone() or (None, None, None)
-        if row is None or row.phase != self.phase or state is None or state >= SUCCEEDED:
+        state, *_ = db.execute(_TASK, (self.task,)).fetchone() or _GONE
+        if row is None or row.phase != self.phase or state >= SUCCEEDED:
             return _STALE
         drains = self.phase == "healthy" and record.settings.drain_ms > 0
         db.execute(_MARK, ("draining" if drains else "stopping", context.time_ms, self.failure, self.task))
@@ -154,23 +273,33 @@ class Reap(Step, frozen=True, tag="services.reap"):
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
         row = _load_instance(db, self.task, record.name)
-        state, exit_code, reason = db.execute(_TASK, (self.task,)).fetchone() or (CANCELLED, None, None)
+        state, exit_code, reason, node = db.execute(_TASK, (self.task,)).fetchone() or _GONE
         if row is None or state < SUCCEEDED:
             return _STALE
         db.execute("DELETE FROM service_instances WHERE task = ?", (self.task,))
+        _note_ended(record, self.task, node, context)
+        _settle_new_volumes(db, record, row.node, context, were_used=exit_code is not None)
         is_lost = exit_code is None and (
             row.phase != "starting" or not db.execute(_IS_ALIVE, (row.node,)).fetchone()
         )
         if row.phase in ACTIVE and state != CANCELLED and not is_lost:
-            parts = ("" if exit_code is None else f"exit code {exit_code}", reason)
-            _note_failure(record, self.task, row, ": ".join(filter(None, parts)), context)
+            _note_failure(record, self.task, row, _outcome(exit_code, reason), context)
         return None
+
+
+def _outcome(exit_code: int | None, reason: str | None) -> str:
+    return ": ".join(filter(None, ("" if exit_code is None else f"exit code {exit_code}", reason)))
+
+
+def _note_ended(record: ServiceRecord, task: int, node: str | None, context: Context) -> None:
+    if node is not None and context.level >= ROLLOUTS_SINCE:
+        record.ended = (*record.ended, task)[-KEPT_ENDED:]
 
 
 def _note_failure(record: ServiceRecord, task: int, row: _InstanceRow, reason: str, context: Context) -> None:
     _, node, version, created_ms = row
-    if version != record.version:
-        return
+    if version != record.target or (record.failure and record.failure.version == record.version != version):
+        return  # The second case keeps the failure of a `before` command.
     last, count = record.failure, 1
     if last is not None and last.version == version and context.time_ms - created_ms < STABLE_MS:
         count = last.count + (created_ms >= last.at_ms)  # Instances that started together count once.
@@ -189,6 +318,8 @@ class EndRollout(Step, frozen=True, tag="services.end_rollout"):
                 record.previous, record.stable = record.stable, version
             elif record.stable:
                 record.version, record.revision, state = record.stable, context.revision, "rolled_back"
+                record.fallback = None
+        records.cancel_before(db, record, context, force=False)
         record.rollout = Rollout(version, state, context.time_ms, self.failure)
 
 
@@ -206,7 +337,18 @@ class SetStatus(Step, frozen=True, tag="services.set_status"):
             record.settings = replace(record.settings, replicas=self.desired)
 
 
-STEPS = (Launch, MarkInstance, MarkExternal, Retire, Reap, EndRollout, SetStatus)
+STEPS = (
+    Launch,
+    MarkInstance,
+    MarkExternal,
+    Retire,
+    Reap,
+    EndRollout,
+    SetStatus,
+    PinImage,
+    RunBefore,
+    EndBefore,
+)
 
 
 def apply_step(db: sqlite3.Connection, step: Step, context: Context) -> Result:

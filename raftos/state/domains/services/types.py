@@ -1,7 +1,8 @@
 """Services: programs that the cluster keeps running, and finds by name.
 
-An instance is one task. A **version** is the command, its task options and its health check; changing any of
-them starts a rolling update. The owner and admins can change a service; operators can also scale and stop it.
+An instance is one task. A **version** is the command, its task options, volumes and health check; changing
+any of them starts a rolling update. The owner and admins can change a service; operators can also scale and
+stop it.
 
 | instance  | in discovery | next                                                           |
 |-----------|--------------|----------------------------------------------------------------|
@@ -19,10 +20,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import SERVICES_SINCE
+from raftos.levels import ROLLOUTS_SINCE, SERVICES_SINCE, VOLUMES_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.services.settings import (
+    MAX_BEFORE_BYTES,
     MAX_REPLICAS,
     HealthCheck,
     Route,
@@ -34,13 +36,17 @@ from raftos.state.domains.services.settings import (
     check_routes,
 )
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, check_spec
-from raftos.state.limits import check_name, check_number, check_text
+from raftos.state.domains.tasks.spec import check_mount_path
+from raftos.state.domains.volumes import MAX_VOLUMES_PER_SERVICE, check_volume_name
+from raftos.state.features import since
+from raftos.state.limits import check_count, check_name, check_number, check_text
 
 ServiceName = Annotated[
     str, described("The service's name: a DNS label.", minLength=1, maxLength=63, examples=["web"])
 ]
 Port = Annotated[int, described("Its TCP port.", minimum=1, maximum=65_535)]
 Owner = Annotated[str, described("The caller's name. The member sets it and ignores any given value.")]
+ONE_WRITER = "a volume has one writer, so its service has at most one instance"
 
 
 class ServiceCommand(Command, frozen=True):
@@ -72,10 +78,28 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
     tls: Annotated[TlsOptions | None, described("Turns on certificates for mutual TLS.")] = None
     owner: Owner = ""
     origin: OriginField = msgspec.UNSET
+    volumes: Annotated[
+        dict[str, str] | msgspec.UnsetType,
+        described("Volumes, each with its path in a container or else empty. Required if it has any."),
+        since(VOLUMES_SINCE),
+    ] = msgspec.UNSET
+    before: Annotated[
+        str | msgspec.UnsetType,
+        described("A shell command that must succeed once before a version's first instance starts."),
+        since(ROLLOUTS_SINCE),
+    ] = msgspec.UNSET
+    pull: Annotated[
+        bool | msgspec.UnsetType,
+        described("Make a new version, which looks up the image's tag again."),
+        since(ROLLOUTS_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         super().validate()
         spec = self.spec
+        if self.volumes:
+            self._check_volumes(self.volumes)
+        check_text("`before` command", self.before or "", MAX_BEFORE_BYTES, layout=True)
         check_spec(spec)
         self.settings.validate()
         check_number("if_revision", self.if_revision or 0, 0)
@@ -97,6 +121,28 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
             raise InvalidInput("two ports have the same fixed number")
         if not self.fixed_ports.keys() <= set(spec.ports):
             raise InvalidInput("`fixed_ports` names a port that the spec does not have")
+
+    def _check_volumes(self, volumes: dict[str, str]) -> None:
+        check_count("volumes", len(volumes), 0, MAX_VOLUMES_PER_SERVICE)
+        for name, path in volumes.items():
+            check_volume_name(name)
+            if path and self.spec.image is None:
+                raise InvalidInput(f"only a container mounts a volume at a path; write --volume {name}")
+            if path:
+                check_mount_path("volume", path, is_absolute=True)
+        paths = [*filter(None, volumes.values()), *self.spec.secret_files]
+        if len(set(paths)) < len(paths):
+            raise InvalidInput("two volumes or secret files have the same path")
+        if not self.settings.has_one_instance:
+            raise InvalidInput(ONE_WRITER)
+
+
+class RestartService(ServiceCommand, frozen=True, tag="services.restart"):
+    """Replace all instances by a rolling update, with the same image and the current secrets."""
+
+    since: ClassVar[int] = ROLLOUTS_SINCE
+
+    origin: OriginField = msgspec.UNSET
 
 
 class ScaleService(ServiceCommand, frozen=True, tag="services.scale"):
@@ -258,6 +304,12 @@ class CatalogEntry(msgspec.Struct, frozen=True):
     routes: tuple[Route, ...]
     rate_limit: int
     instances: list[ServiceInstance]
+    wildcard_routes: Annotated[
+        tuple[Route, ...], described("Apart from `routes`, because older gateways reject them.")
+    ] = ()
+    unhealthy: Annotated[
+        list[ServiceInstance], described("Instances that passed their check before, and fail it now.")
+    ] = []
 
 
 class Catalog(msgspec.Struct, frozen=True):
@@ -303,6 +355,8 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     rollout: Rollout
     failure: InstanceFailure | None
     waits_for: Annotated[str, described("Why no further instance can start.")]
+    secrets: Annotated[list[str], described("The secrets of the current version.")] = []
+    outdated_secrets: Annotated[list[str], described("Those changed since an instance was launched.")] = []
 
 
 class ServiceVersion(msgspec.Struct, frozen=True):
@@ -315,11 +369,16 @@ class ServiceVersion(msgspec.Struct, frozen=True):
     check: HealthCheck | None
     fixed_ports: dict[str, int]
     tls: TlsOptions | None = None
+    volumes: dict[str, str] = {}
+    before: str = ""
+    image_digest: Annotated[str, described("Pinned when its first instance starts.")] = ""
 
 
 class ServiceDetail(Service, frozen=True, kw_only=True):
     instances: list[ServiceInstance]
     versions: list[ServiceVersion]
+    before_task: Annotated[str | None, described("The task of the `before` command, while it runs.")] = None
+    previous: Annotated[list[str], described("The latest tasks that have ended, oldest first.")] = []
 
     @property
     def current(self) -> ServiceVersion | None:
@@ -346,6 +405,7 @@ class ServiceChanged(Event, frozen=True, tag="services.changed"):
 
 ANSWERS: Answers = {
     PutService: ServiceChange,
+    RestartService: ServiceChange,
     ScaleService: ServiceChange,
     RollBackService: ServiceChange,
     StopService: ServiceChange,

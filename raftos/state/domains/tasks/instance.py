@@ -6,7 +6,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from raftos.levels import VOLUMES_SINCE
 from raftos.state.command import described
+from raftos.state.features import since
 
 App = Literal["shell", "jupyter", "desktop"]
 APP_PORT = "app"
@@ -36,6 +38,25 @@ class TlsOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     reload_signal: Annotated[Literal["", "HUP", "USR1", "USR2"], described("Sent after a renewal.")] = ""
 
 
+Digest = Annotated[str, msgspec.Meta(pattern="^sha256:[0-9a-f]{64}$")]
+
+
+class ImageDigests(msgspec.Struct, frozen=True):
+    """Identifies an image: `manifest` in a registry, and `id` among the images on a node."""
+
+    manifest: Digest
+    id: Digest
+
+
+class VolumeMount(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A volume of an instance. The node creates its directory only if it `is_new`."""
+
+    name: str
+    directory: str
+    path: str = ""
+    is_new: bool = False
+
+
 class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     """The service that a task belongs to."""
 
@@ -44,3 +65,8 @@ class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     check: HealthCheck
     fixed_ports: dict[str, int] = {}
     tls: TlsOptions | None = None
+    volumes: Annotated[tuple[VolumeMount, ...], since(VOLUMES_SINCE)] = ()
+    host: Annotated[str, described("The `Host` header of an HTTP check.")] = ""
+    image: Annotated[ImageDigests | None, described("The image that its version has pinned.")] = None
+    pull: Annotated[bool, described("Look up the image's tag again, even if the node has it.")] = False
+    secret_times: Annotated[dict[str, int], described("When each secret was last written, or 0.")] = {}

@@ -69,6 +69,7 @@ from raftos.state.domains.tasks.types import (
     TasksStopping,
     Trim,
 )
+from raftos.state.features import required_level
 from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
@@ -122,8 +123,12 @@ def demand_of(kept: Kept) -> Demand:
         kept.together,
         spec.lost_after_ms,
         bool(spec.ports),
-        max(agent_level(spec), SERVICES_SINCE if kept.service else 0, SESSIONS_SINCE if kept.session else 0),
-        secrets=bool(spec.secrets),
+        max(
+            agent_level(spec),
+            max(SERVICES_SINCE, required_level(kept.service)) if kept.service else 0,
+            SESSIONS_SINCE if kept.session else 0,
+        ),
+        secrets=bool(spec.secrets or spec.secret_files),
         session=kept.session is not None,
     )
 

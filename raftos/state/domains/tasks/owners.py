@@ -67,7 +67,7 @@ def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
     origin, spec = kept.origin, kept.spec
     reason = principals.launch_refusal(db, origin, spec.image)
     # Credentials, secrets and sessions end with the token, so tasks that need them cannot run.
-    is_self_contained = spec.access is None and not spec.secrets and kept.session is None
+    is_self_contained = not (spec.access or spec.launcher_token or spec.secret_names or kept.session)
     if reason and is_self_contained and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.
         return principals.budget_refusal(db, origin)
@@ -99,19 +99,22 @@ def due(db: sqlite3.Connection) -> list[Command]:
 class TaskCredential(NamedTuple):
     fencing_token: int
     rights: Credential
+    manifest: str = ""
+    """For the job launcher's token: the path of the job's manifest."""
 
 
-def credential_of(db: sqlite3.Connection, task: int) -> TaskCredential | None:
-    """The current rights of a running task; None if it has none."""
+def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) -> TaskCredential | None:
+    """The current rights of a running task, or of its job launcher; None if it has none."""
     row = db.execute(_RUNNING, (task,)).fetchone()
     if row is None:
         return None
     fencing_token, blob = row
     kept = decode_kept(blob)
-    if kept.origin is None or kept.spec.access is None or not (role := principals.role_of(db, kept.origin)):
+    access = ("user" if kept.spec.launcher_token else None) if launcher else kept.spec.access
+    if kept.origin is None or access is None or not (role := principals.role_of(db, kept.origin)):
         return None
-    role = principals.lower_role(role, kept.spec.access)
-    return TaskCredential(fencing_token, Credential("", kept.owner, role, None, kept.origin.principal))
+    rights = Credential("", kept.owner, principals.lower_role(role, access), None, kept.origin.principal)
+    return TaskCredential(fencing_token, rights, kept.spec.argv[1] if launcher else "")
 
 
 def is_running(db: sqlite3.Connection, attempt: tuple[int, int]) -> bool:

@@ -379,6 +379,12 @@ class Head(msgspec.Struct, frozen=True):
     ports: dict[str, int]
 
 
+def state_of(db: sqlite3.Connection, task: int) -> int:
+    """The value of a task's column `state`; `CANCELLED` if the task has been deleted."""
+    row = db.execute("SELECT state FROM tasks WHERE id = ?", (task,)).fetchone()
+    return int(row[0]) if row else CANCELLED
+
+
 class Work(msgspec.Struct, frozen=True):
     """Everything that a node needs to run an unfinished task."""
 
@@ -394,6 +400,8 @@ class Work(msgspec.Struct, frozen=True):
     session: SessionOptions | None = None
     environment: dict[str, str] = {}
     """Additional environment variables, which the leader fills in (`scheduler/environment.py`)."""
+    files: dict[str, bytes] = {}
+    """The contents of its secret files, which the leader fills in too."""
 
 
 _WORK = f"""

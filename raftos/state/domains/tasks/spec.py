@@ -17,7 +17,16 @@ from typing import Annotated, Literal
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import CONTAINERS_SINCE, PRINCIPALS_SINCE, SECRETS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import (
+    CONTAINERS_SINCE,
+    LAUNCHER_TOKENS_SINCE,
+    PRINCIPALS_SINCE,
+    SECRET_FILES_SINCE,
+    SECRETS_SINCE,
+    STOP_OPTIONS_SINCE,
+    TASK_OUTPUT_SINCE,
+    TASKS_SINCE,
+)
 from raftos.state.command import MAX_ROWS, described
 from raftos.state.compat.messages import reworded
 from raftos.state.features import required_level, since
@@ -29,6 +38,7 @@ MAX_SPEC_BYTES = 128 * 1024
 """The maximum total size of a task's command, environment and working directory."""
 MAX_TEXT_BYTES = 256
 """The maximum size of an idempotency key, a label, or the name of a resource or port."""
+MAX_PATH_BYTES = 255
 MAX_ITEM_BYTES = 4 * 1024
 MAX_ITEMS_BYTES = 1024 * 1024
 MAX_NAMES = 64
@@ -48,6 +58,8 @@ MAX_OUTPUT_BYTES = 8 << 30
 MAX_PRIORITY = 100
 MAX_RETRIES = 1_000
 MAX_TIME_MS = 10 * 365 * 24 * 3_600_000
+DEFAULT_STOP_TIMEOUT_MS = 10_000
+MAX_STOP_TIMEOUT_MS = 24 * 3_600_000
 MAX_BULK = 1_000
 """The maximum number of tasks that one scheduler command, such as `tasks.assign`, may name."""
 CORE = 1_000
@@ -68,6 +80,8 @@ divided by ten once the cluster stores half of the maximum number of tasks.
 
 PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
 """The values of the column `tasks.state`. Values below `SUCCEEDED` mean that the task is unfinished."""
+
+_MANIFEST = re.compile(r"/\.jobs/[^/]+/[^/]+/[0-9a-f]{64}")
 
 NUMBER_BITS = 20
 NUMBER_MASK = (1 << NUMBER_BITS) - 1
@@ -105,6 +119,8 @@ Id = Annotated[
     described("A submission (`812`), or one task of an array (`812.17`).", minLength=1, examples=["812"]),
 ]
 Access = Literal["viewer", "user"]
+StopSignal = Literal["TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH"]
+StopTarget = Literal["all", "main"]
 Needs = Annotated[
     dict[str, int],
     described(
@@ -186,6 +202,34 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("Run the command in a container of this image; admins only."),
         since(CONTAINERS_SINCE),
     ] = None
+    stop_signal: Annotated[
+        StopSignal | None,
+        described("The signal that stops it; by default the image's, or TERM."),
+        since(STOP_OPTIONS_SINCE),
+    ] = None
+    stop_timeout_ms: Annotated[
+        int, described("The time from that signal to SIGKILL.", minimum=1), since(STOP_OPTIONS_SINCE)
+    ] = DEFAULT_STOP_TIMEOUT_MS
+    stop_target: Annotated[
+        StopTarget,
+        described("Whether the signal goes to the whole process group, or to the main process."),
+        since(STOP_OPTIONS_SINCE),
+    ] = "all"
+    secret_files: Annotated[
+        dict[str, str],
+        described("Paths, each with the secret that it holds: absolute in a container, else relative."),
+        since(SECRET_FILES_SINCE),
+    ] = {}
+    launcher_token: Annotated[
+        bool,
+        described("Give the job launcher its own token, limited to the job's files."),
+        since(LAUNCHER_TOKENS_SINCE),
+    ] = False
+
+    @property
+    def secret_names(self) -> list[str]:
+        """The secrets of its variables and files, sorted."""
+        return sorted({*self.secrets.values(), *self.secret_files.values()})
 
 
 def amount_of(name: str, amount: int) -> str:
@@ -241,6 +285,11 @@ def check_spec(spec: Spec) -> None:
     _check_argument("folder", spec.cwd or "")
     _check_demands(spec)
     _check_secrets(spec)
+    if spec.secret_files:
+        _check_secret_files(spec)
+    if spec.launcher_token and not (len(spec.argv) > 1 and _MANIFEST.fullmatch(spec.argv[1])):
+        raise InvalidInput("`launcher_token` is only for a job that the SDK has staged")
+    check_number("stop_timeout_ms", spec.stop_timeout_ms, 1, MAX_STOP_TIMEOUT_MS)
     if spec.time_limit_ms is not None:
         check_number("time_limit_ms", spec.time_limit_ms, 1, MAX_TIME_MS)
     if spec.lost_after_ms is not None:
@@ -296,6 +345,31 @@ def _check_secrets(spec: Spec) -> None:
         is_credential = spec.access is not None and variable in {"RAFTOS_TOKEN", "RAFTOS_ENDPOINTS"}
         if variable in spec.env or variable.startswith("RAFTOS_TASK_") or is_credential:
             raise InvalidInput(f"{variable} is already set for this task; give the secret another variable")
+
+
+def _check_secret_files(spec: Spec) -> None:
+    check_count("secret files", len(spec.secret_files), 0, MAX_NAMES)
+    if spec.cwd is not None and spec.image is None:
+        raise InvalidInput("secret files are put in the task's private directory; omit --cwd")
+    for path, name in spec.secret_files.items():
+        check_name("secret's name", name, MAX_TEXT_BYTES)
+        check_mount_path("secret file", path, is_absolute=spec.image is not None)
+        if any(other.startswith(f"{path}/") for other in spec.secret_files):
+            raise InvalidInput(f"{shown(path)} cannot be both a secret file and a directory")
+
+
+def check_mount_path(what: str, path: str, *, is_absolute: bool) -> None:
+    """Check a path in a container, or one below a task's directory. podman splits at `:` and `,`."""
+    check_name(f"path of a {what}", path, MAX_PATH_BYTES)
+    parts = path.removeprefix("/").split("/")
+    if path.startswith("/") != is_absolute:
+        place = "absolute in a container" if is_absolute else "relative to the task's directory"
+        raise InvalidInput(f"the path of a {what} must be {place}, and {shown(path)} is not")
+    if {"", ".", ".."}.intersection(parts) or {":", ","}.intersection(path) or parts[0].startswith(".raftos"):
+        raise InvalidInput(
+            f"the path {shown(path)} must not contain `:`, `,` or an empty, `.` or `..` component, "
+            "or start with `.raftos`"
+        )
 
 
 def _check_demands(spec: Spec) -> None:

@@ -3,6 +3,7 @@
 import { Command, Empty, Icon, Loading, ago, bytes, html, number, percent, shell, to, useInView, useState, wall } from "../lib.js";
 import { command, feed, history, may, status } from "../live.js";
 import { Figure, Lane, Pointer, Spark, processor, shares, span } from "../lanes.js";
+import { DownServices } from "./services.js";
 import { TaskSummary } from "./tasks.js";
 
 const FEW = 12; // More nodes have lower rows.
@@ -40,6 +41,7 @@ export function Overview() {
     <div class=${`verdict ${is.level}`} role="status"><span class="lamp"></span><div><h1>${is.title}</h1><p>${is.text}</p></div></div>
     ${now.alarms.filter((alarm) => is.level === "ok" || !TOLD_ABOVE.includes(alarm.alarm)).map((alarm) => html`
       <div class="alarm"><${Icon} name="warn" /><p><strong>${alarm.alarm}</strong> ${alarm.node && html`<b>${alarm.node}</b> `}${alarm.message}</p></div>`)}
+    ${now.alarms.some((alarm) => alarm.alarm === "SERVICE_DOWN") && html`<${DownServices} />`}
     <${TaskSummary} />
     <${Figures} />
     <${Nodes} nodes=${now.nodes} />

@@ -1,6 +1,6 @@
 // Services: instances, health, rollout progress and scaling.
 
-import { Back, Command, Empty, Said, Split, html, shell, to, typed, useState } from "../lib.js";
+import { Back, Command, Empty, Icon, Said, Split, html, shell, to, typed, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 
 const MARKS = {
@@ -12,6 +12,15 @@ const endpoint = ({ address, port }) => (!port ? address : address.includes(":")
 const words = (name) => name.replaceAll("_", " ");
 // A node that goes down changes the health of its instances without an event of their service.
 const TOPICS = ["services.", "agents."];
+
+/** The services that should run and have no healthy instance, for the overview. */
+export function DownServices() {
+  const { answer } = useAnswer("services/list", {}, TOPICS);
+  const down = answer?.items.filter((each) => each.desired && !each.healthy) ?? [];
+  return down.map((each) => html`
+    <div class="alarm" key=${each.name}><${Icon} name="warn" /><p><a href=${to("services", each.name)}><u><b>${each.name}</b></u></a> has no healthy instance. ${
+      each.waits_for ? `It waits for ${each.waits_for}.` : each.failure ? `Last failure: ${each.failure.reason}` : ""}</p></div>`);
+}
 
 export function Services({ rest: [chosen] }) {
   const { answer, problem } = useAnswer("services/list", {}, TOPICS);
@@ -38,6 +47,7 @@ function Service({ name }) {
     send("scale", { replicas }, `Scaled to ${replicas}.`);
   };
   const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback", {}, "Rollback started.");
+  const restart = () => confirm(`Replace all instances of ${name}?`) && send("restart", {}, "Restart started.");
   const mayChange = service && !problem && may("user");
   return html`
     <header><${Back} page="services" /><h2>${name}</h2></header>
@@ -49,6 +59,7 @@ function Service({ name }) {
           <input name="replicas" aria-label="Replicas" type="number" min="0" required placeholder=${service.desired} /><button class="button">Scale</button>
         </form>`}
       ${mayChange && service.versions.length > 1 && html`<button class="quiet" onClick=${rollBack}>Roll back</button>`}
+      ${mayChange && service.versions.length > 0 && html`<button class="quiet" onClick=${restart}>Restart</button>`}
       <span class="grow"></span><${Command}>${shell("raftos service show", name)}<//>
     </footer>`;
 }
@@ -66,6 +77,7 @@ function Details({ service }) {
     Scaling: autoscale ? `${autoscale.min} to ${autoscale.max}, at ${autoscale.cpu_percent}% CPU` : mode === "replicas" ? "manual" : words(mode),
     Owner: service.owner,
     Routes: routes.map(({ host, path }) => host + path).join(", ") || "none",
+    Volumes: Object.keys(service.versions.find((each) => each.version === service.version)?.volumes ?? {}).join(", ") || "none",
   };
   const instances = service.instances.map((each) => [
     each.node ? html`<a href=${to("tasks", each.id)}>${each.id}</a>` : "external",
@@ -85,6 +97,7 @@ function Details({ service }) {
           <progress aria-label="Rollout" value=${service.updated} max=${service.desired || 1} /></p>`}
       ${rollout.reason && html`<p class="problem">Version ${rollout.version} ${words(rollout.state)}: ${rollout.reason}</p>`}
       ${failure && html`<p class="hint">Last failure, ${failure.count} in a row: ${failure.reason}. <a href=${to("tasks", failure.task)}><u>Output</u></a></p>`}
+      ${service.outdated_secrets?.length > 0 && html`<p class="hint">Changed since an instance started: ${service.outdated_secrets.join(", ")}. Restart the service to use the new secrets.</p>`}
       ${service.waits_for && html`<p class="hint">Waiting for: ${service.waits_for}</p>`}
       <${Table} title="Instances" columns=${["Instance", "Node", "Address", "Version", "State"]} rows=${instances} />
       <${Table} title="Versions" columns=${["Version", "Command"]} rows=${versions} />

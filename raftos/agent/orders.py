@@ -1,0 +1,143 @@
+"""Turns an assigned attempt into an order for the supervisor."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import signal
+from collections.abc import Callable
+
+import msgspec
+
+from raftos.agent.attempts import GRACE_S, Allocation
+from raftos.agent.certificates import InstanceCertificates
+from raftos.agent.containers import Mount
+from raftos.agent.preparations import CannotPrepare
+from raftos.agent.settings import Settings
+from raftos.agent.supervisor.run import Order
+from raftos.agent.supervisor.spawn import user
+from raftos.agent.volumes import VolumeStore
+from raftos.client.services.identity import DIRECTORY_VARIABLE
+from raftos.launcher import layout
+from raftos.rpc.agents import Assigned
+from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, Spec
+from raftos.state.domains.volumes import volume_variable
+
+SERVICE_OPEN_FILES = 65_536
+_SECRET_FILE = ".raftos-secrets/{}"  # noqa: S105 - a path
+
+
+def is_job(spec: Spec) -> bool:
+    """Whether the job launcher runs it. With an image, a program of that name could be the image's own."""
+    return spec.argv[:1] == (layout.PROGRAM,) and (spec.image is None or spec.launcher_token)
+
+
+class OrderBuilder:
+    """`output_of(run)` is the directory for an attempt's output."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        certificates: InstanceCertificates,
+        volumes: VolumeStore,
+        output_of: Callable[[str], str],
+    ) -> None:
+        self._settings, self._certificates, self._volumes = settings, certificates, volumes
+        self._output_of = output_of
+
+    def build(
+        self, run: str, assigned: Assigned, taken: Allocation, variables: dict[str, str], until_s: float
+    ) -> Order:
+        """The order for a command on the host. For a container, `prepare` completes it."""
+        settings, spec, needs, account = self._settings, assigned.spec, taken.needs, taken.account
+        assert account is not None
+        argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
+        order = Order(
+            run=run,
+            argv=argv,
+            environment={**settings.task_env, **variables, **spec.env},
+            user=account.user, uid=account.uid, home=account.home,
+            folder=spec.cwd,
+            scratch=f"{settings.work}/{run}",
+            output=self._output_of(run),
+            until_s=until_s,
+            time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
+            memory_bytes=needs.get("memory") or settings.memory_bytes,
+            max_processes=settings.max_processes,
+            cpu_weight=max(1, min(10_000, needs["cpu"] * 100 // CORE)),
+            open_files=SERVICE_OPEN_FILES if assigned.service else None,
+            note=msgspec.to_builtins(taken),
+            output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
+            stop_signal=signal.Signals[f"SIG{spec.stop_signal}"].value if spec.stop_signal else None,
+            grace_s=None if taken.grace_s == GRACE_S else taken.grace_s,
+            signals_main_only=spec.stop_target == "main",
+            files=_files(assigned),
+        )  # fmt: skip
+        return self._with_launcher(order) if spec.image is None and is_job(spec) else order
+
+    def _with_launcher(self, order: Order) -> Order:
+        argv, defaults = self._settings.jobs.prepare(order.argv) if self._settings.jobs else (order.argv, {})
+        stop = {layout.STOP_VARIABLE: f"{order.stop_signal or signal.SIGTERM:d} {order.signals_main_only:d}"}
+        return order._replace(argv=argv, environment={**defaults, **order.environment, **stop})
+
+    @staticmethod
+    def needs_preparation(assigned: Assigned) -> bool:
+        service = assigned.service
+        return assigned.spec.image is not None or bool(service and (service.tls or service.volumes))
+
+    async def prepare(self, assigned: Assigned, order: Order) -> Order:
+        """Provide its volumes, certificate and container. Raises CannotPrepare."""
+        service, in_container = assigned.service, assigned.spec.image is not None
+        variables, mounts = {}, []
+        for volume in service.volumes if service else ():
+            owner = None if in_container else (order.uid, order.uid) if order.uid else user(order.user)[1:3]
+            await asyncio.to_thread(self._volumes.prepare, volume, owner)
+            self._volumes.open()
+            source = str(self._volumes.path(volume))
+            mounts.append(Mount(source, volume.path or f"/volumes/{volume.name}"))
+            variables[volume_variable(volume.name)] = mounts[-1].target if in_container else source
+        if service and service.tls:
+            await self._certificates.provide(order)
+            folder = variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(order.run))
+            mounts.append(Mount(folder, folder, is_read_only=True))
+        order = order._replace(environment={**order.environment, **variables})
+        return await self._in_container(assigned, order, mounts) if in_container else order
+
+    async def _in_container(self, assigned: Assigned, order: Order, mounts: list[Mount]) -> Order:
+        engine, spec, service = self._settings.containers, assigned.spec, assigned.service
+        if engine is None or spec.image is None:
+            raise CannotPrepare("the node's setting `containers` is off")
+        image = await engine.resolve(
+            spec.image, service.image if service else None, pull=bool(service and service.pull)
+        )
+        order = order._replace(
+            stop_signal=order.stop_signal or image.stop_signal,
+            note={**order.note, "image": msgspec.to_builtins(image.digests)},
+        )
+        for number, path in enumerate(assigned.files):
+            mounts.append(Mount(f"{order.scratch}/{_SECRET_FILE.format(number)}", path, is_read_only=True))
+        if not is_job(spec):
+            return engine.wrap(order, image.reference, mounts)
+        # The launcher runs on the host, and podman is its program.
+        for name, path in (
+            (layout.WORK_FOLDER, layout.CONTAINER_INPUTS),
+            (layout.OUTPUT_FOLDER, layout.CONTAINER_OUTPUT),
+        ):
+            mounts.append(Mount(f"{order.scratch}/{name}", path))
+        own = {name: value for name, value in order.environment.items() if name.startswith("RAFTOS_")}
+        inner = {name: value for name, value in order.environment.items() if name != layout.TOKEN_VARIABLE}
+        inner["RAFTOS_OUTPUT"] = layout.CONTAINER_OUTPUT
+        wrapped = engine.wrap(order._replace(argv=order.argv[2:], environment=inner), image.reference, mounts)
+        outer = {**own, **wrapped.environment, layout.CONTAINER_VARIABLE: "1"}
+        return self._with_launcher(wrapped._replace(argv=[*order.argv[:2], *wrapped.argv], environment=outer))
+
+
+def _files(assigned: Assigned) -> dict[str, str] | None:
+    """The secret files, by their path below the scratch directory."""
+    prefix = f"{layout.WORK_FOLDER}/" if is_job(assigned.spec) else ""
+    return {
+        _SECRET_FILE.format(number) if assigned.spec.image else prefix + path: base64.b64encode(
+            content
+        ).decode()
+        for number, (path, content) in enumerate(assigned.files.items())
+    } or None

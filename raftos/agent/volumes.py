@@ -1,0 +1,134 @@
+"""The directories of the volumes on this node.
+
+    ROOT/DIRECTORY/         belongs to the daemon; only the owner's group may pass through it
+    ROOT/DIRECTORY/data/    the volume, which belongs to the user that the instance runs as
+
+So an instance can neither open its volume to other users nor replace it with a link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+import re
+import shutil
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from raftos.agent.preparations import CannotPrepare
+from raftos.agent.supervisor.commands import is_own_folder
+from raftos.common.durable import sync_folder
+from raftos.state.domains.tasks.instance import VolumeMount
+
+RETRY_S = 10.0
+_DIRECTORY = re.compile("[a-z0-9][a-z0-9-]*")
+
+_log = structlog.get_logger(__name__)
+
+
+class VolumeStore:
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._lock: int | None = None
+        self._deletions: dict[str, asyncio.Task[None]] = {}
+
+    def open(self) -> None:
+        """Lock the directory if it exists: systemd-tmpfiles skips it then when it cleans /var/tmp."""
+        with suppress(OSError):
+            if self._lock is None:
+                self._lock = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY)
+                fcntl.flock(self._lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+
+    def close(self) -> None:
+        for task in self._deletions.values():
+            task.cancel()
+        self._deletions.clear()
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def path(self, mount: VolumeMount) -> Path:
+        return self._outer(mount.directory) / "data"
+
+    def _outer(self, directory: str) -> Path:
+        if not _DIRECTORY.fullmatch(directory):
+            raise ValueError(f"{directory!r} is not the name of a volume's directory")
+        return self._root / directory
+
+    def prepare(self, mount: VolumeMount, owner: tuple[int, int] | None) -> None:
+        """Give a volume to a uid and gid, or to a container. Blocks. Raises CannotPrepare."""
+        data = self.path(mount)
+        try:
+            if not (mount.is_new or data.is_dir()):
+                raise CannotPrepare(f"the volume {mount.name} is missing on this node; restore {data}")
+            for folder in (self._root.parent, self._root, data.parent):
+                _make_own(folder, 0o700 if folder == data.parent else 0o711)
+            if not data.is_dir():
+                data.mkdir(0o700)
+                # An image may run as any user, and the outer directory keeps the host's users out.
+                data.chmod(0o700 if owner else 0o777)
+                sync_folder(data.parent)
+            data.parent.chmod(0o700)
+            if owner is not None and owner[0] != os.geteuid():
+                _change_owner(data, *owner)
+                os.chown(data.parent, -1, owner[1])
+                data.parent.chmod(0o710)
+        except OSError as error:
+            raise CannotPrepare(f"cannot prepare the volume {mount.name}: {error}", is_broken=True) from error
+
+    @property
+    def deleted(self) -> tuple[str, ...]:
+        return tuple(directory for directory, task in self._deletions.items() if task.done())
+
+    def delete(self, directories: Collection[str], in_use: Collection[str]) -> None:
+        """Start deleting these directories. A finished one stays in `deleted` while it is listed here."""
+        for directory in set(self.deleted).difference(directories):
+            del self._deletions[directory]
+        for directory in directories:
+            if directory not in self._deletions and directory not in in_use:
+                self._deletions[directory] = asyncio.create_task(self._delete(self._outer(directory)))
+
+    async def _delete(self, folder: Path) -> None:
+        while True:
+            try:
+                return await asyncio.to_thread(self._remove_tree, folder)
+            except (OSError, RecursionError) as error:
+                _log.error("cannot delete a volume; retrying", path=str(folder), reason=str(error))
+                await asyncio.sleep(RETRY_S)
+
+    def _remove_tree(self, folder: Path) -> None:
+        if os.path.lexists(folder):
+            for parent in (self._root.parent, self._root):
+                _require_own(parent)
+            shutil.rmtree(folder)
+            sync_folder(self._root)
+
+
+def _make_own(folder: Path, mode: int) -> None:
+    with suppress(FileExistsError):
+        folder.mkdir(mode)
+        folder.chmod(mode)
+        sync_folder(folder.parent)
+    _require_own(folder)
+
+
+def _require_own(folder: Path) -> None:
+    """The parent may be world-writable, so another user could have put a link there."""
+    if not is_own_folder(str(folder)):
+        raise PermissionError(f"{folder} belongs to another user")
+
+
+def _change_owner(data: Path, uid: int, gid: int) -> None:
+    """Hand over the files of the previous owner. The top directory goes last, so this can be resumed."""
+    if (previous := data.lstat().st_uid) == uid:
+        return
+    for _, folders, files, descriptor in os.fwalk(data):
+        for name in (*folders, *files):
+            # A hard link to another user's file must keep its owner.
+            if os.lstat(name, dir_fd=descriptor).st_uid == previous:
+                os.chown(name, uid, gid, dir_fd=descriptor, follow_symlinks=False)
+    os.chown(data, uid, gid)

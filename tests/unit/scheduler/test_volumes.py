@@ -1,0 +1,132 @@
+"""Volumes in the state and the planner: one owner, one writer, one node."""
+
+import msgspec
+import pytest
+
+from raftos.errors import InvalidInput
+from raftos.state.domains import agents, services, tasks
+from raftos.state.domains.access import Origin, PutUser
+from raftos.state.domains.services import Autoscale
+from raftos.state.domains.volumes import ForgetVolume, ListVolumes, RemoveVolume
+from tests.unit.state.test_tasks import rejection_code
+
+DATA = {"volumes": {"data": ""}}
+
+
+def volume(world):
+    [found] = world.state.ask(ListVolumes()).items
+    return found
+
+
+@pytest.fixture
+def database(world):
+    world.put("first", extra=DATA)
+    assert world.run(16)[-1].state == "healthy"
+    return world
+
+
+@pytest.mark.parametrize("program", ["good", "crashes"])
+def test_update_stops_first_and_stays_on_the_node(database, program):
+    node, database.stop_s = volume(database).node, 5
+    database.put("other", name="neighbour", spec={"where": {"node": node}})
+    database.put(program, extra=DATA)
+    history = database.run(30)
+    assert max(each.total for each in history) == 1
+    assert {instance.node for each in history for instance in each.instances} == {node}
+    assert (history[-1].state, history[-1].version) == ("healthy", 2 if program == "good" else 1)
+    mounts = [mount for work in database.sent for mount in work.service.volumes]
+    assert [each.is_new for each in mounts] == [True] + [False] * (len(mounts) - 1)
+
+
+def test_service_waits_for_the_node_of_its_volume(database):
+    node, [instance] = volume(database).node, database.run(1)[-1].instances
+    database.state.ok(agents.Drain(node))
+    drained = database.run(10)[-1]
+    assert (drained.instances, "is draining" in drained.waits_for) == ([instance], True)
+    database.state.do(agents.Undrain(node), agents.Mark(1, node, "down"))
+    database.state.ok(tasks.Lose(1, node, ((tasks.task_of(instance.id), 1),)))
+    lost = database.run(10)[-1]
+    assert (lost.instances, lost.waits_for) == ([], f"the node {node}, which has the volume data and is down")
+    database.register(node)
+    assert [(each.node, each.state) for each in database.run(5)[-1].instances] == [(node, "healthy")]
+
+
+def test_volume_outlives_its_service_and_is_removed_only_when_unused(database):
+    state, before = database.state, volume(database)
+    assert rejection_code(state, RemoveVolume("data")) == "conflict"
+    assert rejection_code(state, database.command("x", name="second", extra=DATA)) == "conflict"
+    database.stop_s = 5
+    state.ok(services.RemoveService("web"))
+    database.run(3)
+    assert rejection_code(state, RemoveVolume("data")) == "conflict"
+    assert database.run(10)[-1] is None
+    assert volume(database) == msgspec.structs.replace(before, service="")
+    elsewhere = {"where": {"node": "n3" if before.node != "n3" else "n1"}}
+    assert rejection_code(state, database.command("x", spec=elsewhere, extra=DATA)) == "conflict"
+    assert state.ok(RemoveVolume("data"))["state"] == "removing"
+    assert rejection_code(state, database.command("x", extra=DATA)) == "conflict"
+    state.ok(ForgetVolume("data", before.directory))
+    database.put("again", extra=DATA)
+    assert volume(database).directory != before.directory
+
+
+def test_volume_is_never_detached_by_omission(database):
+    assert rejection_code(database.state, database.command("second")) == "conflict"
+    database.put("second", extra={"volumes": {}})
+    assert volume(database).service == "web", "a rollback would need it"
+    database.run(20)
+    database.state.do(RemoveVolume("data"), ForgetVolume("data", volume(database).directory))
+    assert rejection_code(database.state, services.RollBackService("web")) == "not_found"
+
+
+def test_volume_has_one_owner(world):
+    state, first, second = world.state, Origin("user:first"), Origin("user:second")
+    state.do(PutUser("first", "user"), PutUser("second", "operator"))
+    world.put("x", extra={**DATA, "origin": first})
+    state.ok(services.ChownService("web", "second"))
+    state.ok(services.RemoveService("web"))
+    assert rejection_code(state, world.command("x", extra={**DATA, "origin": first})) == "denied"
+    for caller in (first, Origin("user:second", "user", "task:1")):
+        assert rejection_code(state, RemoveVolume("data", caller)) == "denied"
+    state.ok(RemoveVolume("data", second))
+    assert state.ask(ListVolumes()).items == []
+
+
+def test_volume_has_one_writer(database):
+    assert rejection_code(database.state, services.ScaleService("web", 2)) == "conflict"
+    for settings in ({"replicas": 2}, {"mode": "every_node"}, {"autoscale": Autoscale(1, 2)}):
+        with pytest.raises(InvalidInput, match="one writer"):
+            database.command("x", extra=DATA, **settings).validate()
+
+
+@pytest.mark.parametrize(
+    ("spec", "volumes"),
+    [
+        ({}, {"../data": ""}),
+        ({}, {"data": "/data"}),
+        *(({"image": "app"}, {"data": path}) for path in ("data", "/", "/a/../b", "/a:ro", "/a,b")),
+        ({"image": "app", "secret_files": {"/a": "key"}}, {"data": "/a"}),
+        *(
+            ({"secret_files": {path: "key"}}, {})
+            for path in ("/etc/passwd", "../a", "a//b", ".raftos-result", "")
+        ),
+        ({"secret_files": {"a": "key", "a/b": "key"}}, {}),
+        ({"secret_files": {"a": "key"}, "cwd": "/srv"}, {}),
+        ({"launcher_token": True}, {}),
+    ],
+)
+def test_path_cannot_leave_its_directory(world, spec, volumes):
+    with pytest.raises(InvalidInput):
+        world.command("x", spec=spec, extra={"volumes": volumes}).validate()
+
+
+@pytest.mark.parametrize(
+    "options", [{"extra": DATA}, {"spec": {"stop_signal": "INT"}}, {"spec": {"stop_timeout_ms": 60_000}}]
+)
+def test_new_option_never_runs_on_an_older_node(world, options):
+    for name in ("n1", "n2", "n3"):
+        world.register(name, level=4)
+    world.put("good", **options)
+    assert "feature level 5" in world.run(5)[-1].waits_for
+    world.register("n2")
+    assert [each.node for each in world.run(5)[-1].instances] == ["n2"]
