@@ -185,6 +185,7 @@ EXAMPLES = {
     "tasks": Example("hello from a machine"),
     "triggers": Example("report"),
     "usage": Example("CORE-H"),
+    "volumes": Example("visits"),
     "watch": Example(
         "watched",
         "repeat sh -c 'raftos kv put config/watched 1; raftos kv put app.yaml 1'",

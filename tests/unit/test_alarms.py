@@ -131,6 +131,10 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
         {"readings": m3_reports(machines=Machines(alarms=(Alarm("SUSPENDED", "its owner was removed"),)))},
         [("SUSPENDED", None)],
     ),
+    (
+        {"readings": m3_reports(machines=Machines(alarms=(Alarm("SERVICE_DOWN", "1 service is down"),)))},
+        [("SERVICE_DOWN", None)],
+    ),
     ({"limits": {STATE_BYTES: 2**40, "tasks.scheduling": 0}}, [("SUSPENDED", None)]),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
     ({"readings": m3_reports(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),

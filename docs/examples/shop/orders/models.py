@@ -1,0 +1,7 @@
+"""An order is shipped by the worker."""
+
+from django.db import models
+
+
+class Order(models.Model):
+    shipped = models.BooleanField(default=False)
