@@ -127,6 +127,12 @@ PARTS = {
     "services": Part(
         "services through updates, outages and load", ("tests/cluster/services/test_services.py",)
     ),
+    "volumes": Part(
+        "volumes, secret files and outages on real nodes, and the shop example with its databases",
+        ("tests/cluster/services/test_shop.py", "tests/cluster/services/test_volumes.py"),
+        packages=("haproxy", "libnss-wrapper", "openssl", "postgresql", "python3", "redis-server"),
+        workers=0,  # Django and Celery are installed from the package index.
+    ),
     "triggers": Part(
         "triggers through leader kills, and `raftos apply`", ("tests/cluster/compute/test_triggers.py",)
     ),

@@ -112,3 +112,43 @@ def test_demoted_admin_launches_no_container(node):
         admin.machines.undrain("agent")
         assert "must be an admin" in admin.tasks.wait(task).reason
         assert admin.services.show("later").state == admin.triggers.show("later").state == "suspended"
+
+
+@pytest.mark.nightly
+@needs_root
+@pytest.mark.usefixtures("project")
+def test_container_gets_its_mounts_and_stop_signal_and_keeps_its_image(node, podman):
+    """The image runs as an ordinary user, and its tag is moved while the service runs."""
+
+    def build(text):
+        Path("edition").write_text(text)
+        output("tar", "-cf", "image.tar", "busybox", "edition")
+        podman("import", "--change", "STOPSIGNAL SIGINT", "--change", "USER 1000", "image.tar", tag)
+
+    def editions(change):
+        instances = client.services.wait(change.name, version=change.version).instances
+        return [node.cli("task", "logs", each.id).stdout.split() for each in instances]
+
+    tag = "localhost/app:latest"
+    shutil.copy(program("busybox", "busybox-static"), ".")
+    Path("page").write_text("input")
+    show = "for file in /edition /run/key /inputs/page; do /busybox cat $file; echo; done"
+    script = f"trap 'echo stopped >> /data/log; exit' INT; {show}; /busybox cat /data/log; /busybox sleep 999 & wait"
+    options = {
+        "image": tag,
+        "secret_files": ["key=/run/key"],
+        "inputs": ["page"],
+        "access": "none",
+        "drain_s": 0,
+    }
+    with node.client() as client:
+        client.secrets.set("key", "secret")
+        build("old")
+        change = client.services.run(
+            "app", ["/busybox", "sh", "-c", script], volumes=["data:/data"], **options
+        )
+        assert editions(change) == [["old", "secret", "input"]]
+        build("new")
+        assert editions(client.services.restart("app")) == [["old", "secret", "input", "stopped"]]
+        assert editions(client.services.update("app", image=tag))[0][0] == "new"
+        client.services.wait("app", version=client.services.remove("app").version)

@@ -33,6 +33,7 @@ def isolated_agent(cluster, folder, name="agent", **variables):
             stdout=log,
             stderr=log,
         )
+    process.variables = os.environ | variables
 
     def is_registered():
         answer = cluster.ask(cluster.members[0], f"/v1/agents/get?name={name}")

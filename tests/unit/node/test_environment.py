@@ -32,6 +32,7 @@ needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs I
         ("etcd_open", "Yes", True),
         ("etcd_open", "0", False),
         ("task_user", "null", "null"),
+        ("task_address", "127.0.0.21", "127.0.0.21"),
         ("names", "*.a.b, ::1", ("*.a.b", "::1")),
         ("labels", "zone=1,a=b=c", {"zone": "1", "a": "b=c"}),
         ("labels", '{"a": "b,c"}', {"a": "b,c"}),
