@@ -18,6 +18,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
+from multiprocessing import get_context
 
 import structlog
 
@@ -92,7 +93,10 @@ def search(seeds: Iterable[int], settings: Settings, jobs: int) -> Iterator[Outc
             if outcome.wrong:
                 return
         return
-    with ProcessPoolExecutor(jobs, initializer=_init_worker, initargs=(os.getpid(),)) as pool:
+    # A worker exits when this process is no longer its parent, which under a fork server it never is.
+    with ProcessPoolExecutor(
+        jobs, get_context("fork"), initializer=_init_worker, initargs=(os.getpid(),)
+    ) as pool:
         try:
             for outcome in pool.map(partial(run, settings), seeds):
                 yield outcome
