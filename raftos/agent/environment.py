@@ -49,7 +49,7 @@ def environment(
         own["RAFTOS_TASK_HEAD_ADDRESS"] = address
         own |= {port_variable(name, "HEAD_PORT"): str(port) for name, port in taken.ports.items()}
     own |= assigned.environment
-    if assigned.spec.access is not None or assigned.spec.launcher_token:
+    if assigned.spec.access is not None or assigned.spec.has_launcher_token:
         # The agent's own endpoints come first: the advertised ones may be unreachable from this node.
         advertised = own.get("RAFTOS_ENDPOINTS", "").split(",")
         own["RAFTOS_ENDPOINTS"] = ",".join(filter(None, dict.fromkeys((*endpoints, *advertised))))

@@ -29,7 +29,7 @@ _SECRET_FILE = ".raftos-secrets/{}"  # noqa: S105 - a path
 
 def is_job(spec: Spec) -> bool:
     """Whether the job launcher runs it. With an image, a program of that name could be the image's own."""
-    return spec.argv[:1] == (layout.PROGRAM,) and (spec.image is None or spec.launcher_token)
+    return spec.argv[:1] == (layout.PROGRAM,) and (spec.image is None or spec.has_launcher_token)
 
 
 class OrderBuilder:
@@ -69,7 +69,7 @@ class OrderBuilder:
             note=msgspec.to_builtins(taken),
             output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
             stop_signal=signal.Signals[f"SIG{spec.stop_signal}"].value if spec.stop_signal else None,
-            grace_s=None if taken.grace_s == GRACE_S else taken.grace_s,
+            grace_s=taken.grace_s if taken.grace_s != GRACE_S or taken.volumes else None,
             signals_main_only=spec.stop_target == "main",
             files=_files(assigned),
         )  # fmt: skip

@@ -31,9 +31,7 @@ async def staged(
 
     if not (script or argv or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
-    replace(
-        command, spec=replace(command.spec, argv=("script", *argv), launcher_token=False)
-    ).validate()  # Before uploading.
+    replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
     spec = await AsyncJobs(core, AsyncFiles(core), AsyncTasks(core)).stage(
         script,
         argv,

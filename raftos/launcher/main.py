@@ -70,7 +70,9 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     if code == 0:
         upload_tree(api, output, f"{attempt}/output", follow_links=not in_container)
         if after:  # Written last: it marks the step's task as complete after the task has expired.
-            api.upload(f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result)))
+            api.upload(
+                f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result, follow_link=not in_container))
+            )
     return code
 
 
@@ -96,8 +98,10 @@ def _fetch_steps(api: Api, root: str, after: dict[str, tuple[str, int | None]], 
         (directory / f"{name}.json").write_text(json.dumps(result))
 
 
-def _read_result(file: Path) -> bytes:
-    if not file.exists():
+def _read_result(file: Path, *, follow_link: bool) -> bytes:
+    if file.is_symlink() and not follow_link:  # It would name a file of the host.
+        raise JobError("the result is a link, which a container cannot store")
+    if not file.is_file():
         return b"null"
     if file.stat().st_size > MAX_RESULT_BYTES:
         raise JobError(f"the result has more than {MAX_RESULT_BYTES} bytes; write it to $RAFTOS_OUTPUT")

@@ -49,8 +49,8 @@ class Identity(msgspec.Struct, frozen=True):
     """For a task credential: the id of the task and the fencing token of its attempt."""
     grants: Grants = DEFAULT_GRANTS
     """The permissions from the principal's access policies (`member/policy/rules.py`)."""
-    is_launcher: bool = False
-    """Whether the credential is a job launcher's, which may send only `roles.LAUNCHER`."""
+    launcher_permissions: frozenset[str] = frozenset()
+    """For a job launcher's token: the only requests that it may send."""
 
     @property
     def is_delegated(self) -> bool:

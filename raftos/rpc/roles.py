@@ -120,10 +120,9 @@ LASTING = {
 }  # fmt: skip
 """Requests that a JWT cannot authorize: their effect outlasts the JWT, which third parties may have seen."""
 
-LAUNCHER = frozenset(
-    {"files.open", "files.stat", "files.list", "files.commit", "files.commit_many", "tasks.show"}
-)
-"""What a job launcher's token may send."""
+LAUNCHER = frozenset({"files.open", "files.commit", "files.commit_many"})
+STEP_LAUNCHER = LAUNCHER | {"files.stat", "files.list", "tasks.show"}
+"""What the token of a job launcher may send, and that of a flow's step that depends on others."""
 
 SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender", "chat.mark": "reader"}
 """Command -> the field that is overwritten with the caller's name if its role is `user`."""

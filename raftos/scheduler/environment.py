@@ -28,12 +28,12 @@ def with_environment(member: Member, task: int, work: Work) -> Work | None:
             variables, files = member.read_now(partial(read_secrets, member, spec, work.origin))
         except RaftosError:
             return None
-    if (spec.access or spec.launcher_token) and work.origin is not None:
+    if (spec.access or spec.has_launcher_token) and work.origin is not None:
         token = partial(member.credentials.task_token, task, work.token, work.origin.principal)
         variables["RAFTOS_ENDPOINTS"] = ",".join(member.roster.endpoints())
         if spec.access:
             variables["RAFTOS_TOKEN"] = token()
-        if spec.launcher_token:
+        if spec.has_launcher_token:
             variables[TOKEN_VARIABLE] = token(launcher=True)
     if work.together > 1:
         variables |= member.read_now(lambda db: _head_variables(db, work))

@@ -53,6 +53,6 @@ if __name__ == "__main__":
         case "site":
             address = f"{os.environ['RAFTOS_TASK_ADDRESS']}:{os.environ['PORT']}"
             application = "django.core.wsgi:get_wsgi_application()"
-            os.execvp("gunicorn", ["gunicorn", "--bind", address, "--threads", "4", application])
+            os.execvp("gunicorn", ["gunicorn", "--bind", address, "--threads", "4", application])  # noqa: S606
         case "worker":
-            os.execvp("celery", ["celery", "--app", "orders.tasks", "worker", "--concurrency", "2"])
+            os.execvp("celery", ["celery", "--app", "orders.tasks", "worker", "--concurrency", "2"])  # noqa: S606

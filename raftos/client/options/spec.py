@@ -56,7 +56,7 @@ class TaskOptions(TypedDict, total=False):
 def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
     """`base` with the arguments that apply to `kind` and are not None. Mappings are merged.
 
-    `access="none"` is recorded as `launcher_token`, so pass the final spec through `finished`.
+    `access="none"` is recorded as `launcher_token`.
     Raises InvalidInput, but leaves the validation of values to the command.
     """
     changes = {}
@@ -82,12 +82,9 @@ def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
 
 
 def finished(spec: Spec) -> Spec:
-    """The spec with a token for the job launcher exactly if it has one that cannot use the program's."""
-    is_job = (
-        spec.argv[:1] == (PROGRAM,) and spec.argv[1:2] != () and spec.argv[1].startswith(f"{JOBS_FOLDER}/")
-    )
-    is_needed = spec.launcher_token or spec.access == "viewer" or spec.image is not None
-    return replace(spec, launcher_token=is_job and is_needed)
+    """The spec with a token for the job launcher, if that cannot use the program's."""
+    is_job = spec.argv[:1] == (PROGRAM,) and "".join(spec.argv[1:2]).startswith(f"{JOBS_FOLDER}/")
+    return replace(spec, launcher_token=True) if is_job and (spec.access == "viewer" or spec.image) else spec
 
 
 def check_port_names(names: Sequence[str]) -> None:

@@ -125,7 +125,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         tls=_tls(base.tls, given),
         settings=settings,
         volumes=_parse_volumes(given["volumes"]) if "volumes" in given else base.volumes,
-        before=given.get("before", base.before) or msgspec.UNSET,
+        before=given.get("before", base.before),
         keep_env=tuple(name for name in base.keep_env if name not in replaced),
     )
 

@@ -70,7 +70,7 @@ class Authorizer:
             raise Denied("this command is internal: only members propose it")
         if who.role != "admin" and name not in roles.MAY[who.role]:
             raise Denied(roles.missing(name, who.role))
-        if who.is_launcher and name not in roles.LAUNCHER:
+        if who.launcher_permissions and name not in who.launcher_permissions:
             raise Denied(f"a job launcher's token cannot be used for {name}; run the job with --access")
         if who.is_delegated and name in roles.LASTING:
             raise Denied(f"{name} creates something that outlives a JWT or task; use the login's own token")

@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftos.launcher import layout
+from raftos.rpc import roles
 from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
 from raftos.state.domains.access import Credential
 from raftos.state.domains.access.grants import ADMIN_GRANTS, DEFAULT_GRANTS, Grants, Mode
 from raftos.state.domains.access.policies import ANONYMOUS
-from raftos.state.domains.tasks import name_of
+from raftos.state.domains.tasks import Spec, name_of
 from raftos.state.domains.tasks.owners import TaskCredential
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ class Credentials:
     def refresh(self, who: Identity) -> Identity | None:
         """Return `who` with its current role and permissions, or None if its token expired or was revoked."""
         if who.attempt is not None:
-            current = self._task_identity(who.attempt[0], launcher=who.is_launcher)
+            current = self._task_identity(who.attempt[0], launcher=bool(who.launcher_permissions))
             return current if current is not None and current.attempt == who.attempt else None
         if not who.token:
             return self.with_grants(who) if who.principal == ANONYMOUS else who
@@ -116,10 +117,8 @@ class Credentials:
         found = self.find_task(task, launcher)
         if found is None:
             return None
-        who = self._identity(found.rights, "")
-        grants = _launcher_grants(who.grants, found.manifest, task) if launcher else who.grants
-        attempt = (task, found.fencing_token)
-        return msgspec.structs.replace(who, attempt=attempt, grants=grants, is_launcher=launcher)
+        who = msgspec.structs.replace(self._identity(found.rights, ""), attempt=(task, found.fencing_token))
+        return _as_launcher(who, found.spec, task) if launcher else who
 
     def _verify_task_credential(self, credential: keys.Credential) -> Identity | None:
         task = keys.task_in(credential)
@@ -219,12 +218,19 @@ def _subject(principal: str, *, launcher: bool) -> str:
     return f"launcher:{principal}" if launcher else principal
 
 
-def _launcher_grants(owner: Grants, manifest: str, task: int) -> Grants:
-    """Read the job's staged files and earlier steps' outputs, and write its own, if the owner may."""
-    root, staged = layout.root_of(manifest), manifest.rpartition("/")[0]
+def _as_launcher(who: Identity, spec: Spec, task: int) -> Identity:
+    """Limit an identity to reading the job's staged files and writing its outputs.
+
+    The program can take this token from its launcher, so only a flow's step may read other jobs' outputs.
+    """
+    root, staged = layout.root_of(spec.argv[1]), spec.argv[1].rpartition("/")[0]
+    readable, permissions = {staged}, roles.LAUNCHER
+    if layout.AFTER_VARIABLE in spec.env:
+        readable, permissions = {staged, f"{root}/runs"}, roles.STEP_LAUNCHER
 
     def granted(mode: Mode, *folders: str) -> tuple[str, ...]:
-        return tuple(sorted(f"files:{each}/" for each in folders if owner.allows(mode, "files", each)))
+        return tuple(sorted(f"files:{each}/" for each in folders if who.grants.allows(mode, "files", each)))
 
-    read = granted("read", *{staged, f"{root}/runs"})
-    return Grants(True, read, granted("write", layout.task_folder(root, name_of(task))), owner.rate)
+    own = layout.task_folder(root, name_of(task))
+    grants = Grants(True, granted("read", *readable), granted("write", own), who.grants.rate)
+    return msgspec.structs.replace(who, grants=grants, launcher_permissions=permissions)

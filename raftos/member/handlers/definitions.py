@@ -60,7 +60,8 @@ def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection)
     _accepted(
         services.refuse_mode(record, command.settings)
         or services.refuse_routes(db, record, command.settings.routes)
-        or services.refuse_volumes(db, record, command, current)
+        or services.refuse_omissions(record, command, current)
+        or services.refuse_volumes(db, record, command)
     )
     defaults = (service_records.Template(Spec(())), ServiceSettings())
     old = (current.definition, record.settings) if current else defaults

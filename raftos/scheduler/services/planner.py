@@ -20,6 +20,7 @@ from raftos.scheduler.services.capacity import Capacity
 from raftos.scheduler.services.view import Instance, ServiceView
 from raftos.state.command import Command
 from raftos.state.domains.agents import SHUTTING_DOWN
+from raftos.state.domains.services.records import BeforeTask
 from raftos.state.domains.services.steps import (
     ACTIVE,
     EndBefore,
@@ -115,8 +116,8 @@ class _Round:
         record, instances = self._record, self._service.instances
         for instance in instances:
             self._observe(instance, reports.get(instance.task))
-        if record.before is not None and (self._service.before_state or 0) > STOPPING:
-            self._commands.append(EndBefore(*self._head, record.before.task))
+        if record.before is not None:
+            self._observe_before(record.before, reports.get(record.before.task))
         if any(
             isinstance(each, Reap | EndBefore) or (isinstance(each, Retire) and each.failure)
             for each in self._commands
@@ -140,6 +141,11 @@ class _Round:
         if (self._waits_for, desired) != (record.waits_for, record.desired):
             self._commands.append(SetStatus(*self._head, self._waits_for, desired))
         return self._commands
+
+    def _observe_before(self, before: BeforeTask, report: InstanceReport | None) -> None:
+        self._pin(before.version, report)
+        if (self._service.before_state or 0) > STOPPING:
+            self._commands.append(EndBefore(*self._head, before.task))
 
     def _prepare(self, desired: int) -> None:
         """Run the `before` command that the current version is waiting for."""
@@ -220,8 +226,12 @@ class _Round:
         """Count an instance's deadlines from the start of its program, and pin the image that it got."""
         if instance.phase == "starting" and (report.is_preparing or report.running_ms is not None):
             instance.since_ms = max(instance.since_ms, self._now_ms - (report.running_ms or 0))
-        if report.image and self._service.awaits_digest and instance.version == self._record.target:
-            self._commands.append(PinImage(*self._head, instance.version, report.image))
+        if instance.version == self._record.target:
+            self._pin(instance.version, report)
+
+    def _pin(self, version: int, report: InstanceReport | None) -> None:
+        if report is not None and report.image is not None and version in self._service.unpinned:
+            self._commands.append(PinImage(*self._head, version, report.image))
 
     def _should_move(self, instance: Instance, age_ms: int) -> bool:
         """Whether an instance that has not started should give up its node."""
@@ -390,7 +400,7 @@ class _Round:
                 return True
             if failure.count > 2 and self._now_ms < failure.at_ms + 2 * MAX_BACKOFF_MS:
                 suspect = failure.node
-        if self._service.awaits_digest and self._record.rollout.state == "running":
+        if self._record.target in self._service.unpinned and self._record.rollout.state == "running":
             # One instance goes first, so that the others get its image. An older node never reports one.
             phases = {each.phase for each in self._service.instances if self._is_current(each)}
             if "healthy" not in phases:

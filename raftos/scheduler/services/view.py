@@ -11,8 +11,8 @@ from raftos.levels import ROLLOUTS_SINCE
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.services import HealthCheck, queries, records
-from raftos.state.domains.services.records import ServiceRecord
-from raftos.state.domains.tasks import Demand, Spec
+from raftos.state.domains.services.records import ServiceRecord, Template
+from raftos.state.domains.tasks import Demand
 from raftos.state.domains.tasks.instance import InstanceOptions, VolumeMount
 from raftos.state.domains.tasks.lifecycle import Kept, demand_of
 from raftos.state.domains.tasks.queries import state_of, submission_of_task
@@ -58,8 +58,8 @@ class ServiceView(msgspec.Struct):
     """Why the service's owner cannot launch tasks; empty if the owner can."""
     volumes: list[Volume] = []
     """Those of a new instance."""
-    awaits_digest: bool = False
-    """Whether new instances have an image whose digest is not pinned yet."""
+    unpinned: set[int] = set()
+    """Which of the current, target and stable versions have an image whose digest is not pinned yet."""
     stop_timeout_ms: int = 0
     """The longest that an instance of the current or the stable version may take to stop."""
     before_state: int | None = None
@@ -97,23 +97,24 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
             kept = submission_of_task(db, instance.task)
             footprints[instance.version] = _footprint(kept) if kept else Footprint()
         instance.footprint = footprints[instance.version]
-    stable = (
-        template if record.stable == record.target else records.template_of(db, record.name, record.stable)
-    )
+    templates = {record.target or record.version: template}
+    for version in {record.version, record.stable} - {0, *templates}:
+        templates[version] = records.template_of(db, record.name, version) or template
     return ServiceView(
         record,
         instances,
         footprint=footprint,
         suspended=records.suspension(db, record, spec),
         volumes=attached,
-        awaits_digest=_has_tag(spec) and template.image is None and enabled_level(db) >= ROLLOUTS_SINCE,
-        stop_timeout_ms=max(each.spec.stop_timeout_ms for each in (template, stable) if each),
+        unpinned={version for version, each in templates.items() if _awaits_digest(db, each)},
+        stop_timeout_ms=max(each.spec.stop_timeout_ms for each in templates.values()),
         before_state=state_of(db, record.before.task) if record.before else None,
     )
 
 
-def _has_tag(spec: Spec) -> bool:
-    return spec.image is not None and "@" not in spec.image
+def _awaits_digest(db: sqlite3.Connection, template: Template) -> bool:
+    has_tag = template.spec.image is not None and "@" not in template.spec.image
+    return has_tag and template.image is None and enabled_level(db) >= ROLLOUTS_SINCE
 
 
 def _footprint(kept: Kept) -> Footprint:

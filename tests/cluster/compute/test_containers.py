@@ -133,7 +133,8 @@ def test_container_gets_its_mounts_and_stop_signal_and_keeps_its_image(node, pod
     shutil.copy(program("busybox", "busybox-static"), ".")
     Path("page").write_text("input")
     show = "for file in /edition /run/key /inputs/page; do /busybox cat $file; echo; done"
-    script = f"trap 'echo stopped >> /data/log; exit' INT; {show}; /busybox cat /data/log; /busybox sleep 999 & wait"
+    script = f"trap 'echo stopped >> /data/log; exit' INT; {show}; /busybox cat /data/log; "
+    script += "/busybox sleep 999 & wait"
     options = {
         "image": tag,
         "secret_files": ["key=/run/key"],

@@ -22,13 +22,15 @@ token = re.search("RAFTOS_JOB_TOKEN=([^\\0]+)", launcher)[1]
 
 def status(path, data=None):
     url = os.environ["RAFTOS_ENDPOINTS"].split(",")[0] + "/v1/" + path
-    request = urllib.request.Request(url, data, {"Authorization": "Bearer " + token}, method="PUT" if data else "GET")
+    headers = {"Authorization": "Bearer " + token}
+    request = urllib.request.Request(url, data, headers, method="PUT" if data else "GET")
     try:
         return urllib.request.urlopen(request).status
     except urllib.error.HTTPError as error:
         return error.code
 
 paths = ("kv/get?key=key", "files/content/private", "secrets/list", "tasks/list", "status")
+paths += ("files/content" + os.environ["RAFTOS_JOB_ROOT"] + "/runs/1/dump",)
 found = ["RAFTOS_TOKEN" in os.environ, *map(status, paths), status("files/content/new", b"x")]
 open(os.environ["RAFTOS_OUTPUT"] + "/found", "w").write(json.dumps(found))
 print(open("input").read(), open("keys/key.bin", "rb").read(), oct(os.stat("keys/key.bin").st_mode))
@@ -36,7 +38,7 @@ print(open("input").read(), open("keys/key.bin", "rb").read(), oct(os.stat("keys
 
 
 def report(client, name="db"):
-    """The path of the volume and the number of starts, once an instance of the current version prints them."""
+    """The path of the volume and the number of starts, as an instance of the current version prints them."""
     found = []
 
     def has_printed():
@@ -100,11 +102,12 @@ def test_job_without_access_gets_its_files_and_no_usable_token(cluster):
         options = ("--access", "none", "--secret-file", "key=keys/key.bin", "--input", "input")
         ran = cluster.cli("run", "probe.py", *options, "--output-dir", "out")
         assert (ran.exit_code, ran.stdout) == (0, "given b'\\x00\\xff' 0o100400\n"), ran.output
-        assert Path("out/found").read_text() == "[false, 403, 403, 403, 403, 403, 403]"
+        assert Path("out/found").read_text() == "[false, 403, 403, 403, 403, 403, 403, 403]"
 
-        client.services.run("web", script="probe.py", access="none", secret_files=["key=key"], replicas=0)
-        client.services.update("web", ["changed"], script="probe.py")
-        assert client.services.show("web").current.spec.access is None
+        client.services.run("web", ["true"], access="none", secret_files=["key=key"], replicas=0)
+        for script in ("probe.py", "probe.py", None, "probe.py"):
+            client.services.update("web", ["changed"], script=script)
+            assert client.services.show("web").current.spec.access is None
         assert "web" in cluster.cli("secret", "rm", "key").stderr
 
 

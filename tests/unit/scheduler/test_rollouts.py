@@ -57,6 +57,8 @@ def test_before_runs_once_and_ahead_of_the_first_instance(world):
     victim = world.run(16)[-1].instances[0]
     world.put("new", replicas=2, extra={"before": "migrate"})
     assert "--before" in world.run(5)[-1].waits_for
+    assert rejection_code(world.state, services.RestartService("web")) == "conflict"
+    assert rejection_code(world.state, world.command("without before")) == "conflict"
     world.state.ok(tasks.Finish((tasks.Ending(victim.node, tasks.task_of(victim.id), 1, 137),)))
     assert world.run(55)[-1].rollout.state == "complete"
     assert commands_run(world) == ["old", "old", "migrate", "old", "new", "new"]
@@ -93,6 +95,26 @@ def test_newer_version_waits_for_a_running_before(world):
     assert commands_run(world) == ["one"]
     assert world.run(25)[-1].state == "healthy"
     assert commands_run(world) == ["one", "two", "second"]
+
+
+def test_crashing_old_version_does_not_block_before(world):
+    world.behaviours["migrate"] = lambda _: 0
+    world.put("old")
+    [old] = world.run(16)[-1].instances
+    world.put("new", extra={"before": "migrate"})
+    world.state.ok(tasks.Finish((tasks.Ending(old.node, tasks.task_of(old.id), 1, 1),)))
+    final = world.run(25)[-1]
+    assert (final.version, final.rollout.state) == (2, "complete")
+
+
+def test_before_pulls_and_pins_the_image_of_its_version(world):
+    world.behaviours["migrate"] = lambda age_s: 0 if age_s else {"image": digests("2")}
+    world.put("app", spec={"image": "app:latest"}, extra={"before": "migrate", "pull": True})
+    world.run(10)
+    assert [(each.service.image, each.service.pull) for each in world.sent] == [
+        (None, True),
+        (digests("2"), False),
+    ]
 
 
 def test_removal_cancels_before(world):

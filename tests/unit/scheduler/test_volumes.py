@@ -112,7 +112,6 @@ def test_volume_has_one_writer(database):
         ),
         ({"secret_files": {"a": "key", "a/b": "key"}}, {}),
         ({"secret_files": {"a": "key"}, "cwd": "/srv"}, {}),
-        ({"launcher_token": True}, {}),
     ],
 )
 def test_path_cannot_leave_its_directory(world, spec, volumes):
@@ -130,3 +129,12 @@ def test_new_option_never_runs_on_an_older_node(world, options):
     assert "feature level 5" in world.run(5)[-1].waits_for
     world.register("n2")
     assert [each.node for each in world.run(5)[-1].instances] == ["n2"]
+
+
+def test_volume_stays_on_a_node_that_was_lost_before_its_first_report(world):
+    world.behaviours["silent"] = lambda _: None
+    world.put("silent", extra=DATA)
+    [instance] = world.run(4)[-1].instances
+    lost = tasks.Lose(1, instance.node, ((tasks.task_of(instance.id), 1),))
+    world.state.do(agents.Mark(1, instance.node, "down"), lost)
+    assert (world.run(5)[-1].instances, volume(world).state) == ([], "ready")

@@ -122,19 +122,25 @@ def refuse_routes(
     return None
 
 
-def refuse_volumes(
-    db: sqlite3.Connection, record: ServiceRecord, command: PutService, current: Template | None
-) -> Rejected | None:
-    """An older client, or a file without the line, must not start a database on an empty directory."""
+def refuse_omissions(record: ServiceRecord, command: PutService, current: Template | None) -> Rejected | None:
+    """An older client, or a file without the line, must not drop a database's volume or a migration."""
+    if command.before is msgspec.UNSET and current is not None and current.before:
+        return Rejected(
+            "conflict",
+            f'this would drop the --before command of {record.name}; give it again, or --before ""',
+        )
     if command.volumes is msgspec.UNSET and current is not None and current.volumes:
         return Rejected(
             "conflict",
             f"this would detach the volume {min(current.volumes)} from {record.name}; name it again with "
             '--volume, or detach it with --volume ""',
         )
-    return volumes.refuse_use(
-        db, command.volumes or (), record.name, record.origin, command.spec.where.get("node")
-    )
+    return None
+
+
+def refuse_volumes(db: sqlite3.Connection, record: ServiceRecord, command: PutService) -> Rejected | None:
+    node = command.spec.where.get("node")
+    return volumes.refuse_use(db, command.volumes or (), record.name, record.origin, node)
 
 
 def _commit(
@@ -193,7 +199,8 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
         return Rejected(error.code, error.message)
     if refusal := (
         refuse_routes(db, record, settings.routes)
-        or refuse_volumes(db, record, command, current)
+        or refuse_omissions(record, command, current)
+        or refuse_volumes(db, record, command)
         or volumes.refuse_new(db, template.volumes, context)
     ):
         return refusal
@@ -217,6 +224,10 @@ def apply_restart(db: sqlite3.Connection, command: RestartService, context: Cont
         return record
     if (template := records.template_of(db, record.name, record.version)) is None:
         return Rejected("conflict", f"{record.name} is external, so the cluster cannot restart it")
+    if record.before is not None:
+        return Rejected(
+            "conflict", f"the --before command of {record.name} is running; wait until it has ended"
+        )
     record.stopped = False
     records.add_version(db, record, template, context)
     return _commit(db, record, context)

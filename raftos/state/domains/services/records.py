@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from raftos.levels import VOLUMES_SINCE
+from raftos.levels import ROLLOUTS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
@@ -191,7 +191,8 @@ def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Templat
     kept = [_VersionSize(*row) for row in db.execute(_VERSIONS, (record.name,))]
     version, blob = kept[-1].version + 1 if kept else 1, encode(template)
     if len(kept) >= KEPT_VERSIONS:
-        unneeded = [row for row in kept if row.version not in {record.stable, record.previous, record.target}]
+        needed = {record.stable, record.previous, record.target if context.level >= ROLLOUTS_SINCE else 0}
+        unneeded = [row for row in kept if row.version not in needed]
         _drop_versions(db, record.name, unneeded[:1], context)
     db.execute(
         "INSERT INTO service_versions VALUES (?, ?, ?, ?)", (record.name, version, context.time_ms, blob)

@@ -182,11 +182,16 @@ class RunBefore(Step, frozen=True, tag="services.run_before"):
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
         template = records.template_of(db, record.name, record.version)
-        is_due = record.fallback is not None and record.rollout.state == "running" and not record.failure
+        has_failed = record.failure is not None and record.failure.version == record.version
+        is_due = record.fallback is not None and record.rollout.state == "running" and not has_failed
         if template is None or record.before is not None or not is_due:
             return _STALE
         submit = Submit(before_spec(template), priority=PRIORITY, owner=record.owner, origin=record.origin)
-        if isinstance(result := apply_submit(db, submit, context), Rejected):
+        pull = template.pull and template.image is None
+        options = InstanceOptions(
+            record.name, record.version, HealthCheck("none"), image=template.image, pull=pull
+        )
+        if isinstance(result := apply_submit(db, submit, context, service=options), Rejected):
             return result
         record.before = BeforeTask(context.revision << NUMBER_BITS, record.version)
         return None
@@ -278,7 +283,12 @@ class Reap(Step, frozen=True, tag="services.reap"):
             return _STALE
         db.execute("DELETE FROM service_instances WHERE task = ?", (self.task,))
         _note_ended(record, self.task, node, context)
-        _settle_new_volumes(db, record, row.node, context, were_used=exit_code is not None)
+        # An attempt that started on a node that is now unreachable may have written to them.
+        may_have_run = node is not None and (
+            exit_code is not None or not db.execute(_IS_ALIVE, (node,)).fetchone()
+        )
+        if may_have_run or node is None:
+            _settle_new_volumes(db, record, row.node, context, were_used=may_have_run)
         is_lost = exit_code is None and (
             row.phase != "starting" or not db.execute(_IS_ALIVE, (row.node,)).fetchone()
         )

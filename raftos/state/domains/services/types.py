@@ -85,7 +85,10 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
     ] = msgspec.UNSET
     before: Annotated[
         str | msgspec.UnsetType,
-        described("A shell command that must succeed once before a version's first instance starts."),
+        described(
+            "A shell command that must succeed once before a version's first instance starts. "
+            "Required if it has one."
+        ),
         since(ROLLOUTS_SINCE),
     ] = msgspec.UNSET
     pull: Annotated[

@@ -16,7 +16,7 @@ from raftos.state.domains.access import Credential, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.lifecycle import Ended, by_submission, cancel_submission, decode_kept
-from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING
+from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING, Spec
 from raftos.state.domains.tasks.types import Done
 
 REVOKED_PER_ROUND = 10
@@ -67,7 +67,7 @@ def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
     origin, spec = kept.origin, kept.spec
     reason = principals.launch_refusal(db, origin, spec.image)
     # Credentials, secrets and sessions end with the token, so tasks that need them cannot run.
-    is_self_contained = not (spec.access or spec.launcher_token or spec.secret_names or kept.session)
+    is_self_contained = not (spec.access or spec.has_launcher_token or spec.secret_names or kept.session)
     if reason and is_self_contained and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.
         return principals.budget_refusal(db, origin)
@@ -99,8 +99,7 @@ def due(db: sqlite3.Connection) -> list[Command]:
 class TaskCredential(NamedTuple):
     fencing_token: int
     rights: Credential
-    manifest: str = ""
-    """For the job launcher's token: the path of the job's manifest."""
+    spec: Spec
 
 
 def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) -> TaskCredential | None:
@@ -110,11 +109,11 @@ def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) 
         return None
     fencing_token, blob = row
     kept = decode_kept(blob)
-    access = ("user" if kept.spec.launcher_token else None) if launcher else kept.spec.access
+    access = ("user" if kept.spec.has_launcher_token else None) if launcher else kept.spec.access
     if kept.origin is None or access is None or not (role := principals.role_of(db, kept.origin)):
         return None
     rights = Credential("", kept.owner, principals.lower_role(role, access), None, kept.origin.principal)
-    return TaskCredential(fencing_token, rights, kept.spec.argv[1] if launcher else "")
+    return TaskCredential(fencing_token, rights, kept.spec)
 
 
 def is_running(db: sqlite3.Connection, attempt: tuple[int, int]) -> bool:

@@ -222,9 +222,14 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     ] = {}
     launcher_token: Annotated[
         bool,
-        described("Give the job launcher its own token, limited to the job's files."),
+        described("If it is a job, give the launcher its own token, limited to the job's files."),
         since(LAUNCHER_TOKENS_SINCE),
     ] = False
+
+    @property
+    def has_launcher_token(self) -> bool:
+        """A service without a script keeps `launcher_token` too, so that adding one grants no access."""
+        return self.launcher_token and len(self.argv) > 1 and bool(_MANIFEST.fullmatch(self.argv[1]))
 
     @property
     def secret_names(self) -> list[str]:
@@ -287,8 +292,6 @@ def check_spec(spec: Spec) -> None:
     _check_secrets(spec)
     if spec.secret_files:
         _check_secret_files(spec)
-    if spec.launcher_token and not (len(spec.argv) > 1 and _MANIFEST.fullmatch(spec.argv[1])):
-        raise InvalidInput("`launcher_token` is only for a job that the SDK has staged")
     check_number("stop_timeout_ms", spec.stop_timeout_ms, 1, MAX_STOP_TIMEOUT_MS)
     if spec.time_limit_ms is not None:
         check_number("time_limit_ms", spec.time_limit_ms, 1, MAX_TIME_MS)
