@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -15,65 +17,79 @@ import msgspec
 from raftos.client.services import BlockingServices
 from raftos.client.services.identity import REFRESH_S, TlsIdentity
 from raftos.common.durable import write_file
-from raftos.errors import RaftosError, Unavailable
+from raftos.errors import InvalidInput, RaftosError, Unavailable
 from raftos.state.domains.services import CatalogEntry
 from raftos_cli.common.output import Output
+from raftos_cli.gateway.certificates import Certificates
 from raftos_cli.gateway.configuration import Frontend, render
 from raftos_cli.gateway.haproxy import HAProxy
 
 POLL_S = 0.5
-"""Changes within this time share one reload."""
+"""Changes within this time share one update."""
+SECRETS_POLL_S = 2.0
 RETRY_S = 5.0
 
 
 class _State(msgspec.Struct):
     services: Sequence[CatalogEntry] = ()
     identity: TlsIdentity | None = None
+    certificates: dict[str, str] = {}
 
 
 class GatewayController:
-    """`frontend()` is called in every round, so that a renewed certificate file is noticed."""
-
     def __init__(
         self,
         services: BlockingServices,
         proxy: HAProxy,
-        frontend: Callable[[], Frontend],
+        frontend: Frontend,
+        certificates: Certificates,
         state_file: Path,
         output: Output,
     ) -> None:
         self._services = services
         self._proxy = proxy
         self._frontend = frontend
+        self._certificates = certificates
         self._state_file = state_file
         self._output = output
         self._state = _State()
-        self._loaded: dict[str, str] = {}
+        self._saved = b""
+        self._secrets_at = 0.0
         self._refresh_at = 0.0
-        self._problems: dict[str, type[Exception]] = {}
+        self._problems: dict[str, object] = {}
 
     def run(self) -> NoReturn:
         """Raises RaftosError if HAProxy cannot start, or exits."""
+        self._certificates.refresh_file()
         self._read_initial_state()
         self._load()
         while True:
             time.sleep(POLL_S)
             self._proxy.require_alive()
-            if self._attempt("read the routes", self._read) or self._state.identity:
+            if (is_reachable := self._attempt("read the routes", self._read)) or self._state.identity:
                 self._refresh_identity()
+            if is_reachable:
+                self._refresh_secrets()
+            self._attempt("use the certificate file", self._certificates.refresh_file, is_certificate=True)
             self._attempt("update HAProxy", self._load)
 
     def _read_initial_state(self) -> None:
+        saved: _State | None = None
+        with suppress(FileNotFoundError, msgspec.DecodeError):
+            saved = msgspec.json.decode(self._state_file.read_bytes(), type=_State)
+        if saved is not None:
+            names = saved.certificates.keys() & self._certificates.names
+            self._certificates.by_secret = {name: saved.certificates[name] for name in sorted(names)}
         try:
             self._state.services = self._services.catalog(routed=True)
         except Unavailable as error:
-            try:
-                self._state = msgspec.json.decode(self._state_file.read_bytes(), type=_State)
-            except (FileNotFoundError, msgspec.DecodeError):
-                raise error from None
+            if saved is None:
+                raise
+            self._state = saved
             self._output.warn(f"starting with the saved routes: {error.message}")
         else:
             self._refresh_identity()
+            self._refresh_secrets()
 
     def _read(self) -> None:
         # A partitioned member would answer stale reads forever, and the client would never fail over.
@@ -83,31 +99,52 @@ class GatewayController:
         def refresh() -> None:
             self._state.identity = self._services.tls_identity()
 
-        is_needed = any(each.tls for service in self._state.services for each in service.instances)
+        is_needed = any(
+            each.tls for entry in self._state.services for each in entry.instances or entry.unhealthy
+        )
         if is_needed and time.monotonic() >= self._refresh_at:
             succeeded = self._attempt("get a certificate for services with TLS", refresh)
             self._refresh_at = time.monotonic() + (REFRESH_S if succeeded else RETRY_S)
 
+    def _refresh_secrets(self) -> None:
+        if time.monotonic() >= self._secrets_at:
+            for name in self._certificates.names:
+                refresh = partial(self._certificates.refresh_secret, name)
+                self._attempt(f"use the certificate {name}", refresh, is_certificate=True)
+            self._secrets_at = time.monotonic() + SECRETS_POLL_S
+
     def _load(self) -> None:
         services = self._state.services
-        if (files := render(self._frontend(), services, self._state.identity)) != self._loaded:
-            self._proxy.load(files)
-            self._loaded = files
-            counts = {"services": len(services), "instances": sum(len(each.instances) for each in services)}
+        wanted = render(self._frontend, services, self._state.identity, self._certificates.current())
+        is_changed = not self._proxy.is_current(wanted)
+        try:
+            self._proxy.update(wanted)
+        except (RaftosError, OSError) as error:
+            self._output.warn(f"reloading HAProxy, because a change at run time failed: {error}")
+        if not self._proxy.is_current(wanted):
+            self._proxy.load(wanted)
+        if is_changed:
+            instances = sum(len(each.instances or each.unhealthy) for each in services)
+            counts = {"services": len(services), "instances": instances}
             self._output.line(
                 counts,
                 lambda: "Routing to {instances} instance(s) of {services} service(s).".format(**counts),
             )
-            write_file(self._state_file, msgspec.json.encode(self._state))
+        self._state.certificates = self._certificates.by_secret
+        if (state := msgspec.json.encode(self._state)) != self._saved:
+            write_file(self._state_file, state)
+            self._saved = state
 
-    def _attempt(self, what: str, action: Callable[[], None]) -> bool:
+    def _attempt(self, what: str, action: Callable[[], None], *, is_certificate: bool = False) -> bool:
         """Returns whether it succeeded. Reports a lasting failure once."""
         try:
             action()
         except (RaftosError, OSError) as error:
-            if self._problems.get(what) is not type(error):
+            # Each invalid certificate is a new problem, but an outage words its errors in many ways.
+            problem = str(error) if is_certificate and isinstance(error, InvalidInput) else type(error)
+            if self._problems.get(what) != problem:
                 self._output.warn(f"cannot {what}, and will retry: {error}")
-            self._problems[what] = type(error)
+            self._problems[what] = problem
             return False
         if self._problems.pop(what, None):
             self._output.say(f"The gateway can {what} again.")

@@ -1,4 +1,7 @@
-"""Runs HAProxy in master-worker mode, and reloads it with configurations that it has accepted."""
+"""Runs HAProxy in master-worker mode, and reloads it with configurations that it has accepted.
+
+The files on disk follow every change, including those made through the runtime API.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +10,32 @@ import os
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import IO
+
+import click
 
 from raftos.errors import Conflict, InvalidInput, RaftosError
-from raftos_cli.gateway.configuration import CONFIG_FILE, STATS_SOCKET
+from raftos_cli.gateway.configuration import (
+    CLIENT_FILE,
+    CONFIG_FILE,
+    RELAY_SERVER,
+    RELAY_SOCKET,
+    Configuration,
+)
+from raftos_cli.gateway.runtime import RuntimeApi
 
 LOAD_S, STOP_S, POLL_S = 30.0, 8.0, 0.02
 SIGNAL_AGAIN_S = 3.0
 """The master ignores a reload while it finishes the previous one."""
+SOCKETS = "sockets"
+"""HAProxy's working directory. Workers that run as `nobody` can search it, unlike the directory above."""
+STATS_LINK = "stats.sock"
 
 
 def find_program(name: str) -> str:
@@ -36,6 +52,11 @@ class HAProxy:
         self._program = program
         self._folder = folder
         self._process: subprocess.Popen[bytes] | None = None
+        self._log_reader: threading.Thread | None = None
+        self._api: RuntimeApi | None = None
+        self._api_socket = ""
+        self._loaded: Configuration | None = None
+        """None while the worker's state is unknown."""
         self._descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -47,18 +68,54 @@ class HAProxy:
         if self._process is not None and (code := self._process.poll()) is not None:
             raise RaftosError(f"HAProxy exited with code {code}; see its messages above")
 
-    def load(self, files: dict[str, str]) -> None:
-        """Start or reload, and return once these files are in use. Raises RaftosError, OSError."""
-        generation = secrets.token_hex(8)
-        self._install({**files, CONFIG_FILE: f"global\n  description {generation}\n{files[CONFIG_FILE]}"})
+    def is_current(self, configuration: Configuration) -> bool:
+        return configuration == self._loaded
+
+    def check(self, configuration: Configuration) -> None:
+        """Raises InvalidInput if HAProxy rejects it."""
+        with tempfile.TemporaryDirectory(dir=self._folder) as staging:
+            _write(Path(staging), configuration.files())
+            try:
+                subprocess.run(
+                    [self._program, "-c", "-f", CONFIG_FILE],
+                    cwd=staging,
+                    input="",
+                    capture_output=True,
+                    text=True,
+                    timeout=LOAD_S,
+                    check=True,
+                )
+            except subprocess.CalledProcessError as error:
+                raise InvalidInput(f"HAProxy rejected the configuration: {error.stderr}") from error
+            except subprocess.TimeoutExpired as error:
+                raise RaftosError(f"HAProxy did not check its configuration within {LOAD_S:g} s") from error
+
+    def update(self, configuration: Configuration) -> None:
+        """Apply it through the runtime API, unless it needs a reload. Raises RaftosError, OSError."""
+        if (loaded := self._loaded) is None or self._api is None or configuration.needs_reload(loaded):
+            return
+        self._loaded = None
+        if configuration != loaded:
+            self._api.set_servers(configuration.servers)
+            for name, pem in configuration.certificates.items():
+                if pem != loaded.certificates[name]:
+                    self._api.set_certificate(name, pem)
+            self._install(configuration)
+        self._api.delete_drained_servers()
+        self._loaded = configuration
+
+    def load(self, configuration: Configuration) -> None:
+        """Start or reload, and return once the configuration is in use. Raises RaftosError, OSError."""
+        self.check(configuration)
+        # Each worker has its own socket, so a command cannot reach one that is about to stop.
+        self._loaded, self._api_socket = None, f"{secrets.token_hex(8)}.sock"
+        self._install(configuration)
+        path = f"/proc/self/fd/{self._descriptor}/{SOCKETS}/{self._api_socket}"  # At most 108 bytes.
+        self._api = RuntimeApi(path, configuration.servers)
         signal_at, deadline = 0.0, time.monotonic() + LOAD_S
         if self._process is None:
-            command, signal_at = [self._program, "-W", "-db", "-f", CONFIG_FILE], deadline
-            # In its own group, because Ctrl-C would make it drop the requests in flight.
-            self._process = subprocess.Popen(
-                command, cwd=self._folder, stdin=subprocess.DEVNULL, process_group=0
-            )
-        while generation.encode() not in self._info():
+            self._process, signal_at = self._start(), deadline
+        while not self._responds_to("show info"):
             self.require_alive()
             if (now_s := time.monotonic()) >= deadline:
                 raise RaftosError(f"HAProxy did not load its configuration within {LOAD_S:g} s")
@@ -66,41 +123,74 @@ class HAProxy:
                 self._process.send_signal(signal.SIGUSR2)
                 signal_at = now_s + SIGNAL_AGAIN_S
             time.sleep(POLL_S)
+        self._loaded = configuration
+        sockets = self._folder / SOCKETS
+        (link := sockets / f"link-{self._api_socket}").symlink_to(f"{SOCKETS}/{self._api_socket}")
+        link.replace(self._folder / STATS_LINK)
+        for each in sockets.glob("*.sock"):
+            if each.name not in (self._api_socket, RELAY_SOCKET):
+                each.unlink()
 
     def close(self) -> None:
         """Stop, after the requests in flight or a timeout."""
         if (process := self._process) is not None:
-            process.send_signal(signal.SIGUSR1)
             try:
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(STOP_S)
+                self._responds_to(f"disable server {RELAY_SERVER}")  # No worker follows this one.
+                deadline = time.monotonic() + STOP_S
+                while process.poll() is None and time.monotonic() < deadline:
+                    process.send_signal(signal.SIGUSR1)  # Ignored while the master finishes a load.
+                    with suppress(subprocess.TimeoutExpired):
+                        process.wait(1)
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
+        if self._log_reader is not None:
+            self._log_reader.join(1)
         os.close(self._descriptor)
 
-    def _install(self, files: dict[str, str]) -> None:
+    def _start(self) -> subprocess.Popen[bytes]:
+        (sockets := self._folder / SOCKETS).mkdir(exist_ok=True)
+        sockets.chmod(0o711)
+        with suppress(FileExistsError):  # HAProxy 2.6 ignores `default-path` for a server's certificate.
+            (sockets / CLIENT_FILE).symlink_to(f"../{CLIENT_FILE}")
+        # In its own group, because Ctrl-C would make it drop the requests in flight.
+        process = subprocess.Popen(
+            [self._program, "-W", "-db", "-f", (self._folder / CONFIG_FILE).absolute()],
+            cwd=sockets,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            process_group=0,
+        )
+        self._log_reader = threading.Thread(target=_print_access_log, args=[process.stdout], daemon=True)
+        self._log_reader.start()
+        return process
+
+    def _install(self, configuration: Configuration) -> None:
+        files = configuration.files()
+        api = f"stats socket unix@{self._api_socket} mode 600 level admin expose-fd listeners"
+        files[CONFIG_FILE] = f"global\n  {api}\n{files[CONFIG_FILE]}"
         with tempfile.TemporaryDirectory(dir=self._folder) as staging:
-            for name, text in files.items():
-                Path(staging, name).touch(0o600)
-                Path(staging, name).write_text(text, "utf-8")
-            command = [self._program, "-c", "-f", CONFIG_FILE]
-            try:
-                subprocess.run(
-                    command, cwd=staging, input="", capture_output=True, text=True, timeout=LOAD_S, check=True
-                )
-            except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
-                raise InvalidInput(
-                    f"HAProxy rejected the configuration: {error.stderr or error!s}"
-                ) from error
+            _write(Path(staging), files)
             for name in files:
                 Path(staging, name).replace(self._folder / name)
 
-    def _info(self) -> bytes:
-        with suppress(OSError), socket.socket(socket.AF_UNIX) as stats, stats.makefile("rb") as response:
-            stats.settimeout(1)
-            stats.connect(f"/proc/self/fd/{self._descriptor}/{STATS_SOCKET}")  # A path has at most 108 bytes.
-            stats.sendall(b"show info\n")
-            return response.read()
-        return b""
+    def _responds_to(self, command: str) -> bool:
+        with suppress(OSError):
+            return self._api is not None and bool(self._api.send(command, timeout_s=1))
+        return False
+
+
+def _write(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).touch(0o600)
+        (folder / name).write_text(text, "utf-8")
+
+
+def _print_access_log(stream: IO[bytes]) -> None:
+    """Leaves out HAProxy's own messages, so that every line is JSON."""
+    with stream:
+        for line in stream:
+            if line.startswith(b"{"):
+                with suppress(OSError):  # A full disk must not stop the requests.
+                    click.echo(line, nl=False)

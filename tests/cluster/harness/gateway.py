@@ -1,8 +1,10 @@
 """Runs `raftos gateway` and other programs beside a test cluster, on loopback."""
 
 import os
+import re
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -14,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from raftos.agent.ports import pick_ports
+from raftos_cli.gateway.runtime import RuntimeApi
 from tests.cluster.harness.daemons import wait_until
 from tools.markdown import ROOT, blocks
 
@@ -59,6 +62,37 @@ def gateway(cluster, *options, **variables):
         yield port
     assert process.returncode == 0
     assert not is_listening(port)
+
+
+def runtime_command(folder, command):
+    """The response of the HAProxy whose gateway has `--dir folder`."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        return RuntimeApi(f"/proc/self/fd/{descriptor}/stats.sock", []).send(command)
+    finally:
+        os.close(descriptor)
+
+
+def worker_pid(folder):
+    """It changes with each reload."""
+    return int(re.search(r"^Pid: (\d+)", runtime_command(folder, "show info"), re.MULTILINE)[1])
+
+
+def self_signed(name):
+    """A key and its certificate, as PEM."""
+    command = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -keyout -"
+    return subprocess.check_output(command.split(), text=True, stderr=subprocess.DEVNULL)
+
+
+def served_certificate(port, name):
+    """As PEM, without verification."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with (
+        socket.create_connection(("127.0.0.1", port), timeout=30) as plain,
+        context.wrap_socket(plain, server_hostname=name) as connection,
+    ):
+        return ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
 
 
 def fetch(port, path="/", host="web.test", body=None):

@@ -9,9 +9,9 @@ from raftos_cli.gateway.configuration import CONFIG_FILE, Frontend, render
 
 def rendered(name="web", host="web.test", path="/", address="::1", tls=False):
     instance = ServiceInstance("1", address, 81, {}, "n1", "", "", 1, "healthy", tls=tls)
-    return render(Frontend("127.0.0.1", 80), [CatalogEntry(name, (Route(host, path),), 0, [instance])], None)[
-        CONFIG_FILE
-    ]
+    return render(
+        Frontend("127.0.0.1", 80), [CatalogEntry(name, (Route(host, path),), 0, [instance])], None
+    ).files()[CONFIG_FILE]
 
 
 @pytest.mark.parametrize("fields", [{"name": "web\n"}, {"host": "a }"}, {"host": "-f"}, {"path": "/$HOME"}])
@@ -23,3 +23,17 @@ def test_invalid_name_or_route_is_rejected(fields):
 @pytest.mark.parametrize("fields", [{"address": "::1%a b"}, {"address": "unix@a"}, {"tls": True}])
 def test_instance_without_an_ip_address_or_a_client_certificate_is_left_out(fields):
     assert (":81" in rendered(), ":81" in rendered(**fields)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ("--redirect-from 127.0.0.1:80", "needs HTTPS"),
+        ("--cert-secret a --redirect-from shop.test", "--redirect-from"),
+        ("--trusted-proxy 10.0.0.1/8", "--trusted-proxy"),
+        ("--trusted-proxy fe80::%a/64", "--trusted-proxy"),
+    ],
+)
+def test_invalid_option_is_named(raftos, options, cause):
+    result = raftos("gateway", "run", *options.split())
+    assert (result.exit_code, cause in result.output) == (2, True)
