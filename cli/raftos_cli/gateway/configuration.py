@@ -15,7 +15,8 @@ CONFIG_FILE, CLIENT_FILE, RELAY_SOCKET = "haproxy.cfg", "client.pem", "relay.soc
 NOBODY = 65_534
 MAX_PROXIES = 5
 """How many addresses of X-Forwarded-For are read."""
-RELAY_SERVER = "current_worker/relay"
+RELAY_ACL = 1000
+"""The id of an ACL that matches until it is cleared, which turns the relay off."""
 
 # After a reload, a kept connection sends one more request to the old worker, however long its previous
 # response took. That worker's servers cannot be changed, so it relays the request to the current worker.
@@ -49,8 +50,9 @@ frontend gateway
   bind {bind}
   bind unix@{relay} accept-proxy mode 600 {owner}
   acl is_redirect so_name -m str redirect
+  acl has_successor str(yes) -u {acl} -m str yes
   acl is_relayed var(txn.is_relayed) -m found
-  http-request set-var(txn.is_relayed) bool(1) if {{ stopping }} !is_redirect {{ srv_is_up({server}) }}
+  http-request set-var(txn.is_relayed) bool(1) if {{ stopping }} !is_redirect has_successor
   http-request set-log-level silent if is_relayed
   http-request allow if is_relayed
   http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)
@@ -154,7 +156,7 @@ def _frontend(frontend: Frontend, certificates: Sequence[str]) -> Iterator[str]:
         timeout_ms=frontend.timeout_ms,
         bind=bind,
         relay=RELAY_SOCKET,
-        server=RELAY_SERVER,
+        acl=RELAY_ACL,
     )
     if frontend.has_access_log:
         yield _ACCESS_LOG

@@ -24,7 +24,7 @@ from raftos.errors import Conflict, InvalidInput, RaftosError
 from raftos_cli.gateway.configuration import (
     CLIENT_FILE,
     CONFIG_FILE,
-    RELAY_SERVER,
+    RELAY_ACL,
     RELAY_SOCKET,
     Configuration,
 )
@@ -135,7 +135,7 @@ class HAProxy:
         """Stop, after the requests in flight or a timeout."""
         if (process := self._process) is not None:
             try:
-                self._responds_to(f"disable server {RELAY_SERVER}")  # No worker follows this one.
+                self._responds_to(f"clear acl #{RELAY_ACL}")  # No worker follows this one.
                 deadline = time.monotonic() + STOP_S
                 while process.poll() is None and time.monotonic() < deadline:
                     process.send_signal(signal.SIGUSR1)  # Ignored while the master finishes a load.
