@@ -1,6 +1,7 @@
-"""Services: failed requests through HAProxy, start-up time, the discovery rate and the idle cost.
+"""Services: failed requests and reloads of HAProxy, start-up time, the discovery rate and the idle cost.
 
     python -m bench.services [--idle-seconds 60]
+    python -m bench.services --rollouts [--updates 10] [--scale-to 20]
 
 Starts three members, and needs `haproxy`.
 """
@@ -15,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TypeVar
@@ -28,8 +30,11 @@ from bench.policies import Operation, throughput
 from bench.raftos_cluster import Raftos
 from raftos import AsyncClient
 from raftos.agent.ports import pick_ports
+from raftos_cli.gateway.configuration import CONFIG_FILE
+from raftos_cli.gateway.haproxy import STATS_LINK
 
 WEB = [sys.executable, "-S", str(Path(__file__).parents[1] / "docs/examples/web_service.py")]
+STREAMS = [sys.executable, "-S", str(Path(__file__).with_name("stream_service.py"))]
 LISTENER = """
 import _socket, os
 server = _socket.socket()
@@ -39,6 +44,8 @@ server.listen()
 while True: os.close(server._accept()[0])
 """
 RATE, STARTED, IDLE = 200, 100, 300
+STREAM_PATHS = ("/events/20", "/events/44", "/events/44", "/api/events/6", "/api/events/7")
+"""One kept connection each, with two events a second. The updated service's streams end within its drain."""
 Result = TypeVar("Result")
 TINY = {"cpu": 1}
 
@@ -153,13 +160,116 @@ async def through_gateway(client: AsyncClient, session: aiohttp.ClientSession, l
     ]
 
 
-async def measure(pids: list[int], folder: Path, port: int, idle_s: float) -> list[Row]:
+class Shop:
+    """Requests to `shop.test`, where `/api` is the updated service and other paths are another one."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.outcomes: Counter[bool] = Counter()
+        self.is_done = False
+
+    def session(self) -> aiohttp.ClientSession:
+        # aiohttp would hide a failure, by repeating a GET whose kept connection was closed.
+        async def once(
+            request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+        ) -> aiohttp.ClientResponse:
+            try:
+                return await send(request)
+            except aiohttp.ClientError as error:
+                raise aiohttp.ClientError(repr(error)) from error
+
+        return aiohttp.ClientSession(
+            f"http://127.0.0.1:{self.port}",
+            connector=aiohttp.TCPConnector(keepalive_timeout=2),  # The gateway's is 4 s.
+            headers={"Host": "shop.test"},
+            timeout=aiohttp.ClientTimeout(total=40),
+            raise_for_status=True,
+            middlewares=[once],
+        )
+
+    async def get(self, session: aiohttp.ClientSession, path: str) -> bool:
+        """Whether the whole response arrived."""
+        try:
+            async with session.get(path) as response:
+                await response.read()
+        except (aiohttp.ClientError, TimeoutError):
+            return False
+        return True
+
+    async def count(self, session: aiohttp.ClientSession, path: str) -> None:
+        self.outcomes.update([await self.get(session, path)])
+
+    async def send_at_rate(self) -> None:
+        async with self.session() as session, asyncio.TaskGroup() as requests:
+            due_s = time.perf_counter()
+            while not self.is_done:
+                requests.create_task(self.count(session, "/api"))
+                due_s += 1 / RATE
+                await asyncio.sleep(due_s - time.perf_counter())
+
+    async def stream(self, path: str) -> None:
+        """After each stream, requests `/api` on the same connection."""
+        async with self.session() as session:
+            while not self.is_done:
+                await self.count(session, path)
+                await self.count(session, "/api")
+
+
+async def updates_and_scaling(
+    client: AsyncClient, shop: Shop, link: Path, updates: int, size: int
+) -> list[Row]:
+    """`link` names the socket of HAProxy's current worker."""
+    services, workers = client.services, set()
+
+    async def watch_workers() -> None:
+        while not shop.is_done:
+            workers.add(await asyncio.to_thread(link.readlink))
+            await asyncio.sleep(0.05)
+
+    for name, route in {"shop": "shop.test", "api": "shop.test/api"}.items():
+        await services.run(
+            name, STREAMS, replicas=2, ports=["http"], check="http:/", routes=[route], needs=TINY
+        )
+    for name in ("shop", "api"):
+        await services.wait(name)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(watch_workers())
+        group.create_task(shop.send_at_rate())
+        for path in STREAM_PATHS:
+            group.create_task(shop.stream(path))
+        for number in range(1, updates + 1):
+            change = await services.update("api", env={"VERSION": str(number)})
+            await services.wait("api", version=change.version)
+        before_scaling = len(workers)
+        await services.wait("api", version=(await services.scale("api", size)).version)
+        await until(lambda: asyncio.to_thread(has_servers, link.with_name(CONFIG_FILE), size + 2))
+        shop.is_done = True
+    for name in ("shop", "api"):
+        await services.remove(name)
+    what = f"failed of {shop.outcomes.total()} GETs and streams on kept connections, in {updates} updates"
+    return [
+        Row(what, shop.outcomes[False], "", wanted=0, at_most=True),
+        Row("reloads of HAProxy in these updates", before_scaling - 1, "", wanted=0, at_most=True),
+        Row(
+            f"reloads in scaling from 2 to {size}", len(workers) - before_scaling, "", wanted=0, at_most=True
+        ),
+    ]
+
+
+def has_servers(configuration: Path, count: int) -> bool:
+    return configuration.read_text().count(" backup\n") >= count
+
+
+async def measure(pids: list[int], folder: Path, port: int, arguments: argparse.Namespace) -> list[Row]:
     timeout = aiohttp.ClientTimeout(total=10)
     async with (
         AsyncClient() as client,
         aiohttp.ClientSession(f"http://127.0.0.1:{port}", timeout=timeout) as session,
     ):
-        rows = [*await idle_cost(client, pids, idle_s), await start_time(client, folder)]
+        link = folder / "gateway" / STATS_LINK
+        if arguments.rollouts:
+            return await updates_and_scaling(client, Shop(port), link, arguments.updates, arguments.scale_to)
+        rows = [*await idle_cost(client, pids, arguments.idle_seconds), await start_time(client, folder)]
         await client.services.run(
             "web", WEB, replicas=3, ports=["http"], check="http:/", routes=["web.test"], min_healthy_s=0.5
         )
@@ -172,6 +282,11 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--idle-seconds", type=float, default=5)
+    parser.add_argument(
+        "--rollouts", action="store_true", help="measure updates and scaling under traffic instead"
+    )
+    parser.add_argument("--updates", type=int, default=10)
+    parser.add_argument("--scale-to", type=int, default=20)
     arguments, port = parse_when_idle(parser), pick_ports(["http"])["http"]
     gateway = [str(Path(sys.executable).with_name("raftos")), "gateway", "run", f"--listen=127.0.0.1:{port}"]
     with tempfile.TemporaryDirectory() as folder:
@@ -180,9 +295,11 @@ def main() -> None:
         cluster = Raftos(Path(folder) / "home")
         try:
             cluster.start()
-            with subprocess.Popen(gateway, stdout=subprocess.DEVNULL) as process:
+            with subprocess.Popen(
+                [*gateway, f"--dir={folder}/gateway"], stdout=subprocess.DEVNULL
+            ) as process:
                 try:
-                    rows = uvloop.run(measure(cluster.pids(), Path(folder), port, arguments.idle_seconds))
+                    rows = uvloop.run(measure(cluster.pids(), Path(folder), port, arguments))
                 finally:
                     process.terminate()
             print(HEAD, *map(line, rows), sep="\n")
