@@ -10,6 +10,7 @@ import importlib
 import inspect
 import pkgutil
 import re
+import types
 import typing
 from collections.abc import Iterator
 from types import ModuleType
@@ -125,6 +126,13 @@ def _struct_part(kind: type) -> str:
 
 
 def _shown(hint: Any) -> str:
+    if typing.get_origin(hint) in {
+        typing.Union,
+        types.UnionType,
+    }:  # Python versions print unions differently.
+        return " | ".join(
+            "None" if each is types.NoneType else _shown(each) for each in typing.get_args(hint)
+        )
     if typing.get_args(hint):
         return re.sub(r"(?:\w+\.)+(\w+)", r"\1", str(hint))
     return getattr(hint, "__name__", str(hint))

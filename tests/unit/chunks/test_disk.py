@@ -212,6 +212,7 @@ STEPS = ["open", "pwrite", "ftruncate", "fdatasync", "rename", "fsync"]
 
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.filterwarnings("ignore:.* use of fork")  # The child needs none of the other threads.
 def test_crash_at_any_step_leaves_a_whole_chunk_or_none(tmp_path: Path, step: str, when: str) -> None:
     """No partial chunk appears under its final name, and no draft remains."""
     content = random_bytes(ODD)

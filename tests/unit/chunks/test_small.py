@@ -124,6 +124,7 @@ def test_restart_after_a_salvage_needs_no_room_to_finish(tmp_path):
 
 
 @pytest.mark.parametrize("commits", [0, 1, 2])
+@pytest.mark.filterwarnings("ignore:.* use of fork")  # The child needs none of the other threads.
 def test_kill_during_a_salvage_loses_nothing(tmp_path, commits):
     file = fill(tmp_path)
     file.write_bytes(HEADER_DAMAGE["zeroed header"](file.read_bytes()))

@@ -57,7 +57,8 @@ ALL: list[Message] = [
     Removed(901, 7),
 ]
 
-NESTED = b"\x93\x07\x01" + b"\x91" * 100_000 + b"\x90"
+NESTED = b"\x93\x07\x01" + b"\x91" * 1_000_000 + b"\x90"
+"""Deep enough also for Python 3.14 and later, which limit recursion by the size of the stack."""
 """A StaleTerm with an extra field, as a later version might send, that holds deeply nested lists."""
 
 
