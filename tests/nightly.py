@@ -159,9 +159,24 @@ PARTS = {
         workers=0,  # JupyterLab is installed from the package index.
     ),
     "discovery": Part(
-        "services with dig, HAProxy, Prometheus and Redis, and mutual TLS",
-        ("tests/cluster/services/test_discovery.py", "tests/cluster/services/test_mutual_tls.py"),
-        packages=("bind9-dnsutils", "curl", "haproxy", "openssl", "prometheus", "python3", "redis-server"),
+        "services with dig, HAProxy, Prometheus and Redis, mutual TLS, and ACME",
+        (
+            "tests/cluster/services/test_discovery.py",
+            "tests/cluster/services/test_gateway_certificates.py",
+            "tests/cluster/services/test_gateway_haproxy.py",
+            "tests/cluster/services/test_mutual_tls.py",
+        ),
+        packages=(
+            "bind9-dnsutils",
+            "curl",
+            "haproxy",
+            "lego",
+            "pebble",
+            "openssl",
+            "prometheus",
+            "python3",
+            "redis-server",
+        ),
     ),
     "freezes": Part(
         "task leases through 30 freezes of the leader", ("tests/cluster/compute/test_freezes.py",)

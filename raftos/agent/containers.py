@@ -73,8 +73,9 @@ class ContainerEngine:
         if found is None:
             return Image(name)
         digests = ImageDigests(found.digest, f"sha256:{found.id}")
-        is_valid = all(re.fullmatch("sha256:[0-9a-f]{64}", each) for each in (digests.manifest, digests.id))
-        return Image(found.id, digests if is_valid else None, _signal_of(found.config.get("StopSignal")))
+        return Image(
+            found.id, digests if digests.is_valid else None, _signal_of(found.config.get("StopSignal"))
+        )
 
     async def _inspect(self, name: str) -> _Inspected | None:
         with suppress(OSError, subprocess.SubprocessError, msgspec.DecodeError, IndexError):

@@ -132,7 +132,11 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
         [("SUSPENDED", None)],
     ),
     (
-        {"readings": m3_reports(machines=Machines(alarms=(Alarm("SERVICE_DOWN", "1 service is down"),)))},
+        {
+            "readings": m3_reports(
+                machines=Machines(alarms=(Alarm("SERVICE_DOWN", "a service has no healthy instance"),))
+            )
+        },
         [("SERVICE_DOWN", None)],
     ),
     ({"limits": {STATE_BYTES: 2**40, "tasks.scheduling": 0}}, [("SUSPENDED", None)]),

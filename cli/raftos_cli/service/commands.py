@@ -117,7 +117,7 @@ def update(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **opti
 @wait_option
 @pass_invocation
 def restart(run: Invocation, name: str, wait: bool) -> None:
-    """Replace all instances by a rolling update, with the current secrets."""
+    """Replace all instances in turn, with the current secrets."""
     _change(run, "version {version}", wait, lambda services: services.restart(name))
 
 

@@ -230,7 +230,7 @@ class _Round:
             self._pin(instance.version, report)
 
     def _pin(self, version: int, report: InstanceReport | None) -> None:
-        if report is not None and report.image is not None and version in self._service.unpinned:
+        if report and report.image and report.image.is_valid and version in self._service.unpinned:
             self._commands.append(PinImage(*self._head, version, report.image))
 
     def _should_move(self, instance: Instance, age_ms: int) -> bool:

@@ -12,7 +12,7 @@ from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.view import read_services
 from raftos.state.domains.access import Origin
 from raftos.state.domains.services.steps import Launch
-from raftos.state.domains.tasks import NUMBER_BITS
+from raftos.state.domains.tasks import NUMBER_BITS, Spec
 from tests.unit.api.restricted import client_of, restricted_token, run
 
 SERVICE_GRANTS = ["tasks", "service:web"]
@@ -59,8 +59,9 @@ def test_task_keeps_waiting_for_its_secret_while_the_budget_is_exhausted(tmp_pat
     async def scenario(api, admin):
         token = await restricted_token(admin, write=["tasks"], read=["secret:"])
         await exhaust_budget(admin, token)
+        spec = Spec(("true",), secrets={"A": "gone"})
         gate, origin = SecretGate(api.member), Origin(f"token:{token.id}")
-        assert "no secret" in api.member.read_now(lambda db: gate._reason(db, {"A": "gone"}, origin))
+        assert "no secret" in api.member.read_now(lambda db: gate._reason(db, spec, origin))
 
     run(tmp_path, scenario)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Literal
 
 import msgspec
@@ -38,14 +39,15 @@ class TlsOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     reload_signal: Annotated[Literal["", "HUP", "USR1", "USR2"], described("Sent after a renewal.")] = ""
 
 
-Digest = Annotated[str, msgspec.Meta(pattern="^sha256:[0-9a-f]{64}$")]
-
-
 class ImageDigests(msgspec.Struct, frozen=True):
     """Identifies an image: `manifest` in a registry, and `id` among the images on a node."""
 
-    manifest: Digest
-    id: Digest
+    manifest: str
+    id: str
+
+    @property
+    def is_valid(self) -> bool:
+        return all(re.fullmatch("sha256:[0-9a-f]{64}", each) for each in (self.manifest, self.id))
 
 
 class VolumeMount(msgspec.Struct, frozen=True, omit_defaults=True):
