@@ -39,7 +39,7 @@ def _network(text: str) -> str:
     examples="""
         raftos gateway run --listen 0.0.0.0:80
         raftos gateway run --listen 0.0.0.0:443 --cert site.pem --dir /var/lib/gateway
-        raftos gateway run --listen 0.0.0.0:443 --cert-secret tls/shop --redirect-from 0.0.0.0:80
+        raftos gateway run --listen :443 --cert-secret tls/shop --redirect-from :80
     """,
 )
 @click.option("--listen", default="127.0.0.1:8080", show_default=True, metavar="IP:PORT", help="Address.")
