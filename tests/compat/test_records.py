@@ -90,7 +90,9 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
     assert schema_in(tmp_path / "fresh") == schema_in(state), "put the change into a new migration"
 
 
-@each_release
+@pytest.mark.parametrize(  # 5460945 has the same level as 69f7414, and each replay is slow.
+    "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each == "5460945")) for each in RECORDED]
+)
 def test_logs_replay_to_the_recorded_hashes(commit, tmp_path):
     """From index 1, and from a snapshot taken in the middle."""
     for number, log in enumerate(logs.load(RECORDS / commit / "logs.msgpack.xz")):
