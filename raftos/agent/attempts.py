@@ -246,7 +246,12 @@ class Attempts:
 
     def _accept(self, assigned: Assigned, now_s: float) -> None:
         run, spec = run_of(assigned.task, assigned.attempt), assigned.spec
-        if run not in self._held:
+        if run not in self._held and assigned.granted and spec.ports:
+            # The leader has recorded its start, as after a restore, with ports that are no longer reserved
+            # here. Hand it back, so that its next assignment picks and records new ones.
+            end = Ended(assigned.task, assigned.attempt, started=False)
+            self._held[run] = Held(Attempt(assigned.task, assigned.attempt), "ended", Allocation({}), end=end)
+        elif run not in self._held:
             allocation = Allocation(
                 {"cpu": CORE, **spec.needs},
                 lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000,

@@ -124,3 +124,12 @@ def test_granted_tasks_do_not_starve_an_earlier_one():
     attempts.on_ended("1-1", Ended("1", 1, 0))
     attempts.start_ready(10)
     assert [done[1] for done in executor.done] == ["1-1", "2-1", "3-1"]
+
+
+def test_resent_running_attempt_never_starts_without_its_ports() -> None:
+    """After a restore, the leader resends an attempt as running, with ports that this agent never picked."""
+    attempts, executor = make_attempts()
+    resent = Assigned(task="1", attempt=1, token=1, granted=True, spec=Spec(("true",), ports=("http",)))
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(resent,)), 10)
+    assert executor.done == []
+    assert attempts.report() == ((), (), (Ended("1", 1, started=False),))
