@@ -71,8 +71,9 @@ def _prompt(question: str) -> str:
             continue
         click.echo(err=True)
         if answer not in YES | NO:
+            # The line is not quoted: it may be a password that was meant for the next prompt.
             problem = (
-                f"{answer!r} is neither yes nor no" if line is not None else "no confirmation was received"
+                "the answer is neither yes nor no" if line is not None else "no confirmation was received"
             )
             raise InvalidInput(f"{problem}, so nothing was changed; use --yes to skip the prompt")
         return answer

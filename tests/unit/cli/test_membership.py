@@ -72,6 +72,12 @@ def test_remove_requires_confirmation(
     assert ("n3" in agreement.configuration.voters) is (exit_code != 0)
 
 
+def test_prompt_never_prints_a_piped_password(raftos: Raftos, agreement: MemoryCluster) -> None:
+    """In `echo PASSWORD | raftos login HOST --user NAME`, the first prompt reads the password."""
+    done = raftos("node", "remove", "n3", stdin=b"hunter2\n")
+    assert (done.exit_code, "hunter2" in done.stderr) == (2, False), done.stderr
+
+
 def test_remove_rejects_quorum_loss_and_unknown_members(raftos: Raftos, agreement: MemoryCluster) -> None:
     agreement.cut("n3")
     refused = raftos("node", "remove", "n2", "--force", "--yes")
