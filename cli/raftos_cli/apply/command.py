@@ -14,6 +14,7 @@ from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.apply.document import MAX_FILE_BYTES, Definition, located, parse
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import echo
+from raftos_cli.service.display import replaced_volumes
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -57,6 +58,7 @@ def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bo
                     if dry_run or not plan.changes
                     else _apply(client, each, directory, if_revision=plan.revision)
                 )
+                _warn_of_replaced_volumes(run, done)
                 result = "created" if not done.revision else "updated" if done.changes else "unchanged"
                 items.append({"kind": each.kind, "result": result, **msgspec.structs.asdict(done)})
         finally:  # After a failure, this shows what was written.
@@ -81,6 +83,14 @@ def _apply(client: Client, definition: Definition, directory: Path, **how: Any) 
     target = client.services if definition.kind == "service" else client.triggers
     with located(definition), chdir(directory):
         return target.apply(definition.name, definition.argv, **how, **definition.arguments)
+
+
+def _warn_of_replaced_volumes(run: Invocation, difference: Difference) -> None:
+    changes = [each for each in difference.changes if each.field.startswith("volumes.")]
+    old = [each.field.removeprefix("volumes.") for each in changes if each.old is not None]
+    new = [each.field.removeprefix("volumes.") for each in changes if each.new is not None]
+    if warning := replaced_volumes(difference.name, old, new):
+        run.warn_once(warning)
 
 
 def _print(items: list[dict[str, Any]], dry_run: bool) -> None:

@@ -107,9 +107,16 @@ def update(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **opti
     whole list, and "" empties the last three. --image looks up its tag again. A failed update is rolled back.
     """
     arguments = service_arguments(options)
-    _change(
-        run, "version {version}", wait, lambda services: services.update(name, words_of(ctx), **arguments)
-    )
+
+    def action(services: BlockingServices) -> ServiceChange:
+        volumes = [each.partition(":")[0] for each in arguments.get("volumes", ()) if each]
+        old = services.show(name).current if volumes else None
+        change = services.update(name, words_of(ctx), **arguments)
+        if old and (warning := display.replaced_volumes(name, old.volumes, volumes)):
+            run.warn_once(warning)
+        return change
+
+    _change(run, "version {version}", wait, action)
 
 
 @service.command("restart", examples="raftos service restart web --wait")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from raftos.errors import RaftosError
@@ -17,6 +17,17 @@ if TYPE_CHECKING:
     from raftos.state.domains.services import Service, ServiceDetail, ServiceInstance
 
 LAST_LINES = 10
+
+
+def replaced_volumes(name: str, old: Collection[str], new: Collection[str]) -> str:
+    """A warning if an update drops some volumes and adds others, as a misspelt name does; otherwise empty."""
+    dropped, added = sorted({*old} - {*new}), sorted({*new} - {*old})
+    if not (dropped and added):
+        return ""
+    return (
+        f"this detaches the volume {', '.join(dropped)} from {name} and attaches {', '.join(added)}. No data "
+        f"is copied or deleted, and a new volume is empty; `raftos service rollback {name}` undoes it"
+    )
 
 
 def _columns(titles: str) -> list[Column]:

@@ -31,3 +31,14 @@ def test_script_update_keeps_arguments_and_requires_inputs(node):
         client.files.rm(client.services.show("web").current.spec.argv[1])
         assert update("--script", "app.sh") == 0
         assert current()[0] == ["sh", "./app.sh", "-v"]
+
+
+def test_replacing_a_volume_draws_a_warning(node):
+    """A misspelt name is a new, empty volume."""
+    table = '[service.notes]\ncommand = "true"\nreplicas = 0\nvolume = "{}"'
+    write({"first.toml": table.format("data"), "typo.toml": table.format("dta")})
+    assert "Warning" not in node.cli("apply", "-f", "first.toml").stderr
+    assert "detaches the volume data" in node.cli("apply", "-f", "typo.toml", "--dry-run").stderr
+    assert "detaches the volume data" in node.cli("service", "update", "notes", "--volume", "dta").stderr
+    both = node.cli("service", "update", "notes", "--volume", "dta", "--volume", "logs")
+    assert (both.exit_code, "Warning" in both.stderr) == (0, False)
