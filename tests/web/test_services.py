@@ -28,3 +28,13 @@ def test_page_scales_a_service_and_shows_its_rollout(home):
         assert Axe().run(page).response["violations"] == []
         page.set_viewport_size({"width": 360, "height": 740})
         assert page.evaluate("document.querySelector('nav').scrollWidth") <= 360
+
+
+def test_overview_names_a_service_that_is_down(home):
+    printed("raftos service run broken -- sh -c 'echo no database >&2; exit 3'", home)
+    with browser.page() as page:
+        page.goto(printed("raftos dashboard --print", home))
+        notice = page.locator(".alarm", has_text="has no healthy instance")
+        expect(notice).to_contain_text("exit code 3: no database", timeout=90_000)
+        notice.get_by_role("link", name="broken").click()
+        expect(page.get_by_role("heading", name="broken")).to_be_visible()
