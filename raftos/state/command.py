@@ -29,6 +29,7 @@ MAX_ROWS = 1_000
 """The maximum number of rows that one command touches, and of items that one query returns."""
 
 _encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
 _OK_PREFIX = b"\x81\xa2ok"
 
 
@@ -139,7 +140,18 @@ def decode_result(encoded: bytes) -> Result:
     return Ok(wire.ok)
 
 
+def encode_compact(value: object) -> bytes:
+    """Encode `value` with the shortest header for every map.
+
+    msgspec sizes a struct's header by its declared fields, including omitted ones, so a 16th field changes
+    the bytes of every value. Stored rows and request checksums must be the same in every version.
+    """
+    return _encode(_decode(_encode(value)))
+
+
 def encode_request(request_id: bytes, command: Command) -> bytes:
+    if hasattr(command, "spec"):  # A task's `Spec` has more than 15 fields.
+        return encode_compact((request_id, command))
     return _encode((request_id, command))
 
 

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.levels import ROLLOUTS_SINCE, VOLUMES_SINCE
-from raftos.state.command import Ok, Rejected
+from raftos.state.command import Ok, Rejected, encode_compact
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
@@ -100,7 +100,7 @@ class External(msgspec.Struct, frozen=True):
     region: str
 
 
-encode = msgspec.msgpack.Encoder().encode
+encode = encode_compact
 decode_record = msgspec.msgpack.Decoder(ServiceRecord).decode
 decode_template = msgspec.msgpack.Decoder(Template).decode
 decode_external = msgspec.msgpack.Decoder(External).decode

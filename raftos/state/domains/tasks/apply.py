@@ -14,7 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from raftos.levels import TASK_OUTPUT_SINCE
-from raftos.state.command import Ok, Rejected, Result
+from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import principals
@@ -126,7 +126,7 @@ def apply_submit(
         service,
         session,
     )
-    blob = encode(kept)
+    blob = encode_compact(kept)
     row = (
         number,
         count,

@@ -6,7 +6,7 @@ import sqlite3
 
 import msgspec
 
-from raftos.state.command import Ok, Rejected
+from raftos.state.command import Ok, Rejected, encode_compact
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
@@ -53,7 +53,7 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """Whether the last submission was rejected."""
 
 
-encode = msgspec.msgpack.Encoder().encode
+encode = encode_compact
 decode_record = msgspec.msgpack.Decoder(TriggerRecord).decode
 decode_spec = msgspec.msgpack.Decoder(Spec).decode
 decode_occurrence = msgspec.msgpack.Decoder(Occurrence).decode
