@@ -21,6 +21,8 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | a size limit on the results of `etcd.txn`                                         |
 |       |         | volumes, stop options, secret files, launcher tokens, wildcard routes             |
 |       |         | service restarts, commands before a rollout, image digests                        |
+|       |         | removed user names, personal tokens, the policy `personal`, scoped secrets        |
+|       |         | limits in policies, fair share, charging used CPU, secrets and access in sessions |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -166,6 +168,20 @@ image; and records its ended instances and the age of their secrets.
 
 WILDCARD_ROUTES_SINCE = 5
 """The feature level from which a route's host can start with `*.`."""
+
+TEAMS_SINCE = 5
+"""The feature level from which a removed user's name is remembered, users manage their own passwords and
+tokens, the policy `personal` exists, and the `tasks` grant is checked at launch.
+"""
+
+FAIR_SHARE_SINCE = 5
+"""The feature level from which policies can limit a principal's tasks and sessions."""
+
+USED_CPU_SINCE = 5
+"""The feature level from which a price list can charge the greater of reserved and used CPU."""
+
+SESSION_OPTIONS_SINCE = 5
+"""The feature level from which a session can have secrets and a credential."""
 
 
 def unknown(level: int) -> str:
