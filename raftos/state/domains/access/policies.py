@@ -77,12 +77,12 @@ def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
         return ADMIN_GRANTS
     if subject.role not in POLICY_ROLES or enabled_level(db) < POLICIES_SINCE:
         return DEFAULT_GRANTS
-    return _compile(db, subject, _effective(db, principal))
+    return _compile(db, subject, effective(db, principal))
 
 
 def uses_name(db: sqlite3.Connection, principal: str) -> bool:
     """Whether one of the principal's policies has a `{user}` grant."""
-    policies = [policy for name in _effective(db, principal) if (policy := _policy(db, name))]
+    policies = [policy for name in effective(db, principal) if (policy := _policy(db, name))]
     return any(USER_VARIABLE in grant for each in policies for grant in each.read + each.write)
 
 
@@ -118,7 +118,8 @@ def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:
     return row[0].split() if row else None
 
 
-def _effective(db: sqlite3.Connection, principal: str) -> list[str]:
+def effective(db: sqlite3.Connection, principal: str) -> list[str]:
+    """The names of the policies that apply to a principal: those attached, or else the default."""
     names = _attached(db, principal)
     return names if names is not None else _attached(db, ANONYMOUS) or [UNRESTRICTED]
 
@@ -219,7 +220,7 @@ def list_policies(db: sqlite3.Connection, _query: ListPolicies) -> AccessPolicie
         msgspec.structs.replace(each, principals=tuple(principals[each.name]))
         for each in sorted([*stored, AccessPolicy(UNRESTRICTED)], key=lambda each: each.name)
     ]
-    return AccessPolicies(items, _effective(db, ANONYMOUS)[0])
+    return AccessPolicies(items, effective(db, ANONYMOUS)[0])
 
 
 def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
@@ -232,7 +233,7 @@ def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
         return Decision(allowed=False, reason=f"the role {subject.role} cannot {query.mode} {query.resource}")
     if (kind, query.mode) == ("tasks", "read"):
         return Decision(allowed=True, reason="every principal can read its own tasks")
-    for policy in _effective(db, query.principal):
+    for policy in effective(db, query.principal):
         if _compile(db, subject, [policy]).allows(query.mode, kind, name):
             return Decision(allowed=True, reason=f"allowed by the policy {policy}")
     return Decision(allowed=False, reason=f"missing grant: {query.mode} {query.resource}")
