@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlsplit
 
 import click
+import msgspec
 
 from raftos.errors import Denied, NotFound, Unreachable
 from raftos.security import keys
@@ -170,10 +171,21 @@ def logout(run: Invocation) -> None:
     run.output.say(f"{me.name} is logged out of {me.cluster!r}, and the context {name!r} is removed.")
 
 
-@click.command("whoami", cls=Command, examples="raftos whoami")
+@click.command("whoami", cls=Command, examples="raftos whoami --grants")
+@click.option("--grants", is_flag=True, help="Also list your policies and what they grant.")
 @pass_invocation
-def whoami(run: Invocation) -> None:
+def whoami(run: Invocation, *, grants: bool = False) -> None:
     """Show the name and role of the current token."""
     with run.client() as client:
         me = client.access.whoami()
-    run.output.data(me, lambda: f"{me.name}  {me.role}  {me.cluster}{until(me.expires_ms)}")
+        own = client.access.grants() if grants else None
+    lines = [f"{me.name}  {me.role}  {me.cluster}{until(me.expires_ms)}"]
+    if own is None:
+        run.output.data(me, lambda: lines[0])
+        return
+    lines += [f"policy    {name}" for name in own.policies]
+    lines += [] if own.restricted else ["all       everything that the role allows, except secrets"]
+    for mode, granted in (("write", own.write), ("read", own.read), ("withheld", own.withheld)):
+        lines += [f"{mode:<10}{grant}" for grant in granted]
+    lines += [f"rate      {own.rate} requests per second"] if own.rate else []
+    run.output.data({**msgspec.structs.asdict(me), "grants": own}, lambda: "\n".join(lines))

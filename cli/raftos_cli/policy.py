@@ -62,9 +62,15 @@ def attach(run: Invocation, name: str, principal: str) -> None:
     PRINCIPAL is `user:NAME` or `token:ID`. The default policy then no longer applies to it.
     """
     with run.client() as client:
+        before = client.access.policies()
         attached = client.access.attach_policy(name, principal)
     run.output.data(attached, lambda: None)
     run.output.say(f"Policies of {principal}: {', '.join(attached.policies)}.")
+    if principal in before.with_default and before.default not in attached.policies:
+        run.output.warn(
+            f"The default policy {before.default} no longer applies to {principal}. To keep it, run "
+            f"`raftos policy attach {before.default} {principal}`."
+        )
     if attached.role == "operator":
         run.output.warn(OPERATOR_NOTE)
 

@@ -152,3 +152,21 @@ def unlock(run: Invocation, file: str) -> None:
         changed = client.secrets.unlock(text)
     run.output.data({"changed": changed}, lambda: None)
     run.output.say("The secrets are unlocked." if changed else "The secrets were not locked.")
+
+
+@secret.command("scope", examples="raftos secret scope named")
+@click.argument("scope", type=click.Choice(["all", "named"]), required=False)
+@pass_invocation
+def secret_scope(run: Invocation, scope: str | None) -> None:
+    """Show or set which secrets JWTs and task credentials can use.
+
+    With `all`, the default, they have their owner's secret grants. With `named`, they only read the secrets
+    that were named with --secret.
+    """
+    with run.client() as client:
+        if scope is not None:
+            client.access.set_secret_scope("named" if scope == "named" else "all")
+        current = scope or ("named" if client.access.policies().named_secrets else "all")
+    run.output.data({"scope": current}, lambda: current if scope is None else None)
+    if scope is not None:
+        run.output.say(f"JWTs and task credentials can now use {scope} secrets.")

@@ -13,13 +13,17 @@ from raftos_cli.policy import OPERATOR_NOTE
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos.state.domains.access import Role
+    from raftos.state.domains.access import Role, UserRole
 
 JOIN_TOKEN_TTL_S = 3600.0
 """Default lifetime of a join token in seconds. Other tokens last until they are revoked."""
 S3_REGION = "us-east-1"
 """The region printed for S3 clients. Members accept any; this is S3's default, which needs no setup."""
 ROLES = ("viewer", "user", "operator", "admin", "member", "agent")
+
+personal_option = click.option(
+    "--personal", is_flag=True, help="A token that acts for you; this needs no admin."
+)
 
 token = Group(
     "token",
@@ -69,6 +73,7 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     examples="""
         raftos token create --role user --name shop --policy shop
         raftos token create --role user --name backup --s3
+        raftos token create --personal --role viewer --name laptop
         raftos token create --role member --ttl 10m --uses 2
     """,
 )
@@ -82,6 +87,7 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     "--uses", type=WholeNumber(1, 100), metavar="N", help="Maximum number of nodes that can join with it."
 )
 @click.option("--s3", is_flag=True, help="Print an S3 access key pair instead.")
+@personal_option
 @pass_invocation
 def create(
     run: Invocation,
@@ -92,6 +98,7 @@ def create(
     *,
     s3: bool,
     policies: tuple[str, ...] = (),
+    personal: bool = False,
 ) -> None:
     """Create a token and print it; it cannot be shown again.
 
@@ -103,10 +110,15 @@ def create(
         raise click.UsageError(f"A token with the role {role} is for joining nodes and cannot access files.")
     if ttl is None and role in {"member", "agent"}:
         ttl = JOIN_TOKEN_TTL_S
+    if personal and (policies or uses or role in {"member", "agent"}):
+        raise click.UsageError("A personal token has your policies, and cannot join nodes.")
     with run.client() as client:
-        made = client.access.create_token(
-            cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None
-        )
+        if personal:
+            made = client.access.create_personal_token(cast("UserRole", role), name=name or role, ttl_s=ttl)
+        else:
+            made = client.access.create_token(
+                cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None
+            )
     if policies and role == "operator":
         run.output.warn(OPERATOR_NOTE)
     if s3:
@@ -124,11 +136,12 @@ def create(
 
 
 @token.command("ls", examples="raftos token ls")
+@click.option("--personal", is_flag=True, help="Only your own tokens and logins; this needs no admin.")
 @pass_invocation
-def ls(run: Invocation) -> None:
+def ls(run: Invocation, *, personal: bool = False) -> None:
     """List the tokens, the newest first, without their secrets."""
     with run.client() as client:
-        items = client.access.tokens()
+        items = client.access.personal_tokens() if personal else client.access.tokens()
 
     def table() -> None:
         columns = [
@@ -155,11 +168,12 @@ def ls(run: Invocation) -> None:
 
 @token.command("revoke", examples="raftos token revoke 4kq2zd7a")
 @click.argument("id", type=Text())
+@personal_option
 @pass_invocation
-def revoke(run: Invocation, id: str) -> None:
+def revoke(run: Invocation, id: str, *, personal: bool = False) -> None:
     """Revoke the token ID; `raftos token ls` shows the ids."""
     with run.client() as client:
-        revoked = client.access.revoke_token(id)
+        revoked = client.access.revoke_personal_token(id) if personal else client.access.revoke_token(id)
     run.output.data(revoked, lambda: None)
     run.output.say(f"The token {revoked.id} of {revoked.name} is revoked.")
 
@@ -172,15 +186,23 @@ def revoke(run: Invocation, id: str) -> None:
     """,
 )
 @click.option("--ttl", type=Duration(), default="10m", metavar="TIME", help="Token lifetime.  [default: 10m]")
+@click.option(
+    "--secret",
+    "secrets",
+    type=Text(),
+    multiple=True,
+    metavar="NAME",
+    help="Let it read only this secret; repeatable.",
+)
 @pass_invocation
-def jwt(run: Invocation, ttl: float) -> None:
+def jwt(run: Invocation, ttl: float, secrets: tuple[str, ...] = ()) -> None:
     """Print a signed JWT for your identity.
 
     Other programs can verify it with the keys at `/.well-known/jwks.json` on any member. In raftos it has the
     permissions of your login until that is revoked.
     """
     with run.client() as client:
-        made = client.access.jwt(ttl_s=ttl)
+        made = client.access.jwt(ttl_s=ttl, secrets=secrets)
     run.output.data(made, lambda: made.jwt)
 
 

@@ -7,11 +7,14 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
+from raftos.errors import NotEnabled, NotFound
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
-from raftos_cli.common.confirm import read_line
+from raftos_cli.common.confirm import confirm, read_line, yes_option
 from raftos_cli.common.output import Column, print_table
 
 if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.rpc.users import Belonging, Belongings
     from raftos.state.domains.access import UserRole
 
 ROLES = ("viewer", "user", "operator", "admin")
@@ -31,32 +34,113 @@ user = Group(
     "put",
     examples="""
         raftos user put ann --role operator     asks for a password
+        raftos user put ann --role user --policy personal
         raftos user put ann --role viewer --keep
     """,
 )
 @click.argument("name", type=Text())
 @click.option("--role", type=click.Choice(ROLES), required=True, help="The user's role.")
 @click.option("--keep", is_flag=True, help="Keep the current password.")
+@click.option(
+    "--policy",
+    "policies",
+    type=Text(),
+    multiple=True,
+    metavar="NAME",
+    help="Replace the user's policies; repeatable.",
+)
+@click.option("--logout", is_flag=True, help="Revoke the user's logins and personal tokens.")
+@click.option("--inherit", is_flag=True, help="Give the user what a removed user of this name left.")
+@click.option("--purge", is_flag=True, help="Delete what a removed user of this name left.")
+@yes_option
 @pass_invocation
-def put(run: Invocation, name: str, role: str, keep: bool) -> None:
+def put(
+    run: Invocation,
+    name: str,
+    role: str,
+    keep: bool,
+    *,
+    policies: tuple[str, ...] = (),
+    logout: bool = False,
+    inherit: bool = False,
+    purge: bool = False,
+    yes: bool = False,
+) -> None:
     """Create the user NAME, or change its role and password.
 
     The password is read from the terminal, or from the first line of stdin. Only its hash is sent to the
     cluster.
     """
+    if inherit and purge:
+        raise click.UsageError("Give either --inherit or --purge.")
     password = None if keep else _password()
     with run.client() as client:
-        done = client.access.put_user(name, cast("UserRole", role), password=password)
+        if purge:
+            _confirm_purge(run, [each for each in _belongings(client, name).items if each.is_left], yes=yes)
+        done = client.access.put_user(
+            name, cast("UserRole", role), password=password, policies=policies or None, logout=logout
+        )
+        if inherit:
+            client.access.transfer_removed(name, name)
+        found = client.access.purge_removed(name) if purge else _belongings(client, name)
     run.output.data(done, lambda: None)
     run.output.say(
         f"{done.name} has the role {done.role}; log in with `raftos login HOST --user {done.name}`."
     )
+    if password is not None and found.logins:
+        run.output.warn(
+            f"Logins and tokens of {name} that stay valid: {found.logins}. --logout revokes them."
+        )
+    if left := [each for each in found.items if each.is_left]:
+        run.output.warn(
+            f"A removed user of this name left {', '.join(map(str, left))}. {name} has no access to these "
+            "until you repeat this command with --keep and --inherit or --purge."
+        )
 
 
-def _password() -> str:
+def _password(prompt: str = "Password", *, twice: bool = True) -> str:
     if sys.stdin.isatty():
-        return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+        return str(click.prompt(prompt, hide_input=True, confirmation_prompt=twice, err=True))
     return read_line() or ""
+
+
+def _belongings(client: Client, name: str) -> Belongings:
+    """A user's belongings; none for an unknown user, or if the cluster is too old to list them."""
+    from raftos.rpc.users import Belongings
+
+    try:
+        return client.access.belongings(name)
+    except (NotFound, NotEnabled):
+        return Belongings([], 0, is_removed=False)
+
+
+def _describe(run: Invocation, heading: str, items: list[Belonging]) -> None:
+    lines = [f"  {each} ({each.count:,})" if each.is_prefix else f"  {each}" for each in items]
+    if lines:
+        run.output.remark("\n".join([heading, *lines]))
+
+
+def _confirm_purge(run: Invocation, items: list[Belonging], *, yes: bool) -> None:
+    from raftos.client.belongings import is_purgeable
+
+    if doomed := list(filter(is_purgeable, items)):
+        _describe(run, "This permanently deletes:", doomed)
+        confirm("Delete these?", yes=yes)
+
+
+@user.command("passwd", examples="raftos user passwd")
+@pass_invocation
+def passwd(run: Invocation) -> None:
+    """Change your password, and end your other logins.
+
+    The current and the new password are read from the terminal, or from two lines of stdin. Your personal
+    tokens stay valid.
+    """
+    current, new = _password("Current password", twice=False), _password("New password")
+    with run.client() as client:
+        revoked = client.access.change_password(current, new)
+    run.output.data({"revoked": revoked}, lambda: None)
+    run.output.say(f"Changed your password. Other logins that ended: {revoked}.")
 
 
 @user.command("ls", examples="raftos user ls")
@@ -73,12 +157,53 @@ def ls(run: Invocation) -> None:
     run.output.data({"items": items}, table)
 
 
-@user.command("rm", examples="raftos user rm ann")
+@user.command(
+    "rm",
+    examples="""
+        raftos user rm ann
+        raftos user rm ann --transfer-to bob
+        raftos user rm ann --purge
+    """,
+)
 @click.argument("name", type=Text())
+@click.option("--transfer-to", "heir", type=Text(), metavar="USER", help="Give what remains to this user.")
+@click.option("--purge", is_flag=True, help="Delete what remains, after listing it and asking.")
+@yes_option
 @pass_invocation
-def rm(run: Invocation, name: str) -> None:
-    """Remove the user NAME and revoke all its logins."""
+def rm(
+    run: Invocation, name: str, *, heir: str | None = None, purge: bool = False, yes: bool = False
+) -> None:
+    """Remove the user NAME, revoke all its logins, and list what remains.
+
+    The user's tasks are cancelled, and its data, services, triggers, volumes and accounts stay. Both options
+    also work for a user that is already removed.
+    """
+    if heir is not None and (purge or heir == name):
+        raise click.UsageError("--transfer-to needs another user, and cannot be combined with --purge.")
     with run.client() as client:
-        gone = client.access.remove_user(name)
-    run.output.data(gone, lambda: None)
-    run.output.say(f"{gone.name} is removed, and logged out everywhere.")
+        found = client.access.belongings(name) if purge or heir else None
+        if heir is not None:
+            _check_heir(client, heir)
+        if found and purge:
+            _confirm_purge(run, found.items, yes=yes)
+        gone = None if found and found.is_removed else client.access.remove_user(name)
+        if heir is not None:
+            client.access.transfer_removed(name, heir)
+        remaining = client.access.purge_removed(name) if purge else _belongings(client, name)
+    run.output.data(gone or {"name": name}, lambda: None)
+    run.output.say(f"{name} is removed, and logged out everywhere.")
+    if found and heir is not None:
+        _describe(run, f"{heir} now has:", [each for each in found.items if not each.is_shared])
+        _describe(
+            run,
+            "Not transferred, since another user's grant overlaps:",
+            [each for each in found.items if each.is_shared],
+        )
+    else:
+        hint = "" if purge else "; repeat with --transfer-to USER or --purge"
+        _describe(run, f"These remain{hint}:", remaining.items)
+
+
+def _check_heir(client: Client, name: str) -> None:
+    if not any(each.name == name and each.role != "viewer" for each in client.access.users()):
+        raise NotFound(f"there is no user {name!r} that may run tasks; nothing was changed")

@@ -9,11 +9,14 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftos.config.env import read_overrides
 from raftos.state.domains.access import Origin
 
 DEFAULT_UID_BASE = 2_000_000_000
 """Above the ranges that `useradd` and systemd give to users and containers, and below 2^31."""
 UID_RANGE = 10_000_000
+DELEGATE_OFFSET = UID_RANGE // 2
+"""Added to the uid of work that a weaker credential created, which must not enter its owner's other work."""
 
 
 class Account(NamedTuple):
@@ -35,15 +38,22 @@ class Accounts(msgspec.Struct, frozen=True):
         if origin is None or origin.number is None:
             return Account(shared_user)
         kind, _, name = origin.principal.partition(":")
-        if kind == "user" and name in self.existing:
+        is_delegated = origin.role_limit is not None
+        if kind == "user" and name in self.existing and not is_delegated:
             return Account(self.existing[name])
-        if not self.uid_base:
+        uid = self.uid_base + origin.number + (DELEGATE_OFFSET if is_delegated else 0)
+        if not self.uid_base or (is_delegated and not can_switch_to(uid)):
             return Account(shared_user)
         # A cluster restored from an old backup can issue a number again, so the name is part of the path.
         digest = hashlib.sha256(origin.principal.encode()).hexdigest()[:8]
-        return Account(
-            f"raftos-{origin.number}", self.uid_base + origin.number, f"{self.homes}/{origin.number}-{digest}"
-        )
+        label = f"{origin.number}d" if is_delegated else str(origin.number)
+        return Account(f"raftos-{label}", uid, f"{self.homes}/{label}-{digest}")
+
+
+def default_uid_base(task_user: str | None) -> int:
+    """The `task_uid_base` of a new node: 0 if it has a `task_user`, or cannot use the uids."""
+    has_task_user = task_user or "task_user" in read_overrides()
+    return DEFAULT_UID_BASE if not has_task_user and can_switch_to(DEFAULT_UID_BASE, UID_RANGE) else 0
 
 
 def can_switch_to(uid: int, count: int = 1) -> bool:

@@ -41,6 +41,7 @@ from raftos.member.handlers.contracts import ContractService
 from raftos.member.handlers.definitions import DefinitionService
 from raftos.member.handlers.membership import MembershipService
 from raftos.member.handlers.secrets import SecretService
+from raftos.member.handlers.users import UserService
 from raftos.member.handlers.workload_signer import WorkloadSigner
 from raftos.member.member import Member
 from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
@@ -93,6 +94,7 @@ def build_routes(
     """Build the route table: path -> method -> handler. A trailing `{...}` in a path matches any suffix."""
     served = (
         *AccessService(member, pin_of(authority)).served,
+        *UserService(member).served,
         *ClusterService(member).served,
         *MembershipService(member).served,
         *SnapshotService(member).served,

@@ -187,6 +187,10 @@ def resolve(
     if chosen and name and chosen.token == token:
         origin, authority = name, chosen.authority
         token = keys.pinned(token, authority)
+    elif "." in token:  # A JWT has no fingerprint, so trust the CA of the context that has these endpoints.
+        wanted = set(_normalize(addresses or (chosen.endpoints if chosen else ())))
+        saved = (*filter(None, [chosen]), *known.contexts.values())
+        authority = next((each.authority for each in saved if wanted & set(_normalize(each.endpoints))), "")
     if addresses:
         return Target(_normalize(addresses), token, authority=authority, context=origin)
     if chosen is None:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from raftos.config import Config
-from raftos.consensus.base import Consensus, Handler
+from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import (
     InvalidInput,
     RaftosError,
@@ -28,7 +29,8 @@ from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.member.health import content_check, disk_guard, load_history
 from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
 from raftos.member.health.quarantine import Quarantine
-from raftos.member.health.reports import Report, encode_report
+from raftos.member.health.reports import Machines, Report, encode_report
+from raftos.member.health.shared_uids import shared_uid_alarms
 from raftos.member.health.trust import StateTrust
 from raftos.member.policy.rate import RateLimiter
 from raftos.member.reads import Consistency, StateReads
@@ -130,6 +132,7 @@ class Member:
         self.credentials.find_task = lambda task, launcher: self.read_now(
             lambda db: owners.credential_of(db, task, launcher=launcher)
         )
+        self.credentials.has_named_scope = lambda: bool(self.machine.tallies.get(access.NAMED_SECRETS))
         self.credentials.cluster = self.config.cluster
         self.credentials.ahead_ms = lambda: self.machine.ahead_ms
         self.credentials.grants_of = lambda principal: self.read_now(lambda db: grants_of(db, principal))
@@ -225,12 +228,19 @@ class Member:
             lagging=dict(self.monitor.lag_tracker.lagging),
             store=self.report_store(),
             restore_problem=self.restore_problem(),
-            machines=self.agent_relay.machines(),
+            machines=self._machines(is_leader=status.role == Role.LEADER),
             secret_key=self._secret_key_problem(),
             digests=list(self.content_check.digests),
             scan_problem=self.content_check.problem,
             disk=self.machine.space.latest,
         )
+
+    def _machines(self, *, is_leader: bool) -> Machines:
+        machines = self.agent_relay.machines()
+        with suppress(RaftosError):  # The state is unreadable, which a different alarm reports.
+            if is_leader and (shared := self.read_now(shared_uid_alarms)):
+                return msgspec.structs.replace(machines, alarms=(*machines.alarms, *shared))
+        return machines
 
     def _secret_key_problem(self) -> str | None:
         try:

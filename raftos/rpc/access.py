@@ -25,6 +25,8 @@ LOGIN_TTL_MS = 30 * 24 * 3600 * 1000
 CODE_TTL_MS = 60_000
 JWT_TTL_MS, MAX_JWT_TTL_MS = 600_000, 24 * 3600 * 1000
 
+MAX_JWT_SECRETS = 16
+
 Cookie = Annotated[
     bool,
     described("For the dashboard: set half of the token as a cookie, and return the other half."),
@@ -66,6 +68,10 @@ class GetJwt(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         int,
         described("The JWT's lifetime, limited by that of the login.", minimum=1_000, maximum=MAX_JWT_TTL_MS),
     ] = JWT_TTL_MS
+    secrets: Annotated[
+        tuple[str, ...] | msgspec.UnsetType,
+        described("If given, the JWT reads only these secrets, and writes none.", maxItems=MAX_JWT_SECRETS),
+    ] = msgspec.UNSET
 
 
 class Jwt(msgspec.Struct, frozen=True):

@@ -51,6 +51,12 @@ class Identity(msgspec.Struct, frozen=True):
     """The permissions from the principal's access policies (`member/policy/rules.py`)."""
     launcher_permissions: frozenset[str] = frozenset()
     """For a job launcher's token: the only requests that it may send."""
+    secrets: frozenset[str] | None = None
+    """The secrets that a JWT names, or that the task of a task credential does."""
+    is_personal: bool = False
+    """Whether the credential is, or was derived from, a personal token."""
+    is_limited: bool = False
+    """Whether that personal token has a lower role than its user."""
 
     @property
     def is_delegated(self) -> bool:

@@ -22,11 +22,12 @@ from raftos.rpc import (
     services,
     sessions,
     snapshot,
+    users,
 )
 from raftos.rpc.base import Verb
 
 SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
-    "access": access.VERBS,
+    "access": (*access.VERBS, *users.VERBS),
     "cluster": cluster.VERBS,
     "history": history.VERBS,
     "snapshot": snapshot.VERBS,

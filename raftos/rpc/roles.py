@@ -22,6 +22,7 @@ _ADDED: dict[Role, str] = {
     "viewer": """
         whoami logout login.code login.jwt login.s3 status history leader cluster.members cluster.show events
         metrics batch beacons
+        login.grants login.tokens login.password access.create_personal_token access.revoke_personal_token
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         ledger.balance ledger.accounts ledger.history ledger.head ledger.blocks ledger.contract
         usage.report usage.budgets
@@ -62,7 +63,8 @@ _ADDED: dict[Role, str] = {
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.policies access.check
-        services.chown
+        services.chown triggers.chown volumes.chown
+        access.belongings access.release_name access.set_secret_scope
         stores.has stores.keep stores.read stores.inspect stores.promote
         secrets.rotate secrets.unlock secrets.export_keys
     """,
@@ -96,8 +98,13 @@ MAY: dict[Role, frozenset[str]] = {role: _permissions_of(role) for role in _ADDE
 """All permission names of each role."""
 
 
+NEEDS_PASSWORD_LOGIN = frozenset(
+    {"login.password", "access.create_personal_token", "access.revoke_personal_token"}
+)
+"""Requests that a personal token cannot authorize: it could outlive its revocation, or lock its user out."""
+
 _NOT_AUDITED = {
-    "access.policies", "access.check", "services.sign_instance",
+    "access.policies", "access.check", "access.belongings", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
     "stores.promote",
@@ -105,6 +112,7 @@ _NOT_AUDITED = {
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED
     | {"login", "secrets.get", "secrets.set", "secrets.remove", "volumes.remove"}
+    | NEEDS_PASSWORD_LOGIN
 )
 """The names of the requests that are recorded in the audit log."""
 
@@ -117,6 +125,8 @@ LASTING = {
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
+    "triggers.chown", "volumes.chown", "access.release_name", "access.set_secret_scope",
+    *NEEDS_PASSWORD_LOGIN,
 }  # fmt: skip
 """Requests that a JWT cannot authorize: their effect outlasts the JWT, which third parties may have seen."""
 
@@ -160,6 +170,6 @@ def signed(command: Command, who: Identity) -> Command:
 def missing(name: str, role: Role) -> str:
     """Return the error message for a role that lacks the permission `name`."""
     needed = NEEDED.get(name, "admin")
-    return (
-        f"{name} requires the role {needed}, and this token has the role {role}; ask an admin for another one"
-    )
+    is_about_tokens = name in {"access.create_token", "access.tokens", "access.revoke_token"}
+    remedy = "add --personal for your own tokens" if is_about_tokens else "ask an admin for another one"
+    return f"{name} requires the role {needed}, and this token has the role {role}; {remedy}"

@@ -38,6 +38,8 @@ class Claims(msgspec.Struct, frozen=True):
     iat: int
     exp: int
     iss: str = ISSUER
+    secrets: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The only secrets that it can read."""
 
 
 class Signer:

@@ -99,6 +99,8 @@ class Context:
             raise CannotApply(why)
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
+        # Tallies are saved after a batch, but `enabled_level` must not depend on where a batch ends.
+        self._db.execute("UPDATE tallies SET value = ? WHERE name = ?", (level, CLUSTER_LEVEL))
 
     def wall_of(self, time_ms: int) -> int:
         """Convert a present or future cluster time to wall-clock time, for display (`state/clock.py`)."""

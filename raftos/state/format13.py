@@ -7,6 +7,9 @@ ACTIONS = (
     "INSERT INTO chat_terms (chat_terms, rank) VALUES ('automerge', 8)",
     "INSERT INTO chat_terms (chat_terms, rank) VALUES ('crisismerge', 64)",
     "CREATE TABLE chat_deleted (number INTEGER PRIMARY KEY) STRICT",
+    # Users
+    "CREATE TABLE removed_users (name TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT, WITHOUT ROWID",
+    "ALTER TABLE tokens ADD COLUMN label TEXT",
     # Volumes
     """CREATE TABLE volumes (
         name TEXT PRIMARY KEY, state TEXT NOT NULL, node TEXT NOT NULL, service TEXT NOT NULL,

@@ -80,7 +80,7 @@ _SAVE = "UPDATE tallies SET value = ?, most = ? WHERE name = ?"
 
 
 def enabled_level(db: sqlite3.Connection) -> int:
-    """The enabled feature level, for queries; apply functions use `Context.level`."""
+    """The enabled feature level, for code that has no `Context`."""
     row = db.execute("SELECT value FROM tallies WHERE name = ?", (CLUSTER_LEVEL,)).fetchone()
     return max(row[0] if row else 0, FIRST_LEVEL)
 

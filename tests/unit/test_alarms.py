@@ -139,6 +139,10 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
         },
         [("SERVICE_DOWN", None)],
     ),
+    (
+        {"readings": m3_reports(machines=Machines(alarms=(Alarm("SHARED_UID", "all tasks run under one uid", "n3"),)))},
+        [("SHARED_UID", "n3")],
+    ),
     ({"limits": {STATE_BYTES: 2**40, "tasks.scheduling": 0}}, [("SUSPENDED", None)]),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
     ({"readings": m3_reports(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),

@@ -212,6 +212,8 @@ class Home:
         task_user: str | None = None,
     ) -> Config:
         """Write the member's configuration durably. Raises InvalidInput, OSError."""
+        from raftos.agent.accounts import default_uid_base
+
         make_private_folder(self.folder)
         config = Config(
             cluster=cluster,
@@ -227,6 +229,7 @@ class Home:
             advertised_peer_address=None if member.listens_on == member.host else member.peer_address,
             advertised_endpoint=None if member.listens_on == member.host else member.endpoint,
             task_user=task_user,
+            task_uid_base=default_uid_base(task_user),
             tls=member.tls,
             etcd_listen=f"{_bracketed(member.listens_on)}:{member.etcd_port}" if member.etcd_port else None,
         )
@@ -285,8 +288,7 @@ class Home:
         self, name: str, cluster: str, access: Target, *, task_user: str | None = None, agent_id: str = ""
     ) -> AgentConfig:
         """Write an agent's configuration durably, or update its endpoints and credential."""
-        from raftos.agent.accounts import DEFAULT_UID_BASE, UID_RANGE, can_switch_to
-        from raftos.config.env import read_overrides
+        from raftos.agent.accounts import default_uid_base
 
         make_private_folder(self.folder)
         known = self.agent()
@@ -312,10 +314,8 @@ class Home:
                 "task_user",
             )
             config = msgspec.structs.replace(known, **{field: getattr(config, field) for field in fields})
-        elif not (task_user or "task_user" in read_overrides()) and can_switch_to(
-            DEFAULT_UID_BASE, UID_RANGE
-        ):
-            config = msgspec.structs.replace(config, task_uid_base=DEFAULT_UID_BASE)
+        else:
+            config = msgspec.structs.replace(config, task_uid_base=default_uid_base(task_user))
         save(self.private(self.config_file), config)
         return config
 

@@ -14,8 +14,9 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, Unauthorized
-from raftos.levels import PRINCIPALS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, TEAMS_SINCE
 from raftos.member.member import Member
+from raftos.member.requests.feature_gate import not_enabled
 from raftos.rpc.access import (
     CODE,
     CODE_TTL_MS,
@@ -24,6 +25,7 @@ from raftos.rpc.access import (
     LOGIN,
     LOGIN_TTL_MS,
     LOGOUT,
+    MAX_JWT_SECRETS,
     MAX_JWT_TTL_MS,
     S3_KEYS,
     WHOAMI,
@@ -43,11 +45,14 @@ from raftos.rpc.access import (
 )
 from raftos.rpc.agents import ENROLL, Enroll, Enrolled
 from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.users import PASSWORD, ChangePassword
 from raftos.security import keys, passwords
 from raftos.state.command import Command, created_ms, new_request_id
-from raftos.state.domains.access import CreateToken, DeriveToken, RevokeToken, Use
+from raftos.state.domains.access import CreateToken, DeriveToken, Revoked, RevokeToken, SetPassword, Use
 from raftos.state.domains.access.domain import password_of
 from raftos.state.domains.agents.domain import name_if_alive
+from raftos.state.domains.secrets import check_secret
+from raftos.state.limits import check_count
 
 _STALE_CODE = "this code was already used or is over a minute old; request a new one"
 
@@ -68,6 +73,7 @@ class AccessService:
             JWT.by(self.jwt),
             S3_KEYS.by(self.s3_keys),
             LOGOUT.by(self.log_out),
+            PASSWORD.by(self.change_password),
             WHOAMI.by(self.who_am_i),
             ENROLL.by(self.enroll),
         )
@@ -84,18 +90,33 @@ class AccessService:
 
         Raises Unauthorized, Unavailable.
         """
-        password_hash = self._member.read_now(lambda db: password_of(db, request.user))
-        loop = asyncio.get_running_loop()
-        async with self._address_locks.setdefault(address, asyncio.Lock()):
-            is_right = await loop.run_in_executor(
-                self._thread, passwords.verify, request.password, password_hash
-            )
-        if not is_right:
+        if not await self._is_password(request.user, request.password, address):
             raise Unauthorized("invalid user name or password")
         token = keys.mint(self._pin)
         login = CreateToken(token.id, keys.hashed(token), request.user, user=request.user, ttl_ms=ttl_ms)
         await self._member.submit_own(login, deadline)
         return token
+
+    async def _is_password(self, user: str, password: str, address: str) -> bool:
+        password_hash = self._member.read_now(lambda db: password_of(db, user))
+        loop = asyncio.get_running_loop()
+        async with self._address_locks.setdefault(address, asyncio.Lock()):
+            return await loop.run_in_executor(self._thread, passwords.verify, password, password_hash)
+
+    async def change_password(self, request: ChangePassword, who: Identity, deadline: float) -> Revoked:
+        """Raises Denied, InvalidInput, NotEnabled, Unavailable."""
+        user = user_of(who)
+        await self._member.consensus.read_barrier(deadline)
+        if self._member.read_now(lambda db: password_of(db, user)) == request.new_hash:
+            return Revoked(0)  # A retry: the hash has a random salt.
+        if not await self._is_password(user, request.current, who.address):
+            raise Denied("the current password is wrong; an admin can set a new one with `raftos user put`")
+        [outcome] = await self._member.submit(
+            MEMBER, [(None, SetPassword(who.token, request.new_hash))], deadline
+        )
+        if isinstance(outcome, RaftosError):
+            raise outcome
+        return msgspec.msgpack.decode(outcome, type=dict[str, Revoked])["ok"]
 
     async def _login_response(self, token: keys.Credential, deadline: float) -> LoggedIn:
         identity = await self._member.identify(str(token), deadline)
@@ -139,6 +160,15 @@ class AccessService:
         _require_login(who)
         if not 1_000 <= request.ttl_ms <= MAX_JWT_TTL_MS:
             raise InvalidInput("the lifetime of a JWT must be between a second and a day")
+        if request.secrets:
+            if (level := self._member.machine.level) < TEAMS_SINCE:  # An older member would ignore the claim.
+                raise not_enabled(
+                    "a JWT's secrets", TEAMS_SINCE, level, self._member.roster.records().values()
+                )
+            check_count("secrets", len(request.secrets), 1, MAX_JWT_SECRETS)
+            for name in request.secrets:
+                check_secret(name)
+                who.grants.require("read", "secret", name)
         assert who.role is not None
         now_ms, ahead_ms = self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
         until_ms = now_ms + request.ttl_ms
@@ -150,6 +180,7 @@ class AccessService:
             sid=who.token or keys.ADMINISTRATOR,
             iat=(now_ms + ahead_ms) // 1000,
             exp=(until_ms + ahead_ms) // 1000,
+            secrets=request.secrets or msgspec.UNSET,
         )
         return Jwt(self._member.credentials.signer.sign(claims), claims.exp * 1000)
 
@@ -197,6 +228,15 @@ class AccessService:
     async def who_am_i(self, _: WhoAmI, who: Identity, _deadline: float) -> Myself:
         assert who.role is not None
         return Myself(who.name, who.role, self._member.config.cluster, who.expires_ms)
+
+
+def user_of(who: Identity) -> str:
+    """The name of the user whose own token the caller has. Raises Denied."""
+    _require_login(who)
+    kind, _, name = who.principal.partition(":")
+    if kind != "user":
+        raise Denied("this token does not belong to a user; log in with `raftos login HOST --user NAME`")
+    return name
 
 
 def _require_login(who: Identity) -> None:

@@ -74,6 +74,8 @@ class Authorizer:
             raise Denied(f"a job launcher's token cannot be used for {name}; run the job with --access")
         if who.is_delegated and name in roles.LASTING:
             raise Denied(f"{name} creates something that outlives a JWT or task; use the login's own token")
+        if who.is_personal and name in roles.NEEDS_PASSWORD_LOGIN:
+            raise Denied(f"a personal token cannot be used for {name}; log in with your password")
         rule = rule_for(who, name)
         if rule.check and request is not None:
             rule.check(who, request)

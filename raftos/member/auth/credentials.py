@@ -51,6 +51,8 @@ class Credentials:
         self.pin = keys.PLAIN
         self.grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS
         """Returns the permissions that access policies currently grant to a user or token."""
+        self.has_named_scope: Callable[[], bool] = lambda: False
+        """Returns whether delegated credentials read only the secrets that they name."""
         self._grants: dict[str, Grants] = {}
         self.cluster = ""
         """The cluster's name, which is the audience of its JWTs."""
@@ -94,9 +96,10 @@ class Credentials:
             current = self._task_identity(who.attempt[0], launcher=bool(who.launcher_permissions))
             return current if current is not None and current.attempt == who.attempt else None
         if not who.token:
-            return self.with_grants(who) if who.principal == ANONYMOUS else who
-        found = self.find(who.token)
-        return None if found is None else self.with_grants(msgspec.structs.replace(who, role=found.role))
+            return self.with_grants(who) if who.principal == ANONYMOUS or who.by_jwt else who
+        if (found := self.find(who.token)) is None:
+            return None
+        return self.with_grants(msgspec.structs.replace(who, role=found.role, is_limited=found.is_limited))
 
     def with_grants(self, who: Identity) -> Identity:
         """Return `who` with the permissions that access policies currently grant it. Raises NotReady."""
@@ -106,6 +109,8 @@ class Credentials:
         if grants is ADMIN_GRANTS and who.role != "admin":
             # An admin's token that is limited to a lower role must not inherit access to every secret.
             grants = DEFAULT_GRANTS
+        if (who.by_jwt and who.secrets) or (who.is_delegated and self.has_named_scope()):
+            grants = msgspec.structs.replace(grants, named_secrets=who.secrets or frozenset())
         return msgspec.structs.replace(who, grants=grants)
 
     def task_token(self, task: int, fencing_token: int, principal: str, *, launcher: bool = False) -> str:
@@ -117,7 +122,11 @@ class Credentials:
         found = self.find_task(task, launcher)
         if found is None:
             return None
-        who = msgspec.structs.replace(self._identity(found.rights, ""), attempt=(task, found.fencing_token))
+        named = frozenset((*found.spec.secrets.values(), *found.spec.secret_files.values()))
+        owner = self._identity(found.rights, "")
+        who = self.with_grants(
+            msgspec.structs.replace(owner, attempt=(task, found.fencing_token), secrets=named)
+        )
         return _as_launcher(who, found.spec, task) if launcher else who
 
     def _verify_task_credential(self, credential: keys.Credential) -> Identity | None:
@@ -193,7 +202,9 @@ class Credentials:
 
     def _identity(self, found: Credential, login: str) -> Identity:
         who = Identity(found.name, found.role, login, found.expires_ms, principal=found.principal)
-        return self.with_grants(who)
+        return self.with_grants(
+            msgspec.structs.replace(who, is_personal=found.is_personal, is_limited=found.is_limited)
+        )
 
     def _verify_legacy(self, token: str) -> Identity | None:
         matches = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)
@@ -204,14 +215,18 @@ class Credentials:
         claims = self.signer.read(token)
         if claims is None or claims.aud != self.cluster:
             return None
-        expires_ms = claims.exp * 1000 - self.ahead_ms()
-        if claims.sid == keys.ADMINISTRATOR:
-            return msgspec.structs.replace(HOLDER, expires_ms=expires_ms, by_jwt=True)
-        found = self.find(claims.sid)
-        if found is None:
-            return None
-        expires_ms = min(expires_ms, found.expires_ms or expires_ms)
-        return msgspec.structs.replace(self._identity(found, claims.sid), expires_ms=expires_ms, by_jwt=True)
+        expires_ms, login = claims.exp * 1000 - self.ahead_ms(), HOLDER
+        if claims.sid != keys.ADMINISTRATOR:
+            if (found := self.find(claims.sid)) is None:
+                return None
+            expires_ms, login = (
+                min(expires_ms, found.expires_ms or expires_ms),
+                self._identity(found, claims.sid),
+            )
+        named = frozenset(claims.secrets or ())
+        return self.with_grants(
+            msgspec.structs.replace(login, expires_ms=expires_ms, by_jwt=True, secrets=named)
+        )
 
 
 def _subject(principal: str, *, launcher: bool) -> str:

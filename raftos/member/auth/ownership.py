@@ -7,7 +7,8 @@
 | submit with a key that is taken | the owner, admins                                               |
 
 A task credential counts as the owner only of the work that its own task created, and a JWT only of work
-created with a JWT. For compatibility, a JWT may also change tasks that use no feature above level 3.
+created with a JWT. For compatibility, a JWT may also change tasks that use no feature above level 3, unless
+its secrets are scoped.
 
 The owner and the spec of a submission never change and ids are not reused, so a decision still holds when the
 command is applied. An unknown id is refused here: it could belong to another user by then.
@@ -41,9 +42,9 @@ Read = Callable[[Callable[[sqlite3.Connection], Refusals]], Refusals]
 
 def origin_of(who: Identity) -> Origin:
     """The origin of work that this caller creates."""
-    if not who.is_delegated:
-        return Origin(who.principal)
     limit = next((role for role in USER_ROLES if role == who.role), USER_ROLES[0])
+    if not who.is_delegated:
+        return Origin(who.principal, limit if who.is_limited else None)
     return Origin(who.principal, limit, "jwt" if who.attempt is None else f"task:{name_of(who.attempt[0])}")
 
 
@@ -59,7 +60,8 @@ def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:
         if enabled_level(db) >= TOKEN_NAMES_SINCE and principals.is_namesake(db, who.principal, who.name):
             return False
         return submission.owner == who.name and who.attempt is None
-    if who.by_jwt and submission.session is None and agent_level(submission.spec) < PRINCIPALS_SINCE:
+    is_unscoped_jwt = who.by_jwt and who.grants.named_secrets is None and not who.is_limited
+    if is_unscoped_jwt and submission.session is None and agent_level(submission.spec) < PRINCIPALS_SINCE:
         return principals.belongs_to(db, submission.origin, who.principal)
     return principals.is_owner(db, origin_of(who), submission.origin)
 
@@ -115,7 +117,11 @@ def _check(db: sqlite3.Connection, who: Identity, command: TaskCommand) -> None:
         return
     submission = submission_of(db, command.id)
     action = type(command).__name__.lower()
-    as_admin = who.role == "admin" and agent_level(submission.spec) < PRINCIPALS_SINCE
+    as_admin = (
+        who.role == "admin"
+        and who.grants.named_secrets is None
+        and agent_level(submission.spec) < PRINCIPALS_SINCE
+    )
     if not as_admin and not _owns(db, who, submission):
         if who.is_delegated:
             raise Denied(

@@ -22,6 +22,7 @@ from raftos.rpc import contracts as rpc
 from raftos.rpc.base import MEMBER, Identity
 from raftos.state.command import Command, Query
 from raftos.state.domains import ledger
+from raftos.state.domains.access.names import holder_name
 from raftos.state.domains.ledger import records
 from raftos.state.domains.ledger.contracts import RecordCall, StoreContract
 from raftos.state.limits import check_name, check_text, shown
@@ -87,7 +88,7 @@ class ContractService:
             await check_signatures([payment])
         unit = (await self._read(ledger.GetAccount(name), deadline)).unit
         memo = f"{request.function} {sha256(_json([request.args, payment]).encode()).hexdigest()}"
-        entry = ledger.LedgerEntry("call", f"{who.principal} {request.id}", name, name, 0, unit, memo)
+        entry = ledger.LedgerEntry("call", f"{self._caller(who)} {request.id}", name, name, 0, unit, memo)
         async with self._turn(who, deadline):
             contract = await self._read(ledger.GetContract(name), deadline)
             while (receipt := self._member.read_now(lambda db: records.repeated(db, entry))) is None:
@@ -102,6 +103,9 @@ class ContractService:
                     if contract.version == command.version:
                         raise
         return receipt
+
+    def _caller(self, who: Identity) -> str:
+        return self._member.read_now(lambda db: holder_name(db, who.principal))
 
     @asynccontextmanager
     async def _turn(self, who: Identity, deadline: float) -> AsyncIterator[None]:
@@ -125,7 +129,7 @@ class ContractService:
             raise TooLarge(f"the arguments may have {rpc.MAX_ARGUMENTS_BYTES} bytes as JSON")
         paid = payment.amount if payment else 0
         context = {
-            "caller": who.principal,
+            "caller": self._caller(who),
             "args": args,
             "state": msgspec.Raw(contract.state),
             "payer": payment.debit if payment else None,

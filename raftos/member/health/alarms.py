@@ -20,6 +20,7 @@
 | `STORE_FULL` | a member has no space for more files                                                 |
 | `COLD_TIER`  | a member's cold disk is offline, full or failing                                     |
 | `SECRET_KEY` | the store key of the secrets is not wrapped under each cluster secret of a member    |
+| `SHARED_UID` | a node runs the tasks of all principals under one uid, and one is not an admin       |
 
 The leader's service controller raises `SERVICE_DOWN` while a service has had no healthy instance for 30 s.
 
@@ -60,9 +61,11 @@ STORE_FULL = "STORE_FULL"
 COLD_TIER = "COLD_TIER"
 SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 SERVICE_DOWN = "SERVICE_DOWN"
+SHARED_UID = "SHARED_UID"
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
+    SHARED_UID,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.

@@ -49,6 +49,8 @@ def needs(mode: Mode, kind: Kind, field: str) -> Rule:
 
 _TABLE: dict[str, Rule] = {
     "whoami logout login.code login.jwt login.s3 batch events": PUBLIC,
+    "login.grants login.tokens login.password": PUBLIC,
+    "access.create_personal_token access.revoke_personal_token": PUBLIC,
     "status history leader metrics quota.list cluster.members cluster.show cluster.seed": PUBLIC,
     "members.list members.get members.removed agents.list agents.get": PUBLIC,
     # Keys and locks
@@ -144,7 +146,8 @@ def rule_for(who: Identity, name: str) -> Rule:
     """The rule that applies to this caller. Raises Denied if no grant can allow the request."""
     rule = RULES.get(name, FORBIDDEN)
     if not who.grants.restricted:
-        return rule if rule.everyone and who.role != "admin" else PUBLIC
+        has_all_secrets = who.role == "admin" and who.grants.named_secrets is None
+        return rule if rule.everyone and not has_all_secrets else PUBLIC
     if rule is FORBIDDEN:
         raise Denied(f"{name} can reach the data of all users, so it requires the policy `unrestricted`")
     return rule

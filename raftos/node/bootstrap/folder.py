@@ -27,6 +27,7 @@ from pathlib import Path
 
 import msgspec
 
+from raftos.agent.accounts import default_uid_base
 from raftos.backup import rejoin
 from raftos.common.durable import make_folder, sync_folder, write_file, write_json
 from raftos.config import Config, Restore, Start, Voter, load, next_port, save, split_address
@@ -166,6 +167,7 @@ class Folder:
             joined=joined,
             peer_address=start.peer_address,
             api_address=start.listen,
+            task_uid_base=default_uid_base(None),
             tls=True,
         )
         return rejoin.with_storage_settings(config, self._path)

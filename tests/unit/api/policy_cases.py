@@ -87,6 +87,8 @@ CASES = [
         filtered, ["whoami", "status", "history", "leader", "quota.list", "cluster.members", "cluster.show"]
     ),
     *map(filtered, ["cluster.seed", "members.list", "members.removed", "agents.list"]),
+    filtered("login.grants"),
+    absent("access.revoke_personal_token", id="x"),
     filtered("members.get", name="n1"),
     filtered("agents.get", name="worker"),
     # Keys and locks

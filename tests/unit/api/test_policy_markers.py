@@ -30,7 +30,14 @@ ROUTES = {
     "batch": ("POST", "/v1/batch"),
     "events": ("GET", "/v1/events"),
 }
-LOGIN_VERBS = ["login.code", "login.jwt", "login.s3"]
+LOGIN_VERBS = [
+    "login.code",
+    "login.jwt",
+    "login.s3",
+    "login.tokens",
+    "login.password",
+    "access.create_personal_token",
+]
 
 
 def test_every_request_and_event_has_a_rule_and_a_case():

@@ -2,3 +2,4 @@
 
 from raftos.state.domains.access.policy_types import *
 from raftos.state.domains.access.types import *
+from raftos.state.domains.access.user_types import *

@@ -1,4 +1,4 @@
-"""The schema, apply functions, queries and invariants of users and tokens."""
+"""The schema, queries and invariants of users and tokens, and the apply functions of tokens."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 import msgspec
 
-from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import policies, policy_types, principals
+from raftos.state.domains.access import policies, policy_types, principals, user_types, users
 from raftos.state.domains.access.types import (
     ANSWERS,
     CHANGES,
@@ -33,6 +33,7 @@ from raftos.state.domains.access.types import (
     Expired,
     ListTokens,
     ListUsers,
+    OriginField,
     PutUser,
     RemoveUser,
     RevokeAgent,
@@ -42,10 +43,11 @@ from raftos.state.domains.access.types import (
     Tokens,
     Use,
     User,
+    UserRole,
     Users,
 )
 from raftos.state.limits import shown
-from raftos.state.tally import Tally
+from raftos.state.tally import Tally, enabled_level
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS users (
@@ -72,7 +74,7 @@ CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms
 """
 """The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the nodes that joined
 with the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
-itself.
+itself. From `TEAMS_SINCE` on, `label` marks a personal token and those derived from it.
 """
 
 
@@ -84,23 +86,21 @@ to allow for clock skew.
 # SQL statements and functions that apply the user and token commands
 
 _USER = "SELECT role, password FROM users WHERE name = ?"
-_PUT_USER = "REPLACE INTO users VALUES (?, ?, ?)"
-_DELETE_USER = "DELETE FROM users WHERE name = ?"
-_DELETE_LOGINS = "DELETE FROM tokens WHERE user = ?"
 _KNOWN = "SELECT expires_ms, uses, used_by FROM tokens WHERE id = ?"
-_INSERT = "INSERT INTO tokens VALUES (?, ?, ?, ?, ?, ?, ?, ?, '', ?)"
+_INSERT = """
+INSERT INTO tokens (id, hash, name, role, user, created, expires_ms, uses, used_by, source)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, '', ?)
+"""
+_LABEL = "UPDATE tokens SET label = ? WHERE id = ?"
+_PERSONAL = "SELECT label, role FROM tokens WHERE id = ? AND label IS NOT NULL"
+_COUNT_PERSONAL = "SELECT count(*) FROM tokens WHERE user = ? AND label IS NOT NULL AND source IS NULL"
 _DELETE = "DELETE FROM tokens WHERE id = ?1 OR source = ?1"
 _OLDEST_LOGINS = """
-SELECT id FROM tokens WHERE user = ? AND source IS NULL ORDER BY created DESC, id LIMIT -1 OFFSET ?
+SELECT id FROM tokens WHERE user = ? AND source IS NULL {} ORDER BY created DESC, id LIMIT -1 OFFSET ?
 """
 _OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? ORDER BY created DESC, id LIMIT -1 OFFSET ?"
 _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id LIMIT ?"
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
-_TOKENS_NAMED = """
-SELECT id FROM tokens WHERE name = ? AND name != role AND user IS NULL AND source IS NULL
-AND role NOT IN ('member', 'agent') ORDER BY id
-"""
-_RENAME = "UPDATE tokens SET name = name || '-' || ?1 WHERE id = ?1 OR source = ?1"
 _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
 
@@ -110,58 +110,14 @@ def _invalidate_credentials(context: Context) -> None:
     context.counts[CHANGES] += 1
 
 
-def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> list[str]:
-    """Return the ids of the tokens called `name` that would share grants with a user called `name`.
-
-    A policy expands `{user}` to the caller's name, so such a token and user could read each other's data.
-    """
-    if context.level < POLICIES_SINCE:
-        return []
-    tokens = [token_id for (token_id,) in db.execute(_TOKENS_NAMED, (name,))]
-    if context.level < TOKEN_NAMES_SINCE:
-        return tokens
-    return [token_id for token_id in tokens if policies.uses_name(db, f"token:{token_id}")]
+def _personal(db: sqlite3.Connection, token_id: str) -> tuple[str, UserRole] | None:
+    """The label and the highest role of a personal token; None for another token."""
+    return db.execute(_PERSONAL, (token_id,)).fetchone() if enabled_level(db) >= TEAMS_SINCE else None
 
 
-def apply_put_user(db: sqlite3.Connection, command: PutUser, context: Context) -> Result:
-    known = db.execute(_USER, (command.name,)).fetchone()
-    if known is None:
-        if context.counts[USERS] >= context.most[USERS]:
-            return Rejected(
-                "limit_reached",
-                reworded(
-                    "user_limit",
-                    "the limit of {count} users is reached; remove unused users",
-                    count=context.counts[USERS],
-                ),
-            )
-        if tokens := _conflicting_tokens(db, command.name, context):
-            return Rejected("conflict", f"the token {tokens[0]} has this name; revoke it, or choose another")
-        context.counts[USERS] += 1
-    _, old_password = known or (None, None)
-    password = command.password or old_password
-    db.execute(_PUT_USER, (command.name, command.role, password))
-    _invalidate_credentials(context)
-    return Ok(User(command.name, command.role, password is not None))
-
-
-def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Context) -> Result:
-    known = db.execute(_USER, (command.name,)).fetchone()
-    if known is None:
-        return Rejected("not_found", f"there is no user {shown(command.name)}")
-    db.execute(_DELETE_USER, (command.name,))
-    if context.level >= TOKEN_NAMES_SINCE:
-        db.executemany(_RENAME, [(each,) for each in _conflicting_tokens(db, command.name, context)])
-    principals.retire(db, f"user:{command.name}", context, cancel_tasks=True)
-    policies.delete_attached(db, f"user:{command.name}", context)
-    context.counts[USERS] -= 1
-    context.counts[TOKENS] -= db.execute(_DELETE_LOGINS, (command.name,)).rowcount
-    _invalidate_credentials(context)
-    role, password = known
-    return Ok(User(command.name, role, password is not None))
-
-
-def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Context) -> Result:
+def apply_create_token(
+    db: sqlite3.Connection, command: CreateToken, context: Context, *, is_login: bool = True
+) -> Result:
     if db.execute(_KNOWN, (command.id,)).fetchone():
         return Rejected(
             "conflict",
@@ -193,8 +149,9 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
                 count=context.counts[TOKENS],
             ),
         )
-    if command.user is not None:
-        _evict_oldest(db, _OLDEST_LOGINS, (command.user, MAX_LOGINS - 1), context)
+    if command.user is not None and is_login:
+        oldest = _OLDEST_LOGINS.format("AND label IS NULL" if context.level >= TEAMS_SINCE else "")
+        _evict_oldest(db, oldest, (command.user, MAX_LOGINS - 1), context)
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
     row = (command.id, command.hash, name, command.role, command.user, context.revision)
     db.execute(_INSERT, (*row, expires_ms, command.uses, None))
@@ -202,6 +159,41 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
     if command.policies is not msgspec.UNSET:
         policies.set_attached(db, f"token:{command.id}", command.policies, context)
     return Ok(Token(command.id, name, role, expires_ms, command.uses))
+
+
+def _user_of(origin: OriginField) -> str | None:
+    kind, _, name = origin.principal.partition(":") if origin else ("", "", "")
+    return name if kind == "user" else None
+
+
+def apply_create_personal(
+    db: sqlite3.Connection, command: user_types.CreatePersonalToken, context: Context
+) -> Result:
+    name = _user_of(command.origin)
+    if name is None or (owner := db.execute(_USER, (name,)).fetchone()) is None:
+        return Rejected("denied", "only a user can have personal tokens; log in with --user")
+    if principals.lower_role(command.role, owner[0]) != command.role:
+        return Rejected("denied", f"a personal token cannot have a higher role than yours, {owner[0]}")
+    if db.execute(_COUNT_PERSONAL, (name,)).fetchone()[0] >= user_types.MAX_PERSONAL_TOKENS:
+        return Rejected(
+            "limit_reached", f"you have {user_types.MAX_PERSONAL_TOKENS} personal tokens; revoke one"
+        )
+    token = CreateToken(command.id, command.hash, name, command.role, name, command.ttl_ms)
+    if isinstance(result := apply_create_token(db, token, context, is_login=False), Rejected):
+        return result
+    db.execute(_LABEL, (command.name, command.id))
+    return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
+
+
+def apply_revoke_personal(
+    db: sqlite3.Connection, command: user_types.RevokePersonalToken, context: Context
+) -> Result:
+    own = (command.id, _user_of(command.origin))
+    if db.execute("SELECT 1 FROM tokens WHERE id = ? AND user = ?", own).fetchone() is None:
+        return Rejected(
+            "not_found", f"you have no token {shown(command.id)}; see `raftos token ls --personal`"
+        )
+    return apply_revoke_token(db, RevokeToken(command.id), context)
 
 
 def _evict_oldest(db: sqlite3.Connection, oldest: str, parameters: tuple[str, int], context: Context) -> None:
@@ -252,6 +244,8 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
     expires_ms = expires_ms if until_ms is None else min(expires_ms, until_ms)
     row = (command.id, command.hash, name, role, user, context.revision, expires_ms, None, source)
     db.execute(_INSERT, row)
+    if personal := _personal(db, source):
+        db.execute(_LABEL, (personal[0], command.id))
     context.counts[TOKENS] += 1
     return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
 
@@ -336,16 +330,31 @@ _DUE = "SELECT id FROM tokens WHERE expires_ms <= ? ORDER BY expires_ms, id LIMI
 
 
 def _read_tokens(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
-    return [
-        Token(token_id, name, role, expires_ms, None if uses is None else uses - len(used_by.split()))
-        for token_id, name, role, expires_ms, uses, used_by in db.execute(statement, parameters)
-    ]
+    tokens = []
+    for token_id, name, role, expires_ms, uses, used_by in db.execute(statement, parameters).fetchall():
+        token = Token(token_id, name, role, expires_ms, None if uses is None else uses - len(used_by.split()))
+        if personal := _personal(db, token_id):
+            label, limit = personal
+            token = msgspec.structs.replace(
+                token, name=f"{name}:{label}", role=principals.lower_role(role, limit)
+            )
+        tokens.append(token)
+    return tokens
 
 
 def find(db: sqlite3.Connection, token_id: str) -> Credential | None:
     """Return the stored credential of a token, for authenticating a client; None if there is none."""
     row = db.execute(_CREDENTIAL, (token_id,)).fetchone()
-    return Credential(*row) if row else None
+    if row is None or (personal := _personal(db, token_id)) is None:
+        return Credential(*row) if row else None
+    digest, name, user_role, expires_ms, principal = row
+    role = principals.lower_role(user_role, personal[1])
+    return Credential(digest, name, role, expires_ms, principal, True, role != user_role)
+
+
+def tokens_of(db: sqlite3.Connection, user: str) -> list[Token]:
+    """A user's logins and personal tokens, the newest first."""
+    return _read_tokens(db, _LISTED + " WHERE tokens.user = ? ORDER BY created DESC, tokens.id", (user,))
 
 
 def list_tokens(db: sqlite3.Connection, _query: ListTokens) -> Tokens:
@@ -399,8 +408,13 @@ DOMAIN = Domain(
     name="access",
     schema=SCHEMA,
     commands={
-        PutUser: apply_put_user,
-        RemoveUser: apply_remove_user,
+        PutUser: users.apply_put,
+        RemoveUser: users.apply_remove,
+        user_types.SetPassword: users.apply_set_password,
+        user_types.ReleaseName: users.apply_release_name,
+        user_types.CreatePersonalToken: apply_create_personal,
+        user_types.RevokePersonalToken: apply_revoke_personal,
+        user_types.SetSecretScope: policies.apply_set_secret_scope,
         CreateToken: apply_create_token,
         DeriveToken: apply_derive_token,
         RevokeToken: apply_revoke_token,
@@ -419,12 +433,13 @@ DOMAIN = Domain(
         policy_types.ListPolicies: policies.list_policies,
         policy_types.CheckAccess: policies.check_access,
     },
-    answers=ANSWERS,
+    answers={**ANSWERS, **user_types.USER_ANSWERS},
     tallies={
         TOKENS: Tally(MAX_TOKENS, ACCESS_SINCE),
         USERS: Tally(MAX_USERS, ACCESS_SINCE),
         principals.ISSUED: Tally(since=PRINCIPALS_SINCE),
         policy_types.POLICIES: Tally(policy_types.MAX_POLICIES, POLICIES_SINCE),
+        user_types.NAMED_SECRETS: Tally(since=TEAMS_SINCE),
         CHANGES: Tally(since=ACCESS_SINCE),
     },
     due=due,

@@ -77,19 +77,34 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
     write: tuple[str, ...] = ()
     rate: int | None = None
     """Requests per second on each member."""
+    named_secrets: frozenset[str] | None = None
+    """If set, no other secret can be read, and none written."""
 
     def allows(self, mode: Mode, kind: Kind, name: str = "") -> bool:
+        if kind == "secret" and self._is_out_of_scope(mode, name):
+            return False
         if not self.restricted and kind != "secret":
             return True
         return _covers(self.write if mode == "write" else self.read, _normalized(kind, name))
 
+    def _is_out_of_scope(self, mode: Mode, secret: str) -> bool:
+        return self.named_secrets is not None and (mode == "write" or secret not in self.named_secrets)
+
     def require(self, mode: Mode, kind: Kind, name: str = "") -> None:
         """Raises Denied, naming the missing grant."""
         if not self.allows(mode, kind, name):
+            if kind == "secret" and self._is_out_of_scope(mode, name):
+                raise Denied(
+                    f"cannot {mode} the secret {shown(name)}: this JWT or task credential only reads the "
+                    "secrets that were named with --secret"
+                )
             raise missing_grant(mode, kind, name)
 
     def prefixes(self, mode: Mode, kind: Kind, within: str = "") -> list[str]:
         """The sorted, disjoint prefixes of the granted names that begin with `within`."""
+        if kind == "secret" and self.named_secrets is not None:
+            named = (each for each in self.named_secrets if each.startswith(within))
+            return list(_disjoint(each for each in named if self.allows(mode, kind, each)))
         granted, start = self.write if mode == "write" else self.read, f"{kind}:{within}"
         if (not self.restricted and kind != "secret") or _covers(granted, start):
             return [within]
@@ -128,6 +143,22 @@ def compile_grants(grants: Iterable[str], user: str | None) -> tuple[str, ...]:
         if user is not None or USER_VARIABLE not in pattern:
             name = pattern.removesuffix("*").replace(USER_VARIABLE, user or "")
             prefixes.append(f"{kind}:{name}" if pattern.endswith("*") else _normalized(kind, name))
+    return _disjoint(prefixes)
+
+
+def as_grant(prefix: str) -> str:
+    """The grant that compiles to this prefix."""
+    kind, _, name = prefix.partition(":")
+    if kind == "files":
+        name = name.removesuffix("/") or "/"
+    elif kind == "chat":
+        name = name[:-1] if name.endswith("\0") else f"{name}*"
+    elif kind == "etcd":
+        name = name.encode("latin-1").decode()
+    return kind if kind == "tasks" else f"{kind}:{name}"
+
+
+def _disjoint(prefixes: Iterable[str]) -> tuple[str, ...]:
     disjoint: list[str] = []
     for prefix in sorted(prefixes):
         if not disjoint or not prefix.startswith(disjoint[-1]):

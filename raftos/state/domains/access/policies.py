@@ -14,9 +14,10 @@ from typing import NamedTuple
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import POLICIES_SINCE
+from raftos.levels import POLICIES_SINCE, TEAMS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
+from raftos.state.domains.access import names as user_names
 from raftos.state.domains.access.grants import (
     ADMIN_GRANTS,
     DEFAULT_GRANTS,
@@ -28,6 +29,8 @@ from raftos.state.domains.access.grants import (
 )
 from raftos.state.domains.access.policy_types import (
     MAX_ATTACHED,
+    PERSONAL,
+    PERSONAL_GRANTS,
     POLICIES,
     UNRESTRICTED,
     AccessPolicies,
@@ -43,6 +46,7 @@ from raftos.state.domains.access.policy_types import (
     SetPolicy,
 )
 from raftos.state.domains.access.types import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
+from raftos.state.domains.access.user_types import NAMED_SECRETS, ScopeOfSecrets, SetSecretScope
 from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 
@@ -59,6 +63,14 @@ _ATTACHMENTS = "SELECT principal, policies FROM policy_attachments ORDER BY prin
 _USED_BY = """
 SELECT principal FROM policy_attachments WHERE instr(' ' || policies || ' ', ?) ORDER BY principal LIMIT 1
 """
+_WITH_DEFAULT = """
+SELECT 'user:' || name FROM users WHERE role != 'admin' UNION ALL
+SELECT 'token:' || id FROM tokens WHERE user IS NULL AND source IS NULL
+    AND role IN ('viewer', 'user', 'operator')
+EXCEPT SELECT principal FROM policy_attachments
+"""
+_KEY_FOLDERS = frozenset({"lock", ".flows"})
+"""With such a name, `personal` would grant the locks or flows of all users."""
 _decode = msgspec.msgpack.Decoder(AccessPolicy).decode
 
 
@@ -66,6 +78,7 @@ class _Subject(NamedTuple):
     role: str
     name: str | None
     """The value of `{user}`."""
+    withheld: tuple[str, ...] = ()
 
 
 def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
@@ -86,14 +99,40 @@ def uses_name(db: sqlite3.Connection, principal: str) -> bool:
     return any(USER_VARIABLE in grant for each in policies for grant in each.read + each.write)
 
 
+def all_names(db: sqlite3.Connection) -> list[str]:
+    stored = {name for (name,) in db.execute("SELECT name FROM policies")}
+    return sorted(stored | {name for name in (UNRESTRICTED, PERSONAL) if _policy(db, name)})
+
+
+def name_prefixes(
+    db: sqlite3.Connection, user: str, names: list[str], *, writable: bool = False
+) -> tuple[str, ...]:
+    """What the `{user}` grants of these policies compile to for a user."""
+    policies = [policy for name in names if (policy := _policy(db, name))]
+    grants = (grant for each in policies for grant in each.write + (() if writable else each.read))
+    return compile_grants((grant for grant in grants if USER_VARIABLE in grant), _variable(user, names))
+
+
+def _variable(name: str | None, policies: list[str]) -> str | None:
+    # The name `ann/x` would reach into the folder or prefix of `ann`.
+    return None if "/" in (name or "") or (name in _KEY_FOLDERS and PERSONAL in policies) else name
+
+
 def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Grants:
     policies = [policy for name in names if (policy := _policy(db, name))]
-    # The name `ann/x` would reach into the folder or prefix of `ann`.
-    user = None if "/" in (subject.name or "") else subject.name
+    user = _variable(subject.name, names)
+
+    def is_withheld(grant: str) -> bool:
+        prefixes = compile_grants([grant], user) if subject.withheld and USER_VARIABLE in grant else ()
+        return any(user_names.overlaps(prefix, subject.withheld) for prefix in prefixes)
+
+    def compiled(grants: Iterable[str]) -> tuple[str, ...]:
+        return compile_grants((grant for grant in grants if not is_withheld(grant)), user)
+
     return Grants(
         restricted=subject.role != "operator" and UNRESTRICTED not in names,
-        read=compile_grants((grant for each in policies for grant in each.read + each.write), user),
-        write=compile_grants((grant for each in policies for grant in each.write), user),
+        read=compiled(grant for each in policies for grant in each.read + each.write),
+        write=compiled(grant for each in policies for grant in each.write),
         rate=max((each.rate for each in policies if each.rate), default=None),
     )
 
@@ -101,16 +140,27 @@ def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Gra
 def _subject(db: sqlite3.Connection, principal: str) -> _Subject | None:
     if principal in {CLUSTER_PRINCIPAL, ANONYMOUS}:
         return _Subject("user" if principal == ANONYMOUS else "admin", None)
-    kind, _, name = principal.partition(":")
-    row = db.execute(_USER if kind == "user" else _TOKEN, (name,)).fetchone()
-    return _Subject(*row) if row else None
+    kind, _, key = principal.partition(":")
+    if (row := db.execute(_USER if kind == "user" else _TOKEN, (key,)).fetchone()) is None:
+        return None
+    role, name = row
+    if name is None or (earlier := user_names.removed(db, name)) is None:
+        return _Subject(role, name)
+    return _Subject(role, name, earlier.withheld) if kind == "user" else _Subject(role, None)
+
+
+def _stored(db: sqlite3.Connection, name: str) -> AccessPolicy | None:
+    row = db.execute("SELECT body FROM policies WHERE name = ?", (name,)).fetchone()
+    return _decode(row[0]) if row else None
 
 
 def _policy(db: sqlite3.Connection, name: str) -> AccessPolicy | None:
     if name == UNRESTRICTED:
         return AccessPolicy(name)
-    row = db.execute("SELECT body FROM policies WHERE name = ?", (name,)).fetchone()
-    return _decode(row[0]) if row else None
+    stored = _stored(db, name)
+    if stored is None and name == PERSONAL and enabled_level(db) >= TEAMS_SINCE:
+        return AccessPolicy(name, write=PERSONAL_GRANTS)
+    return stored
 
 
 def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:
@@ -153,7 +203,7 @@ def delete_attached(db: sqlite3.Connection, principal: str, context: Context) ->
 
 
 def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> Result:
-    if _policy(db, command.name) is None:
+    if _stored(db, command.name) is None:
         if context.counts[POLICIES] >= context.most[POLICIES]:
             return Rejected("limit_reached", f"there are {context.counts[POLICIES]} policies; remove some")
         context.counts[POLICIES] += 1
@@ -166,6 +216,8 @@ def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> R
 def apply_remove(db: sqlite3.Connection, command: RemovePolicy, context: Context) -> Result:
     if (policy := _policy(db, command.name)) is None:
         return _no_policy(command.name)
+    if _stored(db, command.name) is None:
+        return Rejected("conflict", f"the policy {command.name} is built in, and cannot be removed")
     if row := db.execute(_USED_BY, (f" {command.name} ",)).fetchone():
         use = "the default; choose another" if row[0] == ANONYMOUS else f"attached to {row[0]}; detach it"
         return Rejected("conflict", f"the policy {command.name} is {use} first")
@@ -207,6 +259,12 @@ def apply_set_default(db: sqlite3.Connection, command: SetDefaultPolicy, context
     return Ok(policy)
 
 
+def apply_set_secret_scope(_db: sqlite3.Connection, command: SetSecretScope, context: Context) -> Result:
+    context.counts[NAMED_SECRETS] = int(command.scope == "named")
+    context.counts[CHANGES] += 1
+    return Ok(ScopeOfSecrets(command.scope))
+
+
 # Queries
 
 
@@ -215,12 +273,14 @@ def list_policies(db: sqlite3.Connection, _query: ListPolicies) -> AccessPolicie
     for principal, names in db.execute(_ATTACHMENTS):
         for name in names.split() if principal != ANONYMOUS else ():
             principals[name].append(principal)
-    stored = [_decode(body) for (body,) in db.execute("SELECT body FROM policies")]
     items = [
-        msgspec.structs.replace(each, principals=tuple(principals[each.name]))
-        for each in sorted([*stored, AccessPolicy(UNRESTRICTED)], key=lambda each: each.name)
+        msgspec.structs.replace(policy, principals=tuple(principals[name]))
+        for name in all_names(db)
+        if (policy := _policy(db, name))
     ]
-    return AccessPolicies(items, effective(db, ANONYMOUS)[0])
+    is_named = db.execute("SELECT 1 FROM tallies WHERE name = ? AND value", (NAMED_SECRETS,)).fetchone()
+    with_default = sorted(principal for (principal,) in db.execute(_WITH_DEFAULT))
+    return AccessPolicies(items, effective(db, ANONYMOUS)[0], with_default, bool(is_named))
 
 
 def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:

@@ -22,6 +22,13 @@ MAX_RATE = 1_000_000
 MAX_PRINCIPAL_BYTES = 80
 UNRESTRICTED = "unrestricted"
 """The built-in policy: everything that the role allows, except secrets."""
+PERSONAL = "personal"
+PERSONAL_GRANTS = (
+    "kv:{user}/", "kv:lock/{user}/", "kv:.flows/{user}/", "etcd:/{user}/",
+    "files:/home/{user}", "files:/.jobs/{user}", "secret:{user}/", "ledger:{user}/",
+    "service:{user}--", "trigger:{user}--", "tasks",
+)  # fmt: skip
+"""The write grants of the built-in policy `personal`. A stored policy of that name replaces it."""
 _NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 PolicyName = Annotated[str, described("The policy's name.", minLength=1, maxLength=64, examples=["team-a"])]
@@ -161,6 +168,10 @@ class AccessPolicies(msgspec.Struct, frozen=True):
 
     items: list[AccessPolicy]
     default: str
+    with_default: Annotated[list[str], described("The users and tokens that have the default policy.")] = []
+    named_secrets: Annotated[bool, described("Whether delegated credentials read only named secrets.")] = (
+        False
+    )
 
 
 class Attachment(msgspec.Struct, frozen=True):

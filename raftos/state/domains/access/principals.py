@@ -18,8 +18,9 @@ import msgspec
 
 from raftos.errors import NotFound
 from raftos.levels import PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
+from raftos.state.command import Rejected
 from raftos.state.domain import Context
-from raftos.state.domains.access.types import CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
+from raftos.state.domains.access.types import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
 from raftos.state.limits import shown
 
 ISSUED = "access.principals"
@@ -64,6 +65,17 @@ def named(db: sqlite3.Connection, name: str) -> Origin:
     return origin
 
 
+def new_owner(db: sqlite3.Connection, given: str) -> tuple[str, Origin] | Rejected:
+    """The display name and origin of the principal to which an admin gives work."""
+    origin = Origin(qualified(given))
+    if launch_refusal(db, origin):
+        return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
+    kind, _, name = origin.principal.partition(":")
+    if kind == "token":
+        [(name,)] = db.execute("SELECT name FROM tokens WHERE id = ?", (name,))
+    return name or CLUSTER_LOGIN, origin
+
+
 def bind(db: sqlite3.Connection, origin: Origin, context: Context) -> Origin:
     """The origin with its principal's number, for storing. May write."""
     if origin.number is not None:
@@ -82,8 +94,23 @@ def belongs_to(db: sqlite3.Connection, origin: Origin, principal: str) -> bool:
 
 
 def is_owner(db: sqlite3.Connection, caller: Origin, stored: Origin) -> bool:
-    """Whether the caller owns stored work. A JWT or task credential owns only what it created."""
+    """Whether the caller owns stored work. A JWT or task credential owns only what it created.
+
+    A personal token does not own work that runs with a higher role than its own.
+    """
+    if caller.role_limit and not caller.delegate and not _is_within(role_of(db, stored), caller.role_limit):
+        return False
     return belongs_to(db, stored, caller.principal) and caller.delegate in {"", stored.delegate}
+
+
+def _is_within(role: UserRole | None, limit: UserRole) -> bool:
+    return role is None or lower_role(role, limit) == role
+
+
+def has_non_admin(db: sqlite3.Connection) -> bool:
+    """Whether a principal with the role `user` or `operator` has ever owned anything."""
+    names = [name for (name,) in db.execute("SELECT name FROM principals")]
+    return any(role_of(db, Origin(name)) in {"user", "operator"} for name in names)
 
 
 def role_of(db: sqlite3.Connection, origin: Origin) -> UserRole | None:

@@ -16,6 +16,8 @@ expires or is used up. A revocation takes effect on each member as soon as that 
 `access.use` spends one use of a limited token and records who used it. Repeated uses under one name count
 once, so an interrupted join can be retried. A user's 101st login evicts the oldest one.
 
+A **personal token** is created by a user, acts for that user, and has the lower of its role and the user's.
+
 A token can be **derived** from a parent token, as a browser's is. It has the same permissions and expires no
 later than its parent. A token has at most five derived tokens; a sixth evicts the oldest.
 
@@ -32,7 +34,7 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE
+from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TEAMS_SINCE
 from raftos.state import features
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.compat.messages import reworded
@@ -81,7 +83,9 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     """The principal that submitted a workload, and the limits of the credential that it used."""
 
     principal: str
-    role_limit: Annotated[UserRole | None, described("The role of the JWT or task credential.")] = None
+    role_limit: Annotated[
+        UserRole | None, described("The role of the JWT, task credential or personal token.")
+    ] = None
     delegate: Annotated[str, described("`jwt` or `task:ID`; empty for the principal's own token.")] = ""
     number: Annotated[int | None, described("The principal's number, once the work is stored.")] = None
 
@@ -102,6 +106,12 @@ def _check_user(request: PutUser | RemoveUser) -> None:
         )
 
 
+def _check_policies(names: tuple[str, ...]) -> None:
+    check_count("policies", len(names), 0, MAX_ATTACHED)
+    for name in names:
+        check_policy_name(name)
+
+
 # Commands that create, change and delete users and tokens
 
 
@@ -119,9 +129,20 @@ class PutUser(Command, frozen=True, tag="access.put_user"):
         str | None,
         described("The Argon2id password hash (`$argon2id$...`); null leaves it unchanged."),
     ] = None
+    policies: Annotated[
+        tuple[PolicyName, ...] | msgspec.UnsetType,
+        described("Replaces the user's policies.", maxItems=MAX_ATTACHED),
+        since(TEAMS_SINCE),
+    ] = msgspec.UNSET
+    logout: Annotated[
+        bool | msgspec.UnsetType,
+        described("Revoke the user's logins and personal tokens."),
+        since(TEAMS_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         _check_user(self)
+        _check_policies(self.policies or ())
         if self.password is not None:
             check_text("password's hash", self.password, MAX_PASSWORD_BYTES)
             if not self.password.startswith("$argon2id$"):
@@ -179,9 +200,7 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
         if self.uses is not None:
             check_number("uses", self.uses, 1, MAX_USES)
         if self.policies is not msgspec.UNSET:
-            check_count("policies", len(self.policies), 0, MAX_ATTACHED)
-            for name in self.policies:
-                check_policy_name(name)
+            _check_policies(self.policies)
             if self.user is not None:
                 raise InvalidInput("a login has the policies of its user; attach them to the user")
             if self.role not in POLICY_ROLES:
@@ -309,6 +328,9 @@ class Credential(msgspec.Struct, frozen=True):
     role: Role
     expires_ms: int | None
     principal: str = ""
+    is_personal: bool = False
+    is_limited: bool = False
+    """Whether it is a personal token whose role is lower than its user's."""
 
 
 class Revoked(msgspec.Struct, frozen=True):

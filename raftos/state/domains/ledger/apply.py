@@ -86,6 +86,8 @@ def authorized_unit(db: sqlite3.Connection, block: BlockBuilder, caller: Origin,
     if account.contract:
         raise Denied(f"only its contract can debit {account.name}")
     if not _owns(db, caller, account):
+        if account.principal == caller.principal:
+            raise Denied(f"{account.name} belongs to a removed user of your name; an admin can transfer it")
         raise Denied(f"only its owner, {account.principal}, can debit {account.name}")
     if signature is None:
         if account.key:

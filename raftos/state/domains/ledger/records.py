@@ -154,3 +154,9 @@ class BlockBuilder:
             context.run(_UPDATE, (account.balance, account.held, account.last, account.name))
             context.emit(AccountChanged(account.name))
         return Receipt(self._height, digest)
+
+
+def owned_by(db: sqlite3.Connection, principal: str) -> list[tuple[str, int]]:
+    """The names of the accounts of every holder of a principal's name, each with that holder's number."""
+    owned = "SELECT name, principal_number FROM ledger_accounts WHERE principal = ? ORDER BY name"
+    return db.execute(owned, (principal,)).fetchall()

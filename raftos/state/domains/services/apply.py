@@ -12,7 +12,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, Origin, OriginField, principals
+from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import External, ServiceRecord, Template
 from raftos.state.domains.services.settings import DEFAULT_CPU, MAX_EXTERNAL, SERVICES, Route, ServiceSettings
@@ -295,14 +295,9 @@ def apply_chown(db: sqlite3.Connection, command: ChownService, context: Context)
     record = editable(db, command.name, msgspec.UNSET)
     if isinstance(record, Rejected):
         return record
-    given = command.principal
-    origin = Origin(principals.qualified(given))
-    if principals.launch_refusal(db, origin):
-        return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
-    kind, _, name = origin.principal.partition(":")
-    if kind == "token":
-        [(name,)] = db.execute("SELECT name FROM tokens WHERE id = ?", (name,))
-    record.owner, record.origin = name or CLUSTER_LOGIN, origin
+    if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
+        return owner
+    record.owner, record.origin = owner
     if (template := records.template_of(db, record.name, record.version)) is not None:
         records.add_version(db, record, template, context)
     attached = volumes.of_service(db, record.name) if context.level >= VOLUMES_SINCE else []

@@ -19,6 +19,7 @@ from raftos.state.domains.triggers.types import (
     KEPT_RUNS,
     TRIGGERS,
     VARIABLE_PREFIX,
+    ChownTrigger,
     FireTrigger,
     PauseTrigger,
     PutTrigger,
@@ -106,6 +107,16 @@ def apply_pause(db: sqlite3.Connection, command: PauseTrigger | ResumeTrigger, c
     if record.paused:
         _start_from_now(record, context)
     record.paused = isinstance(command, PauseTrigger)
+    return records.save(db, record, context)
+
+
+def apply_chown(db: sqlite3.Connection, command: ChownTrigger, context: Context) -> Result:
+    if (record := records.load(db, command.name)) is None:
+        return records.missing(command.name)
+    if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
+        return owner
+    record.owner, record.origin = owner[0], principals.bind(db, owner[1], context)
+    record.revision = context.revision
     return records.save(db, record, context)
 
 

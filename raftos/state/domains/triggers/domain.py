@@ -42,6 +42,7 @@ DOMAIN = Domain(
         types.PauseTrigger: apply.apply_pause,
         types.ResumeTrigger: apply.apply_pause,
         types.FireTrigger: apply.apply_fire,
+        types.ChownTrigger: apply.apply_chown,
         types.RemoveTrigger: apply.apply_remove,
         steps.Advance: steps.apply_advance,
         steps.Checkpoint: steps.apply_checkpoint,

@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TRIGGERS_SINCE
+from raftos.levels import TEAMS_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.services import Owner, check_label
@@ -111,6 +111,18 @@ class FireTrigger(TriggerCommand, frozen=True, tag="triggers.fire"):
     origin: OriginField = msgspec.UNSET
 
 
+class ChownTrigger(TriggerCommand, frozen=True, tag="triggers.chown"):
+    """Give a trigger to another principal. Rejected with `not_found`."""
+
+    since: ClassVar[int] = TEAMS_SINCE
+
+    principal: Annotated[str, described("A user name, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
+
+    def validate(self) -> None:
+        super().validate()
+        check_text("principal", self.principal, MAX_TEXT_BYTES)
+
+
 class RemoveTrigger(TriggerCommand, frozen=True, tag="triggers.remove"):
     """Delete a trigger and its queue. Runs already submitted continue."""
 
@@ -190,6 +202,7 @@ ANSWERS: Answers = {
     PauseTrigger: TriggerChange,
     ResumeTrigger: TriggerChange,
     FireTrigger: Submitted,
+    ChownTrigger: TriggerChange,
     RemoveTrigger: TriggerChange,
     ListTriggers: Triggers,
     ShowTrigger: TriggerDetail,

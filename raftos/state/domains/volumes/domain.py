@@ -16,6 +16,7 @@ from raftos.state.domains.volumes.types import (
     ANSWERS,
     MAX_VOLUMES,
     VOLUMES,
+    ChownVolume,
     ForgetVolume,
     ListVolumes,
     RemoveVolume,
@@ -93,10 +94,28 @@ def attach(
     )
 
 
+def _missing(name: str) -> Rejected:
+    return Rejected("not_found", f"there is no volume {shown(name)}; see `raftos volume ls`")
+
+
+def apply_chown(db: sqlite3.Connection, command: ChownVolume, context: Context) -> Result:
+    if (volume := find(db, command.name)) is None:
+        return _missing(command.name)
+    if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
+        return owner
+    name, origin = owner
+    if volume.service and not belongs_to(db, volume, origin):
+        return Rejected(
+            "conflict", f"the volume {volume.name} changes owner with the service {volume.service}"
+        )
+    attach(db, volume.name, volume.service, name, principals.bind(db, origin, context), context)
+    return Ok(find(db, volume.name))
+
+
 def apply_remove(db: sqlite3.Connection, command: RemoveVolume, context: Context) -> Result:
     caller = Origin(CLUSTER_PRINCIPAL) if command.origin is msgspec.UNSET else command.origin
     if (volume := find(db, command.name)) is None:
-        return Rejected("not_found", f"there is no volume {shown(command.name)}; see `raftos volume ls`")
+        return _missing(command.name)
     if caller.delegate:
         return Rejected("denied", "a JWT or task credential cannot remove a volume; use a login's own token")
     if not belongs_to(db, volume, caller) and principals.role_of(db, caller) != "admin":
@@ -135,7 +154,7 @@ DOMAIN = Domain(
     name="volumes",
     schema="",
     since=VOLUMES_SINCE,
-    commands={RemoveVolume: apply_remove, ForgetVolume: apply_forget},
+    commands={RemoveVolume: apply_remove, ChownVolume: apply_chown, ForgetVolume: apply_forget},
     queries={ListVolumes: list_volumes},
     answers=ANSWERS,
     tallies={VOLUMES: Tally(MAX_VOLUMES, VOLUMES_SINCE)},

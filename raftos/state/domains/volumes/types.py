@@ -19,8 +19,8 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.levels import VOLUMES_SINCE
 from raftos.state.command import Answers, Command, Query, described
-from raftos.state.domains.access import OriginField
-from raftos.state.limits import shown
+from raftos.state.domains.access import MAX_PRINCIPAL_BYTES, OriginField
+from raftos.state.limits import check_name, shown
 
 VOLUMES = "volumes.count"
 MAX_VOLUMES = 1_000
@@ -51,6 +51,19 @@ class RemoveVolume(Command, frozen=True, tag="volumes.remove"):
 
     def validate(self) -> None:
         check_volume_name(self.name)
+
+
+class ChownVolume(Command, frozen=True, tag="volumes.chown"):
+    """Give a volume to another principal. Rejected with `conflict` while another owner's service uses it."""
+
+    since: ClassVar[int] = VOLUMES_SINCE
+
+    name: VolumeName
+    principal: Annotated[str, described("A user name, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
+
+    def validate(self) -> None:
+        check_volume_name(self.name)
+        check_name("principal", self.principal, MAX_PRINCIPAL_BYTES)
 
 
 class ForgetVolume(Command, frozen=True, tag="volumes.forget"):
@@ -87,4 +100,4 @@ class Volumes(msgspec.Struct, frozen=True):
     items: list[Volume]
 
 
-ANSWERS: Answers = {RemoveVolume: Volume, ForgetVolume: Volume, ListVolumes: Volumes}
+ANSWERS: Answers = {RemoveVolume: Volume, ChownVolume: Volume, ForgetVolume: Volume, ListVolumes: Volumes}

@@ -1,0 +1,102 @@
+"""Deletes what a user left, or gives it to another user. Both can be repeated after an interruption."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from raftos.client.chat import AsyncChat
+from raftos.client.core import Core
+from raftos.client.files import AsyncFiles
+from raftos.client.kv import AsyncKv
+from raftos.client.ledger import AsyncLedger
+from raftos.client.secrets import AsyncSecrets
+from raftos.client.services import AsyncServices
+from raftos.client.triggers import AsyncTriggers
+from raftos.client.volumes import AsyncVolumes
+from raftos.errors import Conflict, NotFound
+from raftos.rpc.users import Belonging
+from raftos.state.domains import etcd
+from raftos.state.domains.triggers import ChownTrigger
+from raftos.state.domains.volumes import ChownVolume
+
+VOLUME_WAIT_S = 120
+"""How long a purge waits for a removed service to release its volume."""
+
+_decode_found = msgspec.msgpack.Decoder(etcd.Found).decode
+_decode = msgspec.msgpack.Decoder().decode
+
+
+def is_purgeable(item: Belonging) -> bool:
+    """Ledger accounts are permanent, and a service or trigger under a grant may have another owner."""
+    return not item.is_shared and item.kind not in (
+        {"ledger", "service", "trigger"} if item.is_prefix else {"ledger"}
+    )
+
+
+async def purge(core: Core, items: Sequence[Belonging]) -> None:
+    for item in filter(is_purgeable, items):
+        with suppress(NotFound):
+            await _DELETE[item.kind](core, item.name)
+
+
+async def change_owner(core: Core, items: Sequence[Belonging], to: str) -> None:
+    for item in items:
+        match item.kind, item.is_prefix:
+            case "service", False:
+                await AsyncServices(core).chown(item.name, f"user:{to}")
+            case "ledger", False:
+                await AsyncLedger(core).chown(item.name, f"user:{to}")
+            case "trigger", False:
+                await core.command(ChownTrigger(item.name, f"user:{to}"), _decode)
+            case "volume", False:
+                await core.command(ChownVolume(item.name, f"user:{to}"), _decode)
+
+
+async def _delete_files(core: Core, path: str) -> None:
+    with suppress(NotFound):
+        await AsyncFiles(core).rm(path, recursive=True)
+    await AsyncFiles(core).purge(path)
+
+
+async def _delete_secrets(core: Core, prefix: str) -> None:
+    for secret in await AsyncSecrets(core).list(prefix):
+        await AsyncSecrets(core).remove(secret.name)
+
+
+async def _delete_rooms(core: Core, pattern: str) -> None:
+    for each in await AsyncChat(core).rooms():
+        if each.room.startswith(pattern[:-1]) if pattern.endswith("*") else each.room == pattern:
+            await AsyncChat(core).delete(each.room)
+
+
+async def _delete_etcd_keys(core: Core, prefix: str) -> None:
+    start = prefix.encode()
+    page = etcd.Range(start, start[:-1] + bytes([start[-1] + 1]), limit=etcd.MAX_STEPS, keys_only=True)
+    while pairs := (await core.query(page, _decode_found)).pairs:
+        steps = tuple(etcd.Remove(each.key) for each in pairs)
+        await core.command(etcd.Txn((etcd.Branch(success=steps),)), _decode)
+
+
+async def _delete_volume(core: Core, name: str) -> None:
+    for _ in range(VOLUME_WAIT_S):
+        with suppress(Conflict):
+            await AsyncVolumes(core).remove(name)
+            return
+        await asyncio.sleep(1)
+    await AsyncVolumes(core).remove(name)
+
+
+_DELETE: dict[str, Callable[[Core, str], Awaitable[object]]] = {
+    "files": _delete_files,
+    "secret": _delete_secrets,
+    "chat": _delete_rooms,
+    "etcd": _delete_etcd_keys,
+    "volume": _delete_volume,
+    "kv": lambda core, prefix: AsyncKv(core).delete_prefix(prefix),
+    "service": lambda core, name: AsyncServices(core).remove(name),
+    "trigger": lambda core, name: AsyncTriggers(core).remove(name),
+}

@@ -1,0 +1,100 @@
+"""The handlers of the read-only requests in `rpc/users.py`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from functools import partial
+
+from raftos.errors import NotFound
+from raftos.levels import POLICIES_SINCE, TEAMS_SINCE
+from raftos.member.auth.access import user_of
+from raftos.member.member import Member
+from raftos.member.requests.feature_gate import not_enabled
+from raftos.rpc import users as rpc
+from raftos.rpc.base import Identity
+from raftos.state.domains.access import POLICY_ROLES, ListUsers, Origin, Tokens, names, policies, principals
+from raftos.state.domains.access.domain import list_users, tokens_of
+from raftos.state.domains.access.grants import as_grant
+from raftos.state.domains.access.users import missing
+from raftos.state.domains.ledger.records import owned_by
+from raftos.state.domains.services import records as services
+from raftos.state.domains.triggers import records as triggers
+from raftos.state.domains.volumes import ListVolumes
+from raftos.state.domains.volumes.domain import list_volumes
+from raftos.state.tally import enabled_level
+
+
+class UserService:
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self.served = (
+            rpc.GRANTS.by(self.grants),
+            rpc.OWN_TOKENS.by(self.tokens),
+            rpc.BELONGINGS.by(self.belongings),
+        )
+
+    async def grants(self, _request: rpc.GetGrants, who: Identity, _deadline: float) -> rpc.OwnGrants:
+        return self._member.read_now(partial(_own_grants, who))
+
+    async def tokens(self, _request: rpc.ListOwnTokens, who: Identity, deadline: float) -> Tokens:
+        name = user_of(who)
+        await self._member.consensus.read_barrier(deadline)
+        return Tokens(self._member.read_now(lambda db: tokens_of(db, name)), more=False)
+
+    async def belongings(self, request: rpc.GetBelongings, _who: Identity, deadline: float) -> rpc.Belongings:
+        member = self._member
+        await member.consensus.read_barrier(deadline)
+        if (level := member.machine.level) < TEAMS_SINCE:
+            raise not_enabled(rpc.BELONGINGS.name, TEAMS_SINCE, level, member.roster.records().values())
+        _, found = await member.reads.read_at_once(partial(_belongings, request.name))
+        return found
+
+
+def _own_grants(who: Identity, db: sqlite3.Connection) -> rpc.OwnGrants:
+    grants = who.grants
+    has_policies = who.role in POLICY_ROLES and enabled_level(db) >= POLICIES_SINCE
+    attached = policies.effective(db, who.principal) if has_policies else []
+    earlier = names.removed(db, who.name) if who.principal.startswith("user:") else None
+    prefixes = policies.name_prefixes(db, who.name, attached) if earlier else ()
+    withheld = [each for each in prefixes if earlier and names.overlaps(each, earlier.withheld)]
+    read, write = [each for each in grants.read if each not in grants.write], list(grants.write)
+    if grants.named_secrets is not None:
+        read, write = ([each for each in old if not each.startswith("secret:")] for old in (read, write))
+        read += [f"secret:{name}" for name in grants.prefixes("read", "secret")]
+    read, write, withheld = (list(map(as_grant, each)) for each in (read, write, withheld))
+    return rpc.OwnGrants(grants.restricted, attached, read, write, withheld, grants.rate)
+
+
+def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
+    principal, earlier = f"user:{name}", names.removed(db, name)
+    users = {each.name for each in list_users(db, ListUsers()).items}
+    if name in users:
+        attached = policies.effective(db, principal)
+    elif earlier is not None:
+        attached = earlier.policies
+    else:
+        raise NotFound(missing(name).message)
+    number = principals.number_of(db, principal)
+    items = [
+        rpc.Belonging(kind, owned, is_left=origin.number != number)
+        for kind, owned, origin in _owned(db, principal)
+        if origin.principal == principal
+    ]
+    others = [prefix for user in users - {name} for prefix in policies.name_prefixes(db, user, attached)]
+    for prefix in policies.name_prefixes(db, name, attached, writable=True):
+        if count := names.count_under(db, prefix, rpc.MAX_COUNTED):
+            kind, _, pattern = as_grant(prefix).partition(":")
+            is_left = name not in users or (earlier is not None and prefix.startswith(earlier.withheld))
+            items.append(rpc.Belonging(kind, pattern, count, True, is_left, names.overlaps(prefix, others)))
+    return rpc.Belongings(items, len(tokens_of(db, name)), name not in users)
+
+
+def _owned(db: sqlite3.Connection, principal: str) -> Iterator[tuple[str, str, Origin]]:
+    yield from (("trigger", each.name, each.origin) for each in triggers.load_all(db))
+    yield from (("service", each.name, each.origin) for each in services.load_all(db))
+    for volume in list_volumes(db, ListVolumes()).items:
+        if volume.state != "removing":
+            yield "volume", volume.name, Origin(volume.principal, number=volume.principal_number)
+    for account, number in owned_by(db, principal):
+        yield "ledger", account, Origin(principal, number=number)

@@ -1,0 +1,88 @@
+"""What a user has and may do: the caller's grants, tokens and password, and a user's belongings."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from raftos.errors import Denied, NoQuorum, NotEnabled, NotFound, OutcomeUnknown
+from raftos.rpc.access import MAX_PASSWORD_LENGTH
+from raftos.rpc.base import Verb
+from raftos.state.command import described
+from raftos.state.domains.access import Name, Revoked, Tokens
+
+MAX_COUNTED = 100_000
+
+
+class GetGrants(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Get the caller's policies and grants."""
+
+
+class OwnGrants(msgspec.Struct, frozen=True):
+    """What the caller can access within its role; unless `restricted`, also everything but secrets."""
+
+    restricted: bool
+    policies: list[str]
+    read: Annotated[list[str], described("Grants that allow only reading, with `{user}` replaced.")]
+    write: list[str]
+    withheld: Annotated[list[str], described("Grants that do not apply: a removed user left data there.")]
+    rate: int | None = None
+
+
+class ListOwnTokens(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """List the caller's logins and personal tokens. A personal token is named `USER:NAME`."""
+
+
+class ChangePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Change the caller's password, and revoke the caller's other logins. Personal tokens stay valid."""
+
+    current: Annotated[str, described("The current password.", minLength=1, maxLength=MAX_PASSWORD_LENGTH)]
+    new_hash: Annotated[str, described("The Argon2id hash of the new password (`$argon2id$...`).")]
+
+
+class GetBelongings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """List what a current or removed user owns, and the data under the user's `{user}` write grants."""
+
+    name: Name
+
+
+class Belonging(msgspec.Struct, frozen=True):
+    """A service, trigger, volume or ledger account; or with `is_prefix`, the data under one grant."""
+
+    kind: str
+    name: str
+    count: Annotated[int, described(f"How many items the grant covers, counted up to {MAX_COUNTED}.")] = 1
+    is_prefix: bool = False
+    is_left: Annotated[bool, described("Whether it is from a removed user of this name.")] = False
+    is_shared: Annotated[bool, described("Whether the grant overlaps with another user's.")] = False
+
+    def __str__(self) -> str:
+        return f"{self.kind}:{self.name}" if self.is_prefix else f"{self.kind} {self.name}"
+
+
+class Belongings(msgspec.Struct, frozen=True):
+    items: list[Belonging]
+    logins: Annotated[int, described("The user's logins and personal tokens.")]
+    is_removed: bool
+
+
+GRANTS = Verb(name="login.grants", request=GetGrants, answer=OwnGrants, method="GET")
+OWN_TOKENS = Verb(
+    name="login.tokens", request=ListOwnTokens, answer=Tokens, method="GET", raises=(Denied, NoQuorum)
+)
+PASSWORD = Verb(
+    name="login.password",
+    request=ChangePassword,
+    answer=Revoked,
+    raises=(Denied, NotEnabled, NoQuorum, OutcomeUnknown),
+)
+BELONGINGS = Verb(
+    name="access.belongings",
+    request=GetBelongings,
+    answer=Belongings,
+    method="GET",
+    raises=(NotFound, NotEnabled, NoQuorum),
+)
+
+VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS)

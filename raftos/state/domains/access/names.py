@@ -1,0 +1,104 @@
+"""The names of removed users, and the data that a name's `{user}` grants reach.
+
+A new user must not inherit what an earlier holder of the name left. The prefixes that hold such data are
+**withheld**: no `{user}` grant that overlaps one applies, until an admin releases the name.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable
+from itertools import count
+from typing import NamedTuple
+
+import msgspec
+
+from raftos.levels import TEAMS_SINCE
+from raftos.state.domains.files import tree
+from raftos.state.tally import enabled_level
+
+_AFTER_EVERY_NAME = "\U0010ffff" * 2
+_COLUMNS = {
+    "kv": ("kv", "key"),
+    "etcd": ("etcd_rows", "key"),  # With past revisions, which can be read until they are compacted.
+    "secret": ("secrets", "name"),
+    "chat": ("chat_rooms", "room"),
+    "ledger": ("ledger_accounts", "name"),
+    "service": ("services", "name"),
+    "trigger": ("triggers", "name"),
+}
+_IN_TRASH = """
+SELECT 1 FROM file_trash WHERE substr(path || '/', 1, length(?1)) = ?1
+    OR substr(?1, 1, length(path) + 1) = path || '/'
+"""
+
+
+class RemovedUser(NamedTuple):
+    holder: int
+    """The number of the name's current or next holder. The first is 1."""
+    former: int
+    """The number of the last removed holder."""
+    policies: list[str]
+    """That holder's policies."""
+    withheld: tuple[str, ...] = ()
+    """Compiled prefixes, as in `Grants`."""
+
+
+_decode = msgspec.msgpack.Decoder(RemovedUser).decode
+
+
+def removed(db: sqlite3.Connection, name: str) -> RemovedUser | None:
+    if enabled_level(db) < TEAMS_SINCE:
+        return None
+    row = db.execute("SELECT record FROM removed_users WHERE name = ?", (name,)).fetchone()
+    return _decode(row[0]) if row else None
+
+
+def save(db: sqlite3.Connection, name: str, record: RemovedUser) -> None:
+    db.execute("REPLACE INTO removed_users VALUES (?, ?)", (name, msgspec.msgpack.encode(record)))
+
+
+def remember(db: sqlite3.Connection, name: str, policies: list[str]) -> None:
+    earlier = removed(db, name)
+    former = earlier.holder if earlier else 1
+    numbered = ((number, f"{name}#{number}") for number in count(former + 1))
+    holder = next(number for number, taken in numbered if not (_is_user(db, taken) or removed(db, taken)))
+    save(db, name, RemovedUser(holder, former, policies))
+
+
+def _is_user(db: sqlite3.Connection, name: str) -> bool:
+    return db.execute("SELECT 1 FROM users WHERE name = ?", (name,)).fetchone() is not None
+
+
+def holder_name(db: sqlite3.Connection, principal: str) -> str:
+    """The principal as contracts see it: `user:NAME#2` for the second holder of a name."""
+    kind, _, name = principal.partition(":")
+    record = removed(db, name) if kind == "user" else None
+    return f"{principal}#{record.holder}" if record and record.holder > 1 else principal
+
+
+def is_holder_name(db: sqlite3.Connection, name: str) -> bool:
+    """Whether contracts would take a user of this name for a later holder of another name."""
+    base, _, number = name.rpartition("#")
+    return number.isdigit() and removed(db, base) is not None
+
+
+def overlaps(prefix: str, others: Iterable[str]) -> bool:
+    return any(prefix.startswith(each) or each.startswith(prefix) for each in others)
+
+
+def count_under(db: sqlite3.Connection, prefix: str, limit: int) -> int:
+    """How many items a compiled prefix covers, up to `limit`. Restorable files count as one."""
+    kind, _, start = prefix.partition(":")
+    if kind == "files":
+        spot = tree.find(db, start.removesuffix("/") or "/")
+        files = spot.folder.files if spot.folder else int(spot.exists)
+        return min(limit, files or int(db.execute(_IN_TRASH, (start,)).fetchone() is not None))
+    bounds: tuple[str, str] | tuple[bytes, bytes] = (start, start + _AFTER_EVERY_NAME)
+    if kind == "etcd":
+        bounds = (start.encode("latin-1"), start.encode("latin-1") + b"\xff" * 8)
+    elif start.endswith("\0"):
+        bounds = (start[:-1], start[:-1])
+    table, column = _COLUMNS[kind]
+    found = f"SELECT DISTINCT {column} FROM {table} WHERE {column} BETWEEN ? AND ? LIMIT ?"  # noqa: S608
+    return int(db.execute(f"SELECT count(*) FROM ({found})", (*bounds, limit)).fetchone()[0])  # noqa: S608

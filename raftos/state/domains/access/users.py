@@ -1,0 +1,143 @@
+"""Applies the commands that create, change and remove users."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.levels import POLICIES_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
+from raftos.state.domain import Context
+from raftos.state.domains.access import names, policies, principals
+from raftos.state.domains.access.types import (
+    CHANGES,
+    POLICY_ROLES,
+    TOKENS,
+    USERS,
+    PutUser,
+    RemoveUser,
+    Revoked,
+    User,
+)
+from raftos.state.domains.access.user_types import ReleaseName, SetPassword
+from raftos.state.limits import shown
+
+_USER = "SELECT role, password FROM users WHERE name = ?"
+_TOKENS_NAMED = """
+SELECT id FROM tokens WHERE name = ? AND name != role AND user IS NULL AND source IS NULL
+AND role NOT IN ('member', 'agent') ORDER BY id
+"""
+_RENAME = "UPDATE tokens SET name = name || '-' || ?1 WHERE id = ?1 OR source = ?1"
+_LOGIN = "SELECT user, ifnull(source, id) FROM tokens WHERE id = ? AND user IS NOT NULL"
+_DELETE_OTHER_LOGINS = "DELETE FROM tokens WHERE user = ? AND label IS NULL AND id NOT IN (?, ?)"
+
+
+def missing(name: str) -> Rejected:
+    return Rejected("not_found", f"there is no user {shown(name)}")
+
+
+def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> list[str]:
+    """Return the ids of the tokens called `name` that would share grants with a user called `name`.
+
+    A policy expands `{user}` to the caller's name, so such a token and user could read each other's data.
+    """
+    if context.level < POLICIES_SINCE:
+        return []
+    tokens = [token_id for (token_id,) in db.execute(_TOKENS_NAMED, (name,))]
+    if context.level < TOKEN_NAMES_SINCE:
+        return tokens
+    return [token_id for token_id in tokens if policies.uses_name(db, f"token:{token_id}")]
+
+
+def _delete_tokens(db: sqlite3.Connection, name: str, context: Context) -> None:
+    context.counts[TOKENS] -= db.execute("DELETE FROM tokens WHERE user = ?", (name,)).rowcount
+
+
+def _with_data(db: sqlite3.Connection, prefixes: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(each for each in prefixes if names.count_under(db, each, 1))
+
+
+def _reject_new(db: sqlite3.Connection, name: str, context: Context) -> Rejected | None:
+    if context.counts[USERS] >= context.most[USERS]:
+        return Rejected(
+            "limit_reached",
+            reworded(
+                "user_limit",
+                "the limit of {count} users is reached; remove unused users",
+                count=context.counts[USERS],
+            ),
+        )
+    if names.is_holder_name(db, name):
+        return Rejected("conflict", f"{shown(name)} denotes a later holder of a removed name; choose another")
+    if tokens := _conflicting_tokens(db, name, context):
+        return Rejected("conflict", f"the token {tokens[0]} has this name; revoke it, or choose another")
+    return None
+
+
+def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Result:
+    name = command.name
+    known = db.execute(_USER, (name,)).fetchone()
+    if known is None and (rejected := _reject_new(db, name, context)):
+        return rejected
+    if command.policies is not msgspec.UNSET:
+        if command.role not in POLICY_ROLES:
+            return Rejected("conflict", f"policies do not affect the role {command.role}")
+        if rejected := policies.reject_unknown(db, command.policies):
+            return rejected
+        policies.set_attached(db, f"user:{name}", command.policies, context)
+    if known is None:
+        context.counts[USERS] += 1
+        if earlier := names.removed(db, name):
+            prefixes = policies.name_prefixes(db, name, policies.all_names(db))
+            names.save(db, name, earlier._replace(withheld=_with_data(db, prefixes)))
+    if command.logout:
+        _delete_tokens(db, name, context)
+    _, old_password = known or (None, None)
+    password = command.password or old_password
+    db.execute("REPLACE INTO users VALUES (?, ?, ?)", (name, command.role, password))
+    context.counts[CHANGES] += 1
+    return Ok(User(name, command.role, password is not None))
+
+
+def apply_remove(db: sqlite3.Connection, command: RemoveUser, context: Context) -> Result:
+    known = db.execute(_USER, (command.name,)).fetchone()
+    if known is None:
+        return missing(command.name)
+    principal = f"user:{command.name}"
+    db.execute("DELETE FROM users WHERE name = ?", (command.name,))
+    if context.level >= TOKEN_NAMES_SINCE:
+        db.executemany(_RENAME, [(each,) for each in _conflicting_tokens(db, command.name, context)])
+    if context.level >= TEAMS_SINCE:
+        names.remember(db, command.name, policies.effective(db, principal))
+    principals.retire(db, principal, context, cancel_tasks=True)
+    policies.delete_attached(db, principal, context)
+    context.counts[USERS] -= 1
+    _delete_tokens(db, command.name, context)
+    context.counts[CHANGES] += 1
+    role, password = known
+    return Ok(User(command.name, role, password is not None))
+
+
+def apply_set_password(db: sqlite3.Connection, command: SetPassword, context: Context) -> Result:
+    if (login := db.execute(_LOGIN, (command.login,)).fetchone()) is None:
+        return Rejected("denied", "this login was revoked; log in again")
+    name, parent = login
+    db.execute("UPDATE users SET password = ? WHERE name = ?", (command.password, name))
+    revoked = db.execute(_DELETE_OTHER_LOGINS, (name, command.login, parent)).rowcount
+    context.counts[TOKENS] -= revoked
+    context.counts[CHANGES] += 1
+    return Ok(Revoked(revoked))
+
+
+def apply_release_name(db: sqlite3.Connection, command: ReleaseName, context: Context) -> Result:
+    if (known := db.execute(_USER, (command.name,)).fetchone()) is None:
+        return missing(command.name)
+    if earlier := names.removed(db, command.name):
+        if command.inherit:
+            earlier = earlier._replace(holder=earlier.former, withheld=())
+        names.save(db, command.name, earlier._replace(withheld=_with_data(db, earlier.withheld)))
+        context.counts[CHANGES] += 1
+    role, password = known
+    return Ok(User(command.name, role, password is not None))
