@@ -25,7 +25,7 @@ from raftos.common.durable import write_file
 from raftos.common.home import home
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
 from raftos.config.env import read_overrides
-from raftos.errors import InvalidInput, RaftosError, Unauthorized
+from raftos.errors import InvalidInput, RaftosError, Unauthorized, Unavailable
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import plan_join, renew_admin_contexts
@@ -34,6 +34,7 @@ from raftos_cli.seed_options import restore_of, seeds_options, start_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.client.contexts import Target
 
 JOIN_TOKEN_ID = "join-token-id"  # noqa: S105 - a file name
 """The file in an agent's directory with the id of the last join token that it was started with."""
@@ -123,7 +124,7 @@ def start(
         run_process("--start", start_of(home.folder, name, tasks, place, restore))
     home.unlock()
     if agent or home.agent() is not None:
-        _prepare_agent(run, home, through, name, place["advertise"])
+        _prepare_agent(run, home, through, name, place["advertise"], waits=not prepare)
         if not prepare:
             run_daemon(home)
         return
@@ -173,9 +174,12 @@ def _update_config(
 
 
 def _prepare_agent(
-    run: Invocation, home: Home, through: tuple[str, ...], name: str | None, host: str | None
+    run: Invocation, home: Home, through: tuple[str, ...], name: str | None, host: str | None, *, waits: bool
 ) -> None:
-    """Configure the directory for an agent, enrolling it if it is new or is given another cluster."""
+    """Configure the directory for an agent, enrolling it if it is new or is given another cluster.
+
+    With `waits`, an agent that has joined this cluster keeps its credential if the cluster is unavailable.
+    """
     from raftos.client import contexts
 
     address = split_address(with_port(host, API_PORT))[0] if host else None
@@ -186,10 +190,17 @@ def _prepare_agent(
         if known is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
         if known is None or through or _is_for_another_cluster(run, home, known):
-            require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
-            known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
-            _record_join_token(home)
+            try:
+                require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
+                known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
+                _record_join_token(home)
+            except Unavailable as error:
+                if not (waits and known and name in {None, known.name} and _has_joined(known, access)):
+                    raise
+                run.output.warn(
+                    f"{known.name} has already joined, and waits for its cluster: {error.message}"
+                )
         if address not in {None, known.task_address}:
             save(home.config_file, msgspec.structs.replace(known, task_address=address))
     run.output.data(
@@ -201,6 +212,16 @@ def _prepare_agent(
         },
         lambda: f"{known.name} runs tasks of {known.cluster}; its folder is {home.folder}",
     )
+
+
+def _has_joined(known: AgentConfig, access: Target) -> bool:
+    """Whether `access` leads to the agent's cluster: by the CA if both tokens name one, else by URL."""
+    from raftos.security import keys
+
+    given, own = keys.read(access.token), keys.read(known.token)
+    if given and own and given.pin and own.pin:
+        return given.pin == own.pin
+    return not set(access.endpoints).isdisjoint(known.endpoints)
 
 
 def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -104,3 +106,26 @@ def test_drain_ends_at_its_timeout_or_a_second_signal(tmp_path: Path, timeout_s:
                 wait_until("the agent drains", lambda: "draining" in log.read_text())
             assert agent.wait(30) == 0
     assert "before the drain has finished" in log.read_text()
+
+
+def test_joined_agent_waits_for_quorum(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, 3) as cluster:
+        cluster.start()
+        first, *others = cluster.members
+        start = ("start", "--agent", "--join", first.endpoint, "--timeout", "2s", "--data-dir")
+        assert cluster.cli(*start, str(tmp_path / "joined"), "--name", "late", "--prepare").exit_code == 0
+        cluster.stop(*others)
+        assert cluster.cli(*start, str(tmp_path / "new")).exit_code == 5
+        log = tmp_path / "agent.log"
+        with cluster.environment(), log.open("wb") as file:
+            argv = [Path(sys.executable).with_name("raftos"), *start, tmp_path / "joined"]
+            agent = subprocess.Popen(argv, stdout=file, stderr=file)
+        try:
+            wait_until("it runs or exits", lambda: "serving tasks" in log.read_text() or bool(agent.poll()))
+            assert "waits for its cluster" in log.read_text()
+            cluster.start(*others)
+            with cluster.client(timeout_s=30) as client:
+                wait_until("it registers", lambda: "late" in {node.name for node in client.machines.list()})
+        finally:
+            agent.terminate()
+            agent.wait(30)
