@@ -2,11 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Mapping, Sequence
 
 from raftos.agent.attempts import Allocation
 from raftos.rpc.agents import Assigned
-from raftos.state.domains.tasks import port_variable
+from raftos.state.domains.tasks import CORE, port_variable
+
+THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+
+
+def with_thread_defaults(assigned: Assigned, variables: Mapping[str, str]) -> dict[str, str]:
+    """Size the thread pools of numerical libraries for the cores that a task names.
+
+    A service always has `cpu`, and an image may set the variables itself, so both get no defaults. Nor does a
+    task with its own `OMP_NUM_THREADS`, which the other variables would override.
+    """
+    cpu = assigned.spec.needs.get("cpu")
+    if not cpu or assigned.service or assigned.spec.image or THREAD_VARIABLES[0] in variables:
+        return dict(variables)
+    return {**dict.fromkeys(THREAD_VARIABLES, str(math.ceil(cpu / CORE))), **variables}
 
 
 def environment(

@@ -12,6 +12,7 @@ import msgspec
 from raftos.agent.attempts import GRACE_S, Allocation
 from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.containers import Mount
+from raftos.agent.environment import with_thread_defaults
 from raftos.agent.preparations import CannotPrepare
 from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import Order
@@ -55,7 +56,7 @@ class OrderBuilder:
         order = Order(
             run=run,
             argv=argv,
-            environment={**settings.task_env, **variables, **spec.env},
+            environment=with_thread_defaults(assigned, {**settings.task_env, **variables, **spec.env}),
             user=account.user, uid=account.uid, home=account.home,
             folder=spec.cwd,
             scratch=f"{settings.work}/{run}",

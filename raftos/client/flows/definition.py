@@ -122,11 +122,13 @@ def _read_step(table: dict[str, Any]) -> Step:
                 raise InvalidInput(f"`{key}` must be a number in range; `{name}` takes a unit") from None
         if (name, value) != ("gpu", 0):
             values[name] = parse_value(_OPTIONS[name], key, value)
-    if values.setdefault("cpu", spec.CORE) == 0:
+    if values.get("cpu") == 0:
         raise InvalidInput("`cpu` must be at least 0.001")
     resources = dict(values.pop("resource", ()))  # In a flow, these override `cpu`, `memory` and `gpu`.
     options = to_arguments({_OPTIONS[name]: value for name, value in values.items()})
-    options["needs"] = {name: amount for name, amount in (options["needs"] | resources).items() if amount}
+    options["needs"] = {
+        name: amount for name, amount in (options.get("needs", {}) | resources).items() if amount
+    }
     return msgspec.convert({**fields, "options": {**options, "quote": "always"}}, Step)
 
 
