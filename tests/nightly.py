@@ -137,19 +137,25 @@ PARTS = {
         "triggers through leader kills, and `raftos apply`", ("tests/cluster/compute/test_triggers.py",)
     ),
     "sessions": Part(
-        "sessions with their limits and apps, and containers",
+        "sessions with their limits, apps and SSH, and containers",
         (
             "tests/cluster/compute/test_sessions.py",
+            "tests/cluster/compute/test_session_access.py",
             "tests/cluster/compute/test_session_apps.py",
             "tests/cluster/compute/test_containers.py",
         ),
         packages=(
             "busybox-static",
             "chromium",
+            "git",
+            "libnss-wrapper",
             "netavark",
             "novnc",
+            "openssh-client",
+            "openssh-server",
             "podman",
             "python3",
+            "rsync",
             "runc",
             "tigervnc-standalone-server",
             "tigervnc-tools",

@@ -10,8 +10,10 @@ import asyncio
 import os
 import stat
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
 from io import UnsupportedOperation
+from typing import TYPE_CHECKING
 
 import click
 
@@ -21,6 +23,9 @@ from raftos_cli.common.names import machines
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import read_on_thread
 from raftos_cli.common.streams import FAILED, write_piece
+
+if TYPE_CHECKING:
+    from raftos.rpc.machines import Execution
 
 READ_BYTES = 64 * 1024
 
@@ -64,21 +69,28 @@ async def _execute(
     from raftos.client import AsyncClient
 
     async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
-        pages = client.machines.execute(node, words, env=env, cwd=cwd, input=_input(run))
-        try:
-            async for page in pages:
-                for piece in page.pieces:
-                    write_piece(piece)
-                if page.ended and page.reason:
-                    run.report(RaftosError(page.reason))
-                if page.ended:
-                    return FAILED if page.exit_code is None else page.exit_code
-        finally:
-            await pages.aclose()
+        pages = client.machines.execute(node, words, env=env, cwd=cwd, input=read_input(run))
+        return await write_output(run, pages)
+
+
+async def write_output(run: Invocation, pages: AsyncGenerator[Execution, None]) -> int:
+    """Forward a command's output and return its exit code. A thread writes, as stdout may block."""
+
+    def write(page: Execution) -> None:
+        for piece in page.pieces:
+            write_piece(piece)
+
+    async with aclosing(pages):
+        async for page in pages:
+            await asyncio.to_thread(write, page)
+            if page.ended and page.reason:
+                run.report(RaftosError(page.reason))
+            if page.ended:
+                return FAILED if page.exit_code is None else page.exit_code
     return FAILED
 
 
-async def _input(run: Invocation) -> AsyncIterator[bytes]:
+async def read_input(run: Invocation) -> AsyncIterator[bytes]:
     """Yield stdin as it arrives. A terminal is not read, because the user would not send EOF."""
     if sys.stdin is None or sys.stdin.isatty():
         return

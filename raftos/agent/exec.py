@@ -85,9 +85,9 @@ class Session(Stream):
         }
         try:
             self._end = await self._wait_for_end(run)
-            produced = -1
-            while copies and (self._is_full or produced < self._produced):
-                produced = self._produced
+            progress = -1
+            while copies and (self._is_full or progress < self._produced + self._confirmed):
+                progress = self._produced + self._confirmed
                 _, copies = await asyncio.wait(copies, timeout=DRAIN_S)
         finally:
             self._connection.close()

@@ -86,6 +86,7 @@ class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
 
 class Counted(msgspec.Struct, frozen=True, tag_field="is", tag="counted"):
     pids: dict[int, str]
+    memory_kills: dict[str, int] = {}
 
 
 class Away(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
@@ -112,6 +113,8 @@ class SupervisorClient:
         self.folder = folder
         self.here: Here | None = None
         """The connected supervisor's first message, with its pid and features; None while disconnected."""
+        self.memory_kills: dict[str, int] = {}
+        """By run, the processes killed for a memory limit that the run survived, as of the last `pids`."""
         self._on_event = on_event
         self._kind = kind
         self._renewer = stand_in
@@ -279,6 +282,7 @@ class SupervisorClient:
                     self.here, left = event, event.runs
                     self._in_use.clear()
                 elif isinstance(event, Counted):
+                    self.memory_kills = event.memory_kills
                     self._resolve_pid_requests(event.pids)
                 elif not isinstance(event, Away):
                     self._orders.pop(event.run, None)

@@ -136,15 +136,7 @@ class AsyncMachines:
         async def source() -> AsyncIterator[bytes]:
             yield input
 
-        printed: dict[str, list[bytes]] = {"stdout": [], "stderr": [], "gap": []}
-        last: Execution | None = None
-        async for last in self.execute(node, argv, env=env, cwd=cwd, input=source() if input else None):
-            for piece in last.pieces:
-                printed[piece.stream].append(piece.data)
-        code = last.exit_code if last else None
-        return Ran(
-            code, b"".join(printed["stdout"]), b"".join(printed["stderr"]), last.reason if last else ""
-        )
+        return await collect(self.execute(node, argv, env=env, cwd=cwd, input=source() if input else None))
 
 
 class Ran(msgspec.Struct, frozen=True):
@@ -154,6 +146,17 @@ class Ran(msgspec.Struct, frozen=True):
     stdout: bytes
     stderr: bytes
     reason: str
+
+
+async def collect(pages: AsyncIterable[Execution]) -> Ran:
+    """Wait for a command to end, and return all its output."""
+    printed: dict[str, list[bytes]] = {"stdout": [], "stderr": [], "gap": []}
+    last: Execution | None = None
+    async for last in pages:
+        for piece in last.pieces:
+            printed[piece.stream].append(piece.data)
+    code = last.exit_code if last else None
+    return Ran(code, b"".join(printed["stdout"]), b"".join(printed["stderr"]), last.reason if last else "")
 
 
 def absolute_cwd(cwd: str | None) -> str | None:

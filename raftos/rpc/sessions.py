@@ -1,4 +1,4 @@
-"""Byte streams to the terminal and the ports of a session, for its owner's own login.
+"""Byte streams to the terminal, commands and ports of a session, for its owner's own login.
 
 Reads and writes carry positions, so each can be retried at any member.
 """
@@ -31,7 +31,7 @@ class StreamRequest(Relayable, frozen=True, kw_only=True):
 
 
 class ConnectStream(StreamRequest, frozen=True, kw_only=True):
-    """Open a stream to a session's terminal or port.
+    """Open a stream to a session's terminal or port, or to a new command in it.
 
     It closes if it is not used for 30 s. `conflict` if the session does not run or the port is closed.
     """
@@ -39,6 +39,12 @@ class ConnectStream(StreamRequest, frozen=True, kw_only=True):
     port: Annotated[str | None, described("The name of a port; the terminal by default.")] = None
     size: Annotated[TerminalSize, described("The terminal's columns and rows.")] = TerminalSize(80, 24)
     term: Annotated[str, msgspec.Meta(max_length=64, description="The value of TERM.")] = "xterm-256color"
+    argv: Annotated[tuple[str, ...] | None, described("Run this command, in the home directory.")] = None
+    ssh: Annotated[bool, described("Run `sshd` for one connection.")] = False
+
+    def __post_init__(self) -> None:
+        if (self.port is not None) + (self.argv is not None) + self.ssh > 1:
+            raise ValueError("give only one of `port`, `argv` and `ssh`")
 
 
 class ReadStream(StreamRequest, frozen=True, kw_only=True):
@@ -58,7 +64,7 @@ class WriteStream(StreamRequest, frozen=True, kw_only=True):
 
 
 class DisconnectStream(StreamRequest, frozen=True, kw_only=True):
-    """Close a stream. The session continues."""
+    """Close a stream, and stop its command. The session continues."""
 
 
 class StreamInfo(msgspec.Struct, frozen=True):

@@ -134,7 +134,13 @@ def check_session(client):
         group = cgroup(wait_for("the session's shell", (SHARED / "session").readlink))
     limits = [(group / f"{name}.max").read_text().strip() for name in ("cpu", "memory", "pids")]
     assert limits == ["50000 100000", str(64 * MIB), "4096"], limits
+    assert client.sessions.run(session, ["tail", "/dev/zero"]).exit_code == 137
+    inside = client.sessions.run(session, ["cat", "/proc/self/cgroup"]).stdout.decode()
+    assert str(group).endswith(inside.strip().removeprefix("0::")), inside
     with client.sessions.attach(session) as terminal:
+        screen = b""
+        while b"A program was killed" not in screen:
+            screen += terminal.read(timeout_s=60)
         terminal.write(b"head -c 100M /dev/zero >/dev/shm/session\n")
         wait_for("the session to close", lambda: client.sessions.show(session).state == "closed")
     assert "memory" in client.sessions.show(session).reason

@@ -140,7 +140,11 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
         [("SERVICE_DOWN", None)],
     ),
     (
-        {"readings": m3_reports(machines=Machines(alarms=(Alarm("SHARED_UID", "all tasks run under one uid", "n3"),)))},
+        {
+            "readings": m3_reports(
+                machines=Machines(alarms=(Alarm("SHARED_UID", "all tasks run under one uid", "n3"),))
+            )
+        },
         [("SHARED_UID", "n3")],
     ),
     ({"limits": {STATE_BYTES: 2**40, "tasks.scheduling": 0}}, [("SUSPENDED", None)]),

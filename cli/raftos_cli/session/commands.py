@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import time
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavail
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.sizes import readable_size
 from raftos_cli.task.options import task_arguments, task_options
 
@@ -44,7 +46,7 @@ browser_option = click.option("--no-browser", is_flag=True, help="Only print the
 
 
 @session.command("open", examples="raftos session open --app jupyter --gpu 1 --idle 30m")
-@task_options("session")
+@task_options("session", access="The role of a token in RAFTOS_TOKEN.  [default: none]")
 @click.option(
     "--for",
     "duration_s",
@@ -91,7 +93,7 @@ def open_session(run: Invocation, /, **options: Any) -> None:
 def attach(run: Invocation, session_id: str) -> None:
     """Connect this terminal to your session. Ctrl-B D detaches."""
     if not _has_terminal():
-        raise InvalidInput("attach needs a terminal; in a script, use `raftos task submit`")
+        raise InvalidInput("attach needs a terminal; in a script, use `raftos session exec`")
     with run.client() as client:
         _attach(run, client, session_id)
 
@@ -111,6 +113,63 @@ def forward(run: Invocation, session_id: str, port: str, local_port: int | None,
     """Forward a local port to your session's app, or to a named port."""
     with run.client() as client:
         _forward(run, client, session_id, port, local_port or 0, browser=not no_browser and _has_terminal())
+
+
+@session.command("exec", cls=Wrapping, examples="raftos session exec 812 -- make -C project test")
+@id_argument
+@pass_invocation
+@click.pass_context
+def execute(ctx: click.Context, run: Invocation, /, session_id: str) -> int:
+    """Run CMD in your session, in its home directory.
+
+    Stdin, stdout, stderr and the exit code are forwarded. No terminal is allocated.
+    """
+    from raftos_cli.session.stdio import forward_stdio
+
+    if not (words := words_of(ctx)):
+        raise click.UsageError("Write the command after --, like: raftos session exec 812 -- ls", ctx)
+    return forward_stdio(run, session_id, words)
+
+
+@session.command("ssh", examples="ssh -o ProxyCommand='raftos session ssh --stdio %h' session@session-812")
+@id_argument
+@click.option("--stdio", is_flag=True, required=True, help="Speak the SSH protocol on stdin and stdout.")
+@pass_invocation
+def ssh(run: Invocation, session_id: str, stdio: bool) -> int:
+    """Connect ssh, scp, rsync or git to your session, as a ProxyCommand.
+
+    ID may be written as the host name session-ID. The user name is `session`.
+    """
+    from raftos_cli.session.stdio import forward_stdio
+
+    if not stdio or sys.stdin is None or sys.stdin.isatty():
+        raise InvalidInput("this command needs --stdio, and ssh must start it; see its --help")
+    return forward_stdio(run, session_id.removeprefix("session-"), None)
+
+
+@session.command(
+    "cp",
+    examples="""
+        raftos session cp project 812:
+        raftos session cp 812:project/model.pt .
+    """,
+)
+@click.argument("source", type=click.Path(readable=False))
+@click.argument("target", type=click.Path(readable=False))
+@pass_invocation
+def cp(run: Invocation, source: str, target: str) -> None:
+    """Copy a file or tree to or from your session.
+
+    One side is ID:PATH, where PATH is absolute or relative to the session's home.
+    """
+    remote_source, remote_target = (re.fullmatch("(?s)([0-9]+):(.*)", each) for each in (source, target))
+    with run.client() as client:
+        if remote_source and target and not remote_target:
+            client.sessions.download(remote_source[1], remote_source[2], target)
+        elif remote_target and not remote_source:
+            client.sessions.upload(remote_target[1], source, remote_target[2])
+        else:
+            raise InvalidInput("one side must be ID:PATH and the other a local path, like: data.csv 812:")
 
 
 @session.command("ls", examples="raftos session ls --all")

@@ -64,7 +64,7 @@ class SessionMonitor:
         ratios = [gpu.utilization_ratio for gpu in self._gpus.latest] or [None]
         gpus_busy = any(ratio is None or ratio > BUSY_GPU_RATIO for ratio in ratios)
         for run, session in self.running.items():
-            session.sample(used.get(run, 0), gpus_busy=gpus_busy)
+            session.sample(used.get(run, 0), self._supervisor.memory_kills.get(run, 0), gpus_busy=gpus_busy)
 
     async def _check(self, session: SessionRuntime) -> None:
         if self.show is not None:

@@ -13,10 +13,11 @@ from contextlib import ExitStack, closing
 from raftos.agent.attempts import GRACE_S, Allocation, attempt_of
 from raftos.agent.exec import EXEC_PREFIX, Session
 from raftos.agent.session import tmux
+from raftos.agent.session.sshd import sshd_command
 from raftos.agent.stream import UNREAD_S, SocketStream, Stream
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
-from raftos.errors import Conflict, LimitReached, NotFound, Unavailable
+from raftos.errors import Conflict, LimitReached, NotEnabled, NotFound, Unavailable
 from raftos.rpc.machines import Execution, Read, Written
 from raftos.rpc.sessions import (
     ConnectStream,
@@ -27,6 +28,7 @@ from raftos.rpc.sessions import (
     WriteStream,
 )
 from raftos.state.domains.sessions import SessionDetail
+from raftos.state.domains.tasks import Spec, amount_of, check_spec
 from raftos.state.domains.tasks.instance import APP_PORT
 
 MAX_STREAMS = 64
@@ -34,6 +36,8 @@ MAX_TERMINALS = 8
 CONNECT_S = 1.0
 TMUX_S = 5.0
 WARNING_S = 300
+NOTICE_S = 60
+"""How long the status line reports a killed program. Only time with an attached terminal counts."""
 BUSY_MILLICORES = 50
 
 
@@ -44,11 +48,13 @@ class SessionRuntime:
         self.closed_idle = False
         self._supervisor, self._taken, self._options = supervisor, taken, taken.session
         self._streams: dict[str, Stream] = {}
+        self._terminals: set[str] = set()
         self._used_s: dict[str, float] = {}
         self._connecting = asyncio.Lock()
         self._is_closed = False
         self._active_s = self._sampled_s = time.monotonic()
-        self._cpu_ms = 0
+        self._cpu_ms = self._memory_kills = 0
+        self._notice, self._notice_left_s = "", 0.0
         self._warning: str | None = None
 
     def close(self) -> None:
@@ -65,8 +71,10 @@ class SessionRuntime:
     async def connect(self, request: ConnectStream) -> StreamInfo:
         async with self._connecting:
             if request.stream not in self._streams:
-                terminals = sum(isinstance(each, Session) for each in self._streams.values())
-                if len(self._streams) >= MAX_STREAMS or (request.port is None and terminals >= MAX_TERMINALS):
+                is_terminal = request.port is None and request.argv is None and not request.ssh
+                if len(self._streams) >= MAX_STREAMS or (
+                    is_terminal and len(self._terminals) >= MAX_TERMINALS
+                ):
                     raise LimitReached(
                         f"a session has at most {MAX_TERMINALS} terminals and {MAX_STREAMS} connections"
                     )
@@ -75,6 +83,8 @@ class SessionRuntime:
                 except OSError as error:
                     raise Unavailable(f"cannot connect to session {self.id}: {error}") from error
                 self._used_s[request.stream] = self._active_s = time.monotonic()
+                if is_terminal:
+                    self._terminals.add(request.stream)
         if self._is_closed:
             self.close()
         path = tmux.LOGIN_PATHS.get(self._options.app, "") if request.port == APP_PORT else ""
@@ -83,14 +93,15 @@ class SessionRuntime:
     async def read(self, request: ReadStream) -> Execution:
         stream = self._stream(request.stream)
         page = await stream.read(request)
-        if page.pieces and isinstance(stream, SocketStream):  # A terminal also redraws its clock.
+        if page.pieces and request.stream not in self._terminals:  # A terminal also redraws its clock.
             self.touch()
         return page
 
     async def write(self, request: WriteStream) -> Written:
         stream = self._stream(request.stream)
-        self.touch()
-        if request.size and isinstance(stream, Session):
+        if request.data or request.size:  # An empty write only keeps the stream open.
+            self.touch()
+        if request.size and request.stream in self._terminals and isinstance(stream, Session):
             stream.resize(request.size)
         return await stream.write(request)
 
@@ -99,6 +110,11 @@ class SessionRuntime:
         return StreamInfo(request.stream)
 
     async def _open(self, request: ConnectStream) -> Stream:
+        if request.ssh:
+            return await self._start_within(sshd_command())
+        if request.argv is not None:
+            check_spec(Spec(request.argv))
+            return await self._start_within(tmux.exec_command(request.argv))
         if request.port is None:
             return await self._start(tmux.ATTACH, {"TERM": request.term}, request.size)
         if (port := self._taken.ports.get(request.port)) is None:
@@ -128,6 +144,17 @@ class SessionRuntime:
             max_processes=16,
             **self._taken.account._asdict(),
         )
+        return await self._begin(order, size)
+
+    async def _start_within(self, argv: list[str]) -> Session:
+        order = Order(f"{EXEC_PREFIX}{secrets.token_hex(8)}", argv, {}, within=self.run)
+        if order.level > self._supervisor.level:
+            raise NotEnabled(
+                f"the node of session {self.id} completes its upgrade once it is idle; until then, use attach"
+            )
+        return await self._begin(order)
+
+    async def _begin(self, order: Order, size: TerminalSize | None = None) -> Session:
         with ExitStack() as on_failure:
             command = on_failure.enter_context(closing(Session(connect(self._supervisor.folder))))
             await command.begin(order, size)
@@ -143,13 +170,22 @@ class SessionRuntime:
     def _drop(self, name: str) -> None:
         if stream := self._streams.pop(name, None):
             del self._used_s[name]
+            self._terminals.discard(name)
             stream.close()
 
     # Periodic checks
 
-    def sample(self, cpu_ms: int, *, gpus_busy: bool) -> None:
-        """Record its total CPU time, and drop abandoned streams."""
+    def sample(self, cpu_ms: int, memory_kills: int, *, gpus_busy: bool) -> None:
+        """Record its total CPU time and killed programs, and drop abandoned streams."""
         now_s = time.monotonic()
+        if memory_kills > self._memory_kills:
+            limit = amount_of("memory", self._taken.needs["memory"])
+            self._notice = (
+                f"{time.strftime('%H:%M:%S')} A program was killed: the session exceeded its {limit}"
+            )
+            self._memory_kills, self._notice_left_s = memory_kills, NOTICE_S
+        elif self._terminals:
+            self._notice_left_s -= now_s - self._sampled_s
         millicores = abs(cpu_ms - self._cpu_ms) / max(now_s - self._sampled_s, 1)
         self._cpu_ms, self._sampled_s = cpu_ms, now_s
         if millicores > min(BUSY_MILLICORES, self._taken.needs["cpu"] / 2) or (
@@ -172,6 +208,8 @@ class SessionRuntime:
             warning = _warning(left_s, "your budget is exhausted")
         elif left_s <= WARNING_S:
             warning = _warning(left_s, f"raftos session extend {self.id}")
+        if self._notice_left_s > 0:
+            warning = ". ".join(filter(None, (warning, self._notice)))
         if warning != self._warning and await self._output(tmux.status_command(warning)) is not None:
             self._warning = warning
 

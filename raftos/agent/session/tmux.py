@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
+import shutil
+import sysconfig
+from collections.abc import Sequence
+from functools import cache
+
 from raftos.agent.attempts import Allocation
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor.user_names import shell
@@ -16,6 +22,11 @@ own=/proc/$$/cwd
 [ -w "$HOME" ] || HOME=$PWD
 fail() { echo "$1" >&2; exit 127; }
 need() { command -v "$1" >/dev/null || fail "$1 is not installed on $RAFTOS_TASK_NODE; $2"; }
+export RAFTOS_TASK_BIN="$PWD/.bin" PATH="$PATH:$PWD/.bin"
+[ -z "$cli" ] || [ -L .bin/raftos ] || { mkdir -p .bin; ln -s "$cli" .bin/raftos; } 2>/dev/null
+# Debian's /etc/profile resets the PATH of a login shell.
+[ -n "$PROMPT_COMMAND" ] ||
+    export PROMPT_COMMAND='[[ $PATH = *"$RAFTOS_TASK_BIN"* ]] || PATH=$PATH:$RAFTOS_TASK_BIN'
 await() {
     for _ in $(seq 600); do
         "$@" 2>/dev/null && return
@@ -57,6 +68,11 @@ await tmux -N -S .tmux new-session -d -s "$RAFTOS_TASK_ID" -c "$HOME" \; \
 [ $# = 0 ] || tmux -N -S .tmux new-window -d -n app -c "$HOME" sh -c '"$@" || read -r _' sh "$@"
 wait $!
 """
+_EXEC = """
+cd || exit
+command -v -- "$1" >/dev/null || fail "$1: command not found"
+exec "$@"
+"""
 _ATTACH = """
 infocmp >/dev/null 2>&1 || TERM=xterm-256color
 for _ in $(seq 600); do "$@" has-session 2>/dev/null && break; sleep 0.05; done
@@ -66,15 +82,30 @@ ATTACH = ("/bin/sh", "-c", _ATTACH, "sh", *CLIENT)
 ACTIVITY = (*CLIENT, "list-windows", "-a", "-F", "#{window_activity}")
 
 
+@cache
+def _cli() -> str:
+    return shutil.which("raftos", path=sysconfig.get_path("scripts")) or shutil.which("raftos") or ""
+
+
+def script_command(script: str, *arguments: str) -> list[str]:
+    """Run a shell script with the session's `HOME` and `PATH`."""
+    return ["/bin/sh", "-c", f"cli={shlex.quote(_cli())}{_PRELUDE}{script}", "sh", *arguments]
+
+
+def exec_command(argv: Sequence[str]) -> list[str]:
+    return script_command(_EXEC, *argv)
+
+
 def server_order(order: Order, taken: Allocation) -> Order:
     """The order of a task, changed to run its session."""
     assert taken.session is not None
     return order._replace(
-        argv=["/bin/sh", "-c", _PRELUDE + _APPS[taken.session.app] + _SERVER],
+        argv=script_command(_APPS[taken.session.app] + _SERVER),
         environment={"SHELL": shell(), **order.environment, "RAFTOS_TASK_PASSWORD": taken.password},
         cpu_limit=taken.needs["cpu"],
         max_processes=order.max_processes or MAX_PROCESSES,
         enforced=not taken.session.unenforced,
+        survives_oom=True,
     )
 
 

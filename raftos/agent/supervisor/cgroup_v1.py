@@ -73,6 +73,11 @@ class V1Group:
                 stack.callback(write, f"{path.parent.parent}/tasks", "0")
             yield
 
+    def adopt(self, pid: int) -> None:
+        self._inner.adopt(pid)
+        for path in self._paths.values():
+            write(f"{path}/cgroup.procs", str(pid))
+
     def limit(self, limits: Limits) -> frozenset[str]:
         if path := self._paths.get("cpu"):
             write(f"{path}/cpu.cfs_quota_us", str(limits.cpu_quota_us))
@@ -102,12 +107,17 @@ class V1Group:
     def oom_cause(self) -> OomCause | None:
         if not (path := self._paths.get("memory")):
             return self._inner.oom_cause()
-        if not counters(f"{path}/memory.oom_control").get("oom_kill"):
+        if not self.oom_kills():
             return None
         # cgroup v1 does not count OOM events by cause, so check whether the usage ever reached the limit.
         peak = max(int(read(f"{path}/{kind}.max_usage_in_bytes") or 0) for kind in ("memory", "memory.memsw"))
         limit = int(read(f"{path}/memory.limit_in_bytes") or 0)
         return "limit" if peak + CHARGE_BYTES >= limit else "node"
+
+    def oom_kills(self) -> int:
+        if not (path := self._paths.get("memory")):
+            return self._inner.oom_kills()
+        return counters(f"{path}/memory.oom_control").get("oom_kill", 0)
 
     def remove(self) -> bool:
         return self._inner.remove() and all(

@@ -21,7 +21,7 @@ from typing import Any
 
 from raftos.agent.output import STDERR, STDOUT
 from raftos.agent.supervisor import procfs, user_names
-from raftos.agent.supervisor.containment import MARK, Containment, Group
+from raftos.agent.supervisor.containment import MARK, Branch, Containment, Group, Tree
 from raftos.agent.supervisor.record import Record
 from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
 from raftos.agent.supervisor.spawn import (
@@ -31,6 +31,7 @@ from raftos.agent.supervisor.spawn import (
     acting_as,
     environment,
     launch,
+    launch_within,
     user,
 )
 from raftos.common.system import memfd_create
@@ -107,6 +108,9 @@ class Commands:
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
             raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
+        if order.within is not None:
+            self._launch_within(self.runs.get(order.within), order, streams)
+            return
         account, mark = account_of(order), secrets.token_hex(8)
         own = {**order.environment, **_identity(order, account), MARK: mark}
         if order.scratch is not None:
@@ -148,7 +152,16 @@ class Commands:
                     open_files=order.open_files,
                 )
             on_failure.pop_all()
-        self._follow(Run(order, account, group, pid, began_s), reads)
+        self._follow(Run(order, account, group, pid, began_s, own), reads)
+
+    def _launch_within(self, host: Run | None, order: Order, streams: list[int]) -> None:
+        if host is None or host.state != "running":
+            raise CannotRun(None, "its session has closed")
+        mark, variables = host.variables[MARK], environment(host.user, host.variables)
+        self._record.note(starting(order, host.user, mark, self.containment.kind))
+        pid = launch_within(order.argv, variables, host.order.place, host.group, streams, host.user)
+        # A branch of an empty tree has only the descendants of its main process.
+        self._follow(Run(order, host.user, Branch(Tree(), mark), pid, boot_s(), {}), [])
 
     def _follow(self, run: Run, reads: list[int]) -> None:
         name = run.order.run

@@ -48,6 +48,8 @@ class Limits(NamedTuple):
     memory: int | None = None
     pids: int | None = None
     cpu_weight: int | None = None
+    oom_group: bool = True
+    """Whether exceeding `memory` kills all its processes, instead of the largest."""
 
     @property
     def controllers(self) -> set[str]:
@@ -67,6 +69,9 @@ class Group(Protocol):
 
     def entered(self) -> AbstractContextManager[None]:
         """Move the supervisor into the command's cgroup, so that children start in it. Raises OSError."""
+
+    def adopt(self, pid: int) -> None:
+        """Move a process into the command's cgroup. Raises OSError."""
 
     def limit(self, limits: Limits) -> frozenset[str]:
         """Set the cgroup's resource limits; return the cgroup controllers in effect.
@@ -89,6 +94,9 @@ class Group(Protocol):
 
     def oom_cause(self) -> OomCause | None:
         """Why the kernel's OOM killer killed one of the processes; None if it did not, or that is unknown."""
+
+    def oom_kills(self) -> int:
+        """How many of the processes the kernel's OOM killer has killed."""
 
     def remove(self) -> bool:
         """Remove the command's cgroup. Return False if processes are still exiting; the caller retries."""
@@ -135,9 +143,12 @@ class Cgroup:
         finally:
             write(f"{self._home}/cgroup.procs", "0")
 
+    def adopt(self, pid: int) -> None:
+        write(f"{self._entry}/cgroup.procs", str(pid))
+
     def limit(self, limits: Limits) -> frozenset[str]:
         if limits.memory is not None and "memory" in self._controllers:
-            write(f"{self._path}/memory.oom.group", "1")
+            write(f"{self._path}/memory.oom.group", f"{limits.oom_group:d}")
             with suppress(OSError):  # `memory.swap.max` is missing on a kernel without swap.
                 write(f"{self._path}/memory.swap.max", "0")
             write(f"{self._path}/memory.max", str(limits.memory))
@@ -172,6 +183,9 @@ class Cgroup:
         if not events.get("oom_kill"):
             return None
         return "limit" if events.get("oom") else "node"
+
+    def oom_kills(self) -> int:
+        return counters(f"{self._path}/memory.events").get("oom_kill", 0)
 
     def remove(self) -> bool:
         return remove_group(self._path)
@@ -376,6 +390,9 @@ class Branch:
     def entered(self) -> AbstractContextManager[None]:
         return nullcontext()
 
+    def adopt(self, pid: int) -> None:
+        """Do nothing: a child of the supervisor with the mark is found as an orphan."""
+
     def limit(self, limits: Limits) -> frozenset[str]:
         return frozenset()
 
@@ -401,6 +418,9 @@ class Branch:
 
     def oom_cause(self) -> OomCause | None:
         return None
+
+    def oom_kills(self) -> int:
+        return 0
 
     def remove(self) -> bool:
         self._tree.forget(self)

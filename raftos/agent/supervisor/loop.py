@@ -13,7 +13,7 @@ The agent connects to a Unix socket in the supervisor's directory. Each line is 
     {"is": "here", "pid": ..., "level": ..., "containment": ..., "limits_memory": ..., "runs": N}   then N of:
     {"is": "running", "run": ID, "pid": ..., "note": ...}
     {"is": "ended", "run": ID, "note": ..., "end": {...}}       repeated on reconnect, until forgotten
-    {"is": "counted", "pids": {PID: ID}}
+    {"is": "counted", "pids": {PID: ID}, "memory_kills": {ID: N}}
     {"is": "away", "away": true}                                to the lease renewer: the daemon is down
 
 An agent that reconnects receives the state of every run. A command whose order came with three descriptors
@@ -245,9 +245,9 @@ class Supervisor:
                     run.stop("stopped", boot_s(), message["grace_s"])
             case "count":
                 runs = self._commands.runs.items()
-                peer.send(
-                    {"is": "counted", "pids": {pid: name for name, run in runs for pid in run.group.pids()}}
-                )
+                pids = {pid: name for name, run in runs if not run.order.within for pid in run.group.pids()}
+                kills = {name: run.memory_kills for name, run in runs if run.memory_kills}
+                peer.send({"is": "counted", "pids": pids, "memory_kills": kills})
             case "forget":
                 self._forget(message["run"])
             case "lead":

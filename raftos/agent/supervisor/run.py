@@ -31,7 +31,14 @@ from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import Group, Limits, OomCause
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
-from raftos.levels import PRINCIPALS_SINCE, SESSIONS_SINCE, STOP_OPTIONS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import (
+    PRINCIPALS_SINCE,
+    SESSION_OPTIONS_SINCE,
+    SESSIONS_SINCE,
+    STOP_OPTIONS_SINCE,
+    TASK_OUTPUT_SINCE,
+    TASKS_SINCE,
+)
 
 GRACE_S = 10.0
 """The default time from the stop signal to SIGKILL."""
@@ -44,6 +51,8 @@ ORPHANS_S = 0.05
 """The interval at which the processes that outlive a stopped command's main process are checked."""
 DRAIN_S = 1.0
 """How long output is read after a command exits, as a surviving process may hold the pipe open."""
+OOM_EXIT_S = 2.0
+"""If a command that survives OOM kills exits within this time of one, the kill is taken as the cause."""
 MAX_RESULT_BYTES = 64 * 1024
 STDERR_TAIL_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
@@ -94,17 +103,23 @@ class Order(NamedTuple):
     signals_main_only: bool = False
     files: dict[str, str] | None = None
     """Files to create below `scratch`, by relative path, in base64."""
+    survives_oom: bool = False
+    """Whether only its largest process is killed when it exceeds `memory_bytes`."""
+    within: str | None = None
+    """A running command whose account, environment and limits it shares, and which gets its leftovers."""
 
     @property
     def limits(self) -> Limits:
         memory, pids = self.memory_bytes, self.max_processes
         if self.container_env is not None:
             memory, pids = memory and memory + ENGINE_BYTES, pids and pids + ENGINE_PROCESSES
-        return Limits(self.cpu_limit, memory, pids, self.cpu_weight)
+        return Limits(self.cpu_limit, memory, pids, self.cpu_weight, not self.survives_oom)
 
     @property
     def level(self) -> int:
         """The lowest supervisor protocol version that supports every field set; older ones ignore fields."""
+        if self.within:
+            return SESSION_OPTIONS_SINCE
         if self.grace_s or self.signals_main_only or self.files:
             return STOP_OPTIONS_SINCE
         if self.enforced or self.container_env is not None:
@@ -146,8 +161,11 @@ class Usage:
 
 
 class Run:
-    def __init__(self, order: Order, user: User, group: Group, pid: int, began_s: float) -> None:
+    def __init__(
+        self, order: Order, user: User, group: Group, pid: int, began_s: float, variables: dict[str, str]
+    ) -> None:
         self.order = order
+        self.variables = variables
         self.user = user
         self.group = group
         self.pid = group.first = pid
@@ -169,6 +187,9 @@ class Run:
         """Set once the main process has exited."""
         self._signalled: set[int] = set()
         self._oom_cause: OomCause | None = None
+        self.memory_kills = 0
+        """With `survives_oom`: how many of its processes were killed for its memory limit."""
+        self._kernel_kills, self._memory_kill_s = 0, -NEVER_S
         if order.until_s is not None:
             self.until_s = 0.0
             self.cover(order.until_s)
@@ -238,15 +259,31 @@ class Run:
 
     def measure(self, now_s: float) -> None:
         """Sample the command's memory usage, and kill it if that exceeds its limit."""
-        held = sum(map(procfs.private_bytes, self.group.pids()))
+        sizes = {pid: procfs.private_bytes(pid) for pid in self.group.pids()}
+        held = sum(sizes.values())
         self.usage.measure(held, now_s, self.began_s)
         limit = self.order.limits.memory
         if limit is None or self.state != "running":
             return
+        is_over = held > limit and not self.group.limits_memory
+        if self.order.survives_oom:
+            if is_over:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.kill(max(sizes, key=sizes.__getitem__), signal.SIGKILL)
+            self._count_memory_kills(now_s, int(is_over))
         # Kill all of the command's processes: with cgroup v1, the kernel's OOM killer kills only one.
-        if self.group.oom_cause() == "limit" or (held > limit and not self.group.limits_memory):
+        elif is_over or self.group.oom_cause() == "limit":
             self._reason = self._reason or "memory_limit"
             self.group.kill()
+
+    def _count_memory_kills(self, now_s: float, kills: int = 0) -> None:
+        """Add the kernel's new kills to the supervisor's `kills`. A re-enabled controller counts from 0."""
+        before, self._kernel_kills = self._kernel_kills, self.group.oom_kills()
+        if self._kernel_kills > before and self.group.oom_cause() == "limit":
+            kills += self._kernel_kills - before
+        if kills:
+            self.memory_kills += kills
+            self._memory_kill_s = now_s
 
     def on_main_exit(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
         """Handle the exit of the main process. Other processes are killed, unless they have grace left."""
@@ -262,6 +299,9 @@ class Run:
         self.was_killed = True
         self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
         self._oom_cause = self.group.oom_cause()
+        if self.order.survives_oom and self._oom_cause != "node":
+            self._count_memory_kills(now_s)
+            self._oom_cause = "limit" if now_s - self._memory_kill_s < OOM_EXIT_S else None
         if self._oom_cause == "limit":
             self.usage.peak_bytes = max(self.usage.peak_bytes, self.order.memory_bytes or 0)
             self._reason = self._reason or "memory_limit"

@@ -11,6 +11,7 @@ import errno
 import os
 import pwd
 import resource
+import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
@@ -184,6 +185,64 @@ def launch(
     with suppress(OSError):
         write(f"/proc/{process.pid}/oom_score_adj", str(oom_score()))
     return process.pid
+
+
+def launch_within(
+    argv: list[str],
+    environment: dict[str, str],
+    folder: str,
+    group: Group,
+    streams: Sequence[int],
+    account: User,
+) -> int:
+    """Start a command in a cgroup whose limits are in force, and return its pid. Raises OSError.
+
+    Unlike `launch`, this neither joins the cgroup nor waits for the exec: the cgroup's processes could get
+    the supervisor throttled or OOM-killed. The child reports its errors on stderr.
+    """
+    gate, release = os.pipe()
+    # The supervisor's handlers must not run in the child.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        if (pid := os.fork()) == 0:
+            try:
+                os.close(release)
+                if os.read(gate, 1):
+                    _become(account, streams)
+                    os.chdir(folder)
+                    os.execve(argv[0], argv, environment)  # noqa: S606
+            except (OSError, ValueError) as error:
+                os.write(2, f"raftos: cannot start the command: {error}\n".encode())
+            finally:
+                os._exit(NOT_EXECUTABLE)
+        with suppress(OSError):
+            write(f"/proc/{pid}/oom_score_adj", str(oom_score()))
+        group.adopt(pid)
+        os.write(release, b"1")
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        os.close(gate)
+        os.close(release)
+    return pid
+
+
+def _become(account: User, streams: Sequence[int]) -> None:
+    """Give a forked child the state that `launch` gives a command."""
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+    files, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    os.closerange(len(streams), files)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES, hard_limit), hard_limit))
+    signal.set_wakeup_fd(-1)
+    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+        signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    os.setsid()
+    os.umask(UMASK)
+    if account.uid != os.geteuid():
+        os.setgroups(account.groups)
+        os.setgid(account.gid)
+        os.setuid(account.uid)
 
 
 def _first_in_path(command: str, search_path: str) -> str | None:

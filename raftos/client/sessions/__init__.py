@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from raftos.client.blocking import Blocking, blocking, blocking_handle
 from raftos.client.core import Core
-from raftos.client.options.spec import check_port_names
+from raftos.client.machines import Ran, collect
+from raftos.client.options.spec import AccessOption, check_port_names
+from raftos.client.secrets import secret_variables
+from raftos.client.sessions import transfer
 from raftos.client.sessions.streams import AsyncPortForward, AsyncSessionStream, PortForward, SessionStream
 from raftos.client.tasks import AsyncTasks
-from raftos.errors import Conflict, NotFound
+from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound
+from raftos.rpc.machines import Execution
 from raftos.rpc.sessions import DISCONNECT, DisconnectStream, TerminalSize
 from raftos.state.domains.sessions import (
     ExtendSession,
@@ -26,6 +32,7 @@ from raftos.state.domains.sessions import (
     ShowSession,
 )
 from raftos.state.domains.tasks.instance import APP_PORT, App
+from raftos.state.domains.tasks.spec import Spec, check_spec
 from raftos.state.limits import check_number
 
 POLL_S = 0.2
@@ -53,8 +60,10 @@ class AsyncSessions:
         duration_s: float = 4 * 3600,
         idle_s: float = 0,
         unenforced: bool = False,
+        secrets: Sequence[str] = (),
+        access: AccessOption = "none",
     ) -> SessionDetail:
-        """Queue a session. `needs` is as for tasks, and defaults to one core and 1 GiB.
+        """Queue a session. `needs`, `secrets` and `access` are as for tasks. By default: 1 core and 1 GiB.
 
         Raises Conflict if no node could ever run it, InvalidInput, Denied.
         """
@@ -68,6 +77,8 @@ class AsyncSessions:
             round(duration_s * 1000),
             round(idle_s * 1000),
             unenforced,
+            secrets=secret_variables(secrets) or msgspec.UNSET,
+            access=msgspec.UNSET if access == "none" else access,
         )
         return await self._core.command(command, _decode)
 
@@ -137,12 +148,53 @@ class AsyncSessions:
         await forward.listen(local_port, path)
         return forward
 
+    async def execute(
+        self,
+        session: str,
+        argv: Sequence[str],
+        *,
+        input: AsyncIterable[bytes] | None = None,  # noqa: A002 - named as in `subprocess.run`
+    ) -> AsyncGenerator[Execution, None]:
+        """Run a command in your session and yield its output in pages; the last has `exit_code`.
+
+        Closing the iterator stops the command. Raises as `attach`, and InvalidInput.
+        """
+        if isinstance(argv, str):
+            raise InvalidInput("pass the command as a list of arguments, not as one string")
+        check_spec(Spec(tuple(argv)))
+        stream = await self._connect(session, argv=tuple(argv))
+        async with aclosing(stream.pages(input)) as pages:
+            async for page in pages:
+                yield page
+
+    async def run(self, session: str, argv: Sequence[str], *, input: bytes = b"") -> Ran:  # noqa: A002
+        """Run a command in your session, and return its output and exit code. Raises as `execute`."""
+
+        async def source() -> AsyncIterator[bytes]:
+            yield input
+
+        return await collect(self.execute(session, argv, input=source()))
+
+    async def upload(self, session: str, local: str | os.PathLike[str], path: str) -> None:
+        """Copy a file or tree into your session, like `cp -rp`. `path` may be relative to its home."""
+        await transfer.upload(partial(self.execute, session), os.fspath(local), path)
+
+    async def download(self, session: str, path: str, local: str | os.PathLike[str]) -> None:
+        """Copy a file or tree out of your session, like `cp -rp`. `path` may be relative to its home."""
+        await transfer.download(partial(self.execute, session), path, os.fspath(local))
+
+    async def ssh(self, session: str) -> AsyncSessionStream:
+        """Start `sshd` in your session, for one connection as the user `session`. Raises as `attach`."""
+        return await self._connect(session, ssh=True)
+
     async def _connect(self, session: str, **fields: Any) -> AsyncSessionStream:
         await self.wait_running(session)
         deadline = time.monotonic() + START_S
         while True:
             try:
                 return await AsyncSessionStream.connect(self._core, session, **fields)
+            except NotEnabled:
+                raise
             except Conflict:
                 await self.wait_running(session)
                 if time.monotonic() > deadline:
@@ -159,5 +211,9 @@ class BlockingSessions(Blocking):
     wait_running = blocking(AsyncSessions.wait_running)
     extend = blocking(AsyncSessions.extend)
     close = blocking(AsyncSessions.close)
+    run = blocking(AsyncSessions.run)
+    upload = blocking(AsyncSessions.upload)
+    download = blocking(AsyncSessions.download)
+    ssh = blocking_handle(AsyncSessions.ssh, SessionStream)
     attach = blocking_handle(AsyncSessions.attach, SessionStream)
     forward = blocking_handle(AsyncSessions.forward, PortForward)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import suppress
 from typing import Any, Self
 
@@ -12,27 +13,31 @@ from raftos.client.blocking import Background, Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.rpc import sessions as rpc
-from raftos.rpc.machines import MAX_WAIT_MS
+from raftos.rpc.machines import MAX_WAIT_MS, Execution
 
 WRITE_BYTES = 256 * 1024
+KEEPALIVE_S = 10.0
 
 _log = logging.getLogger(__name__)
 
 
 class AsyncSessionStream:
-    """A session's terminal, or a TCP connection. The node drops it after 30 s without a call."""
+    """A session's terminal, command or TCP connection. The node drops it after 30 s without a call."""
 
     def __init__(self, core: Core, session: str) -> None:
         self._core = core
         self._key: dict[str, Any] = {"id": session, "stream": secrets.token_hex(16)}
         self._read = self._written = 0
         self._writing = asyncio.Lock()
+        self._errors: bytearray | None = None
+        """The stderr of `sshd`, which must not be mixed into its protocol."""
         self.login_path = ""
 
     @classmethod
     async def connect(cls, core: Core, session: str, **fields: Any) -> Self:
         """`fields` are those of `ConnectStream`."""
         stream = cls(core, session)
+        stream._errors = bytearray() if fields.get("ssh") else None
         stream.login_path = (
             await core.ask(rpc.CONNECT, rpc.ConnectStream(**stream._key, **fields))
         ).login_path
@@ -42,14 +47,54 @@ class AsyncSessionStream:
         """Wait for bytes; empty at the end. Raises TimeoutError, and Conflict or NotFound if it broke."""
         async with asyncio.timeout(timeout_s):
             while True:
-                page = await self._core.ask(
-                    rpc.READ, rpc.ReadStream(**self._key, after=self._read, wait_ms=MAX_WAIT_MS)
-                )
-                self._read = page.next
-                if page.pieces or (page.ended and page.exit_code == 0):
-                    return b"".join(piece.data for piece in page.pieces)
+                page, data = await self._page(), bytearray()
+                for piece in page.pieces:
+                    (self._errors if self._errors is not None and piece.stream == "stderr" else data).extend(
+                        piece.data
+                    )
+                if data or (page.ended and page.exit_code == 0):
+                    return bytes(data)
                 if page.ended:
-                    raise Conflict(f"the connection to the session broke: {page.reason or 'tmux exited'}")
+                    errors = "tmux exited" if self._errors is None else self._errors.decode(errors="replace")
+                    reason = page.reason or errors.strip() or "sshd exited"
+                    raise Conflict(f"the connection to the session broke: {reason}")
+
+    async def _page(self) -> Execution:
+        page = await self._core.ask(
+            rpc.READ, rpc.ReadStream(**self._key, after=self._read, wait_ms=MAX_WAIT_MS)
+        )
+        self._read = page.next
+        return page
+
+    async def pages(self, source: AsyncIterable[bytes] | None) -> AsyncGenerator[Execution, None]:
+        """Send `source` as a command's input, yield its output until it ends, and close the stream.
+
+        The command blocks while the caller takes no pages.
+        """
+        sending, keeping = asyncio.create_task(self._send(source)), asyncio.create_task(self._keep_open())
+        try:
+            while not (page := await self._page()).ended:
+                yield page
+                if sending.done():
+                    sending.result()  # A failed input must not look like its end.
+            yield page
+        finally:
+            sending.cancel()
+            keeping.cancel()
+            await asyncio.gather(sending, keeping, return_exceptions=True)
+            await self.close()
+
+    async def _send(self, source: AsyncIterable[bytes] | None) -> None:
+        if source is not None:
+            async for data in source:
+                await self.write(data)
+        await self.write_eof()
+
+    async def _keep_open(self) -> None:
+        while True:
+            await asyncio.sleep(KEEPALIVE_S)
+            with suppress(RaftosError):  # The next read reports it.
+                await self._core.ask(rpc.WRITE, rpc.WriteStream(**self._key))
 
     async def write(self, data: bytes) -> None:
         """Send all of `data`."""
@@ -60,7 +105,7 @@ class AsyncSessionStream:
                 self._written = (await self._core.ask(rpc.WRITE, request)).next
 
     async def write_eof(self) -> None:
-        """Close the sending half of a TCP connection."""
+        """Close a command's input, or the sending half of a TCP connection."""
         async with self._writing:
             await self._core.ask(rpc.WRITE, rpc.WriteStream(**self._key, at=self._written, end=True))
 

@@ -125,11 +125,15 @@ def test_impossible_shares_are_refused(owner):
     assert not owner.sessions.list()
 
 
-def test_limits_hold_and_shared_memory_ends_only_its_session(owner):
+def test_limits_hold_and_excess_memory_kills_only_the_program(owner):
     greedy, other = (owner.sessions.open(needs=SHARE).id for _ in range(2))
     with owner.sessions.attach(greedy) as terminal:
         terminal.write(b"/usr/bin/python3 -c 'import mmap; mmap.mmap(-1, 400 << 20).find(b\"x\")'\n")
-        assert "memory" in closing_reason(owner, greedy)
+        expect(terminal, b"the session exceeded its 64 MiB of memory")
+        terminal.write(b"echo code=$?\n")
+        expect(terminal, b"code=137")
+        terminal.write(b"sleep 3; exit\n")
+        assert "last window" in closing_reason(owner, greedy)
     with owner.sessions.attach(other) as terminal:
         terminal.write(b"id -u; sh -c 'for i in $(seq 50); do setsid nohup sleep 99 2>&- >&- & done'\n")
         uid = int(expect(terminal, rb"(?s)(2000\d{6}).*Cannot fork")[1])

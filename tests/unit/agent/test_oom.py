@@ -1,14 +1,19 @@
 """The cause of an OOM kill. `tests/deploy/test_systemd.py` checks cgroup v2 on a real kernel."""
 
+import asyncio
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from raftos.agent.outcomes import NODE_OOM, ended_of
 from raftos.agent.supervisor.cgroup_v1 import writable_groups
-from raftos.agent.supervisor.containment import Cgroup, base_name, needs_delegation
+from raftos.agent.supervisor.containment import Branch, Cgroup, Tree, base_name, needs_delegation
+from raftos.agent.supervisor.run import Order, Run, boot_s
+from raftos.agent.supervisor.spawn import user
 from raftos.agent.supervisor_client import End, Ended
-from tests.unit.agent.kept import kept
+from tests.unit.agent.kept import kept, until
 
 MIB = 2**20
 
@@ -37,6 +42,24 @@ async def test_cgroup_v1_kill_for_a_parents_limit_is_not_blamed_on_the_task(tmp_
         end = await harness.end(run)
     assert (end.reason, end.exit_code, end.node_oom) == ("exited", 137, True)
     assert end.peak_bytes < 100 * MIB
+
+
+def test_sampling_kills_only_the_largest_process_of_a_session(tmp_path):
+    hog = f"{sys.executable} -Sc 'import time; kept = b\"x\" * (80 << 20); time.sleep(60)'"
+    order = Order("1-1", [], {}, memory_bytes=40 * MIB, survives_oom=True)
+    with subprocess.Popen(["sh", "-c", f"{hog}; exit $?"], stderr=subprocess.DEVNULL) as shell:
+        run = Run(order, user(None), Branch(Tree(), "mark"), shell.pid, boot_s(), {})
+        asyncio.run(until(lambda: run.measure(boot_s()) or run.memory_kills))
+    assert shell.returncode == 137
+
+
+def test_cgroup_v2_kills_one_process_of_a_session(tmp_path):
+    for name in ("memory.oom.group", "memory.max"):
+        (tmp_path / name).touch()
+    for survives, expected in ((True, "0"), (False, "1")):
+        order = Order("1-1", [], {}, memory_bytes=MIB, survives_oom=survives)
+        Cgroup(str(tmp_path), tmp_path, frozenset({"memory"})).limit(order.limits)
+        assert (tmp_path / "memory.oom.group").read_text() == expected
 
 
 def limit_parent(folder: Path, run: str) -> None:

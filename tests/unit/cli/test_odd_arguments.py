@@ -17,7 +17,7 @@ COMMANDS = {
     "flow": "show cancel",
     "task": "submit ls show cancel retry",
     "service": "run update show scale rollback chown deregister",
-    "session": "show extend close",
+    "session": "show extend close cp exec",
     "trigger": "add show fire preview",
     "budget": "prices set rm",
     "ledger": "transfer hold settle release balance history verify",
@@ -26,7 +26,12 @@ COMMANDS = {
     "policy": "set attach check",
     "": "usage audit events",
 }
-NEEDED = {"task submit": "-- true", "service run": "-- true", "trigger add": "--cron @daily -- true"}
+NEEDED = {
+    "task submit": "-- true",
+    "session exec": "-- true",
+    "service run": "-- true",
+    "trigger add": "--cron @daily -- true",
+}
 ODD = ("caf\udce9", "a=\udce9", "", "9" * 19, "9" * 5000, "1e308", "²", "a=" + "[" * 3000)
 
 

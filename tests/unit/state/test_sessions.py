@@ -1,12 +1,14 @@
 """Placement requirements, deadlines and the loss of a session's node."""
 
+import msgspec
 import pytest
 
-from raftos.levels import LEVEL
+from raftos.levels import LEVEL, SESSION_OPTIONS_SINCE, SESSIONS_SINCE
 from raftos.state.domains.access import Origin, PutUser, RemoveUser
 from raftos.state.domains.agents import Mark, Register
 from raftos.state.domains.sessions import ExpireSession, ExtendSession, ListSessions, OpenSession, ShowSession
 from raftos.state.domains.tasks import Assign, Assignment, Show, task_of
+from raftos.state.features import required_level
 from tests.unit.enabling import enabled
 from tests.unit.state.test_tasks import rejection_code
 
@@ -46,6 +48,13 @@ def test_node_without_kernel_limits_needs_unenforced(cluster):
         "it is not isolated"
     )
     assert not cluster.ask(ListSessions(closed=True)).items
+
+
+def test_secrets_and_access_need_their_level():
+    assert required_level(OpenSession()) == SESSIONS_SINCE
+    assert not {"secrets", "access"} & msgspec.to_builtins(OpenSession()).keys()
+    for options in ({"secrets": {"KEY": "db/key"}}, {"access": "viewer"}):
+        assert required_level(OpenSession(**options)) == SESSION_OPTIONS_SINCE
 
 
 def test_extension_overtakes_a_proposed_expiry(cluster, session):

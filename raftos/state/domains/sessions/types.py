@@ -7,11 +7,21 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import SESSIONS_SINCE
+from raftos.levels import SESSION_OPTIONS_SINCE, SESSIONS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.tasks.instance import APP_PORT, App
-from raftos.state.domains.tasks.spec import CORE, MAX_TIME_MS, Needs, Spec, Where, check_id, check_spec
+from raftos.state.domains.tasks.spec import (
+    CORE,
+    MAX_TIME_MS,
+    Access,
+    Needs,
+    Spec,
+    Where,
+    check_id,
+    check_spec,
+)
+from raftos.state.features import since as since_level
 from raftos.state.limits import check_number
 
 MAX_DURATION_MS = 30 * 86_400_000
@@ -40,6 +50,21 @@ class OpenSession(Command, frozen=True, tag="sessions.open"):
     unenforced: Annotated[bool, described("Allow nodes without kernel limits or private uids.")] = False
     owner: Annotated[str, described("The member sets it and ignores any given value.")] = ""
     origin: OriginField = msgspec.UNSET
+    secrets: Annotated[
+        dict[str, str] | msgspec.UnsetType,
+        described("Environment variables, each with the name of the secret that gives its value."),
+        since_level(SESSION_OPTIONS_SINCE),
+    ] = msgspec.UNSET
+    access: Annotated[
+        Access | msgspec.UnsetType,
+        described("Give it a task credential with at most this role, in `RAFTOS_TOKEN`."),
+        since_level(SESSION_OPTIONS_SINCE),
+    ] = msgspec.UNSET
+
+    @property
+    def spec(self) -> Spec:
+        """Members check the secrets of every command that has a `spec`."""
+        return self.task_spec()
 
     def task_spec(self) -> Spec:
         """The lease never ends, so that a shell survives a loss of quorum."""
@@ -51,6 +76,8 @@ class OpenSession(Command, frozen=True, tag="sessions.open"):
             ports=self.ports if self.app == "shell" else (APP_PORT, *self.ports),
             losses=0,
             lost_after_ms=MAX_TIME_MS,
+            secrets=self.secrets or {},
+            access=self.access or None,
         )
 
     def validate(self) -> None:
