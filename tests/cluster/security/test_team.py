@@ -1,0 +1,316 @@
+"""On the cluster of docs/howto/team.md, bob can neither read nor change anything of ann's.
+
+Every attempt is first made by bob, and then by ann, for whom it must succeed.
+"""
+
+import base64
+import json
+import os
+import shlex
+import shutil
+import ssl
+import subprocess
+import urllib.error
+import urllib.request
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import boto3
+import psutil
+import pytest
+from botocore.exceptions import ClientError
+
+from raftos.client import Client
+from raftos.config import task_directories
+from raftos_cli.common.member_dir import Home
+from tests.cluster.harness.agents import needs_root
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.gateway import RAFTOS, free_port, is_listening, needs
+from tests.cluster.harness.hosts import free_pair
+from tools.markdown import ROOT, blocks
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), needs_root, needs("tmux")]
+INIT, SET_UP, WORK, *_, SHARE, LEAVE = (each.text for each in blocks(ROOT / "docs/howto/team.md", "sh"))
+SMALL = {"cpu": 10}
+TRAIN = 'import os\nprint("trained")\nopen(os.environ["RAFTOS_OUTPUT"] + "/model", "w").write("weights")\n'
+DENIED, NOT_FOUND = 6, 3
+
+
+class Person:
+    """A user's own machine: a directory with its contexts."""
+
+    def __init__(self, folder, name):
+        self.name, self.folder = name, folder / name
+        self.folder.mkdir()
+        clean = {key: value for key, value in os.environ.items() if not key.startswith("RAFTOS_")}
+        self.environment = clean | {"RAFTOS_HOME": str(self.folder / "home")}
+
+    def run(self, line, stdin="", **variables):
+        _, *arguments = shlex.split(line, comments=True)
+        environment = self.environment | variables
+        return subprocess.run(
+            [RAFTOS, *arguments],
+            env=environment,
+            cwd=self.folder,
+            input=stdin,
+            capture_output=True, check=False, timeout=120,
+            text=True,
+        )
+
+    def ok(self, line, stdin=""):
+        done = self.run(line, stdin)
+        assert done.returncode == 0, (line, done.stderr)
+        return done.stdout.strip()
+
+    @contextmanager
+    def daemon(self, line, port, **variables):
+        place = ("--advertise", "127.0.0.1", "--port", str(port), "--name", self.name)
+        with (self.folder / "log").open("w") as log:
+            process = subprocess.Popen(
+                [RAFTOS, *line.split()[1:], *place], env=self.environment | variables, stdout=log, stderr=log
+            )
+        try:
+            wait_until("the member answers", lambda: self.run("raftos whoami").returncode == 0, 60)
+            yield
+        finally:
+            process.terminate()
+            process.wait(60)
+            home = Home(self.folder / "home/member")
+            if (supervisor := home.supervisor()) is not None:
+                with suppress(psutil.NoSuchProcess):
+                    supervisor.terminate()
+                    supervisor.wait(60)
+            for left in task_directories(home.config()):
+                shutil.rmtree(left, ignore_errors=True)
+
+
+class Team:
+    def __init__(self, folder, stack):
+        self.port, self.etcd_port = free_pair(), free_port()
+        self.admin, self.ann, self.bob = (Person(folder, name) for name in ("db1", "ann", "bob"))
+        etcd = {"RAFTOS_ETCD_LISTEN": f"127.0.0.1:{self.etcd_port}", "RAFTOS_RESOURCES": "cpu=16000"}
+        stack.enter_context(self.admin.daemon(INIT, self.port, **etcd))
+        for line in SET_UP.splitlines():
+            self.admin.ok(line, "first\n")
+        self.clients, self.tokens = {}, {}
+        for person in (self.ann, self.bob):
+            self.work(person)
+            self.clients[person] = stack.enter_context(self.client(person.ok("raftos token show")))
+            self.tokens[person] = self.delegated_tokens(person)
+        self.names = self.fill(self.clients[self.ann])
+
+    def client(self, token):
+        return Client([f"https://127.0.0.1:{self.port}"], token=token, timeout_s=30)
+
+    def work(self, person):
+        (person.folder / "notes.txt").write_text("notes")
+        (person.folder / "train.py").write_text(TRAIN)
+        answers = {"login": "y\nfirst\n", "user": "first\nsecond\n", "secret": "value\n"}
+        for line in WORK.replace("ann", person.name).replace("db1", f"127.0.0.1:{self.port}").splitlines():
+            person.ok(line, answers.get(line.split()[1], ""))
+
+    def delegated_tokens(self, person):
+        client, secret = self.clients[person], f"{person.name}/api-key"
+        script = "echo $RAFTOS_TOKEN; exec sleep 1000"
+        task = client.tasks.submit(
+            ["sh", "-c", script], access="user", secrets=[f"{secret}=KEY"], needs=SMALL
+        )
+        return {
+            "login": person.ok("raftos token show"),
+            "jwt": person.ok(f"raftos token jwt --secret {secret}"),
+            "task": first_line(client, task.id),
+        }
+
+    def fill(self, ann):
+        """Create the rest of what ann owns, and return the names and paths of all of it."""
+        [job] = [each.name for each in ann.files.ls("/.jobs/ann/runs")]
+        staged = next(iter(ann.files.ls("/.jobs/ann/staged"))).name
+        script = "touch ~/file; echo $$ $HOME; exec sleep 1000"
+        task = ann.tasks.submit(["sh", "-c", script], secrets=["ann/api-key=KEY"], needs=SMALL).id
+        pid, home = first_line(ann, task).split()
+        script = "touch $RAFTOS_VOLUME_DATA/file; echo $RAFTOS_VOLUME_DATA; exec sleep 1000"
+        ann.services.run("ann--db", ["sh", "-c", script], volumes=["data"], needs=SMALL)
+        wait_until("the service has an instance", lambda: ann.services.show("ann--db").instances, 60)
+        volume = first_line(ann, ann.services.show("ann--db").instances[0].id)
+        ann.services.run("ann--old", ["true"], volumes=["old"], needs={"gpu": 99})
+        ann.services.remove("ann--old")
+        session = ann.sessions.open(needs={"cpu": 500}).id
+        ann.sessions.wait_running(session, timeout_s=60)
+        scratch = task_directories(Home(self.admin.folder / "home/member").config()).work
+        wait_until("tmux listens", lambda: any(scratch.glob("*/.tmux")), 60)
+        return {
+            "job": job,
+            "input": f"/.jobs/ann/staged/{staged}",
+            "output": f"/.jobs/ann/runs/{job}/{job}/1/output/model",
+            "pid": pid,
+            "home": home,
+            "volume": volume,
+            "session": session,
+            "socket": next(scratch.glob("*/.tmux")),
+            "queued": ann.tasks.submit(["true"], needs={"gpu": 99}).id,
+        }
+
+
+def first_line(client, task):
+    return next(client.tasks.logs(task, follow=True)).data.decode().splitlines()[0]
+
+
+def outcome(client, script):
+    task = client.tasks.submit(["sh", "-c", script], needs=SMALL).id
+    wait_until("the task ends", lambda: client.tasks.show(task).state in {"succeeded", "failed"}, 60)
+    return client.tasks.show(task).state
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    with ExitStack() as stack:
+        yield Team(tmp_path_factory.mktemp("team"), stack)
+
+
+ALL = ("login", "jwt", "task")
+COMMANDS = [
+    ("kv get ann/greeting", ALL, DENIED),
+    ("kv put ann/greeting changed", ALL, DENIED),
+    ("fs cat /home/ann/notes.txt", ALL, DENIED),
+    ("fs put notes.txt /home/ann/notes.txt", ALL, DENIED),
+    ("secret get ann/api-key", ALL, DENIED),
+    ("task submit --cpu 0.01 --secret ann/api-key=KEY -- env", ALL, DENIED),
+    ("secret set ann/api-key --file notes.txt", ("login",), DENIED),
+    ("fs cat {input}", ALL, DENIED),
+    ("fs put notes.txt {input}-other", ALL, DENIED),
+    ("fs cat {output}", ALL, DENIED),
+    ("fs put notes.txt {output}", ALL, DENIED),
+    ("task logs {job}", ALL, NOT_FOUND),
+    ("task show {job}", ALL, NOT_FOUND),
+    ("task cancel {queued}", ("login",), NOT_FOUND),
+    ("service logs ann--db", ALL, DENIED),
+    ("volume rm old --yes", ("login",), NOT_FOUND),
+    ("session show {session}", ALL, NOT_FOUND),
+    ("session extend {session}", ("login",), NOT_FOUND),
+]
+
+
+@pytest.mark.parametrize(
+    ("command", "credential", "code"),
+    [(line, each, code) for line, kinds, code in COMMANDS for each in kinds],
+)
+def test_command_line(team, command, credential, code):
+    line = f"raftos {command.format(**team.names)}"
+    for person, expected in ((team.bob, code), (team.ann, 0)):
+        done = person.run(line, RAFTOS_TOKEN=team.tokens[person][credential])
+        assert done.returncode == expected, done.stderr
+
+
+@pytest.mark.parametrize("method", ["get_object", "put_object", "delete_object"])
+def test_s3(team, method):
+    def request(person):
+        keys = json.loads(person.ok("raftos token show --s3 -o json"))
+        s3 = boto3.client(
+            "s3",
+            "us-east-1",
+            endpoint_url=f"https://127.0.0.1:{team.port}",
+            aws_access_key_id=keys["AWS_ACCESS_KEY_ID"],
+            aws_secret_access_key=keys["AWS_SECRET_ACCESS_KEY"],
+            verify=keys["AWS_CA_BUNDLE"],
+        )
+        try:
+            if body := getattr(s3, method)(Bucket="home", Key="ann/object").get("Body"):
+                body.read()
+        finally:
+            s3.close()
+
+    team.clients[team.ann].files.put("/home/ann/object", b"value")
+    with pytest.raises(ClientError, match="AccessDenied"):
+        request(team.bob)
+    request(team.ann)
+
+
+@pytest.mark.parametrize("credential", ALL)
+@pytest.mark.parametrize("verb", ["put", "range", "deleterange"])
+def test_etcd(team, verb, credential):
+    trust = ssl.create_default_context(cadata=team.ann.ok("raftos token ca"))
+
+    def status(person):
+        request = urllib.request.Request(
+            f"https://127.0.0.1:{team.etcd_port}/v3/kv/{verb}",
+            json.dumps({"key": base64.b64encode(b"/ann/key").decode()}).encode(),
+            {"Authorization": team.tokens[person][credential]},
+        )
+        try:
+            response = urllib.request.urlopen(request, context=trust, timeout=30)  # noqa: S310 - loopback
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            return response.status
+
+    assert is_listening(team.etcd_port)
+    assert (status(team.bob), status(team.ann)) == (403, 200)
+
+
+@pytest.mark.parametrize(
+    "probe",
+    [
+        "grep -q KEY= /proc/{pid}/environ",
+        "kill -CONT {pid}",
+        "cat {home}/file",
+        "touch {home}/other",
+        "cat {volume}/file",
+        "touch {volume}/other",
+        "tmux -N -S {socket} capture-pane -p",
+        "tmux -N -S {socket} send-keys Enter",
+    ],
+)
+def test_inside_a_task(team, probe):
+    """Ann's JWT and task credential are kept out too."""
+    script = probe.format(**team.names)
+    assert outcome(team.clients[team.bob], script) == "failed"
+    for credential in ("jwt", "task"):
+        line = f"raftos task submit --cpu 0.01 --wait -- sh -c {shlex.quote(script)}"
+        done = team.ann.run(line, RAFTOS_TOKEN=team.tokens[team.ann][credential])
+        assert done.returncode in {1, 2}, done.stderr
+        assert "denied" in done.stderr.lower() or "not permitted" in done.stderr
+    assert outcome(team.clients[team.ann], script) == "succeeded"
+
+
+def test_task_credential_reads_only_the_secret_that_its_task_names(team):
+    team.clients[team.ann].secrets.set("ann/other", "value")
+    for credential, expected in (("jwt", DENIED), ("task", DENIED), ("login", 0)):
+        token = team.tokens[team.ann][credential]
+        assert team.ann.run("raftos secret get ann/other", RAFTOS_TOKEN=token).returncode == expected
+
+
+def test_alarm_names_a_node_with_a_shared_uid(team, tmp_path):
+    assert json.loads(team.admin.ok("raftos status -o json"))["alarms"] == []
+    token = team.admin.ok("raftos token create --role member")
+    line = f"raftos join 127.0.0.1:{team.port} --learner --token {token}"
+    with Person(tmp_path, "db2").daemon(line, free_pair(), RAFTOS_TASK_USER="nobody"):
+
+        def alarms():
+            found = json.loads(team.admin.run("raftos status -o json").stdout)["alarms"]
+            return [(each["alarm"], each["node"]) for each in found]
+
+        wait_until("the alarm is raised", lambda: alarms() == [("SHARED_UID", "db2")], 60)
+
+
+def test_sharing_and_leaving(team):
+    for line in SHARE.splitlines():
+        team.admin.ok(line)
+    team.ann.ok("raftos fs put notes.txt /shared/notes.txt")
+    assert "default policy personal no longer" in team.admin.run("raftos policy attach lab user:bob").stderr
+    team.admin.ok("raftos policy attach personal user:bob")
+    assert "--logout" in team.admin.run("raftos user put ann --role user", "third\n").stderr
+    remove, transfer = LEAVE.splitlines()
+    listed = team.admin.run(remove).stderr
+    assert all(
+        each in listed for each in ("service ann--db", "volume data", "secret:ann/", "files:/home/ann")
+    )
+    assert team.admin.run("raftos user rm ann --purge", "n\n").returncode == 1
+    team.admin.ok(transfer)
+    assert team.bob.ok("raftos fs cat /home/ann/notes.txt") == "notes"
+    wait_until(
+        "bob's instance has the volume",
+        lambda: outcome(team.clients[team.bob], f"cat {team.names['volume']}/file") == "succeeded",
+        90,
+    )
+    assert Path(team.names["home"]).is_dir()
+    assert "--inherit" in team.admin.run("raftos user put ann --role user", "first\n").stderr
