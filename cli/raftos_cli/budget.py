@@ -26,6 +26,7 @@ budget = Group(
 def _text(prices: Prices) -> str:
     return (
         f"per hour: {prices.cpu} a core, {prices.memory} a GiB, {prices.gpu} a GPU; "
+        f"{'CPU as the greater of reserved and used; ' if prices.used_cpu else ''}"
         f"paid to {prices.account}; grace period {prices.grace_ms / 1000:g}s"
     )
 
@@ -38,8 +39,15 @@ def _text(prices: Prices) -> str:
 @click.option(
     "--grace", type=Duration(or_none=True), help="From exhaustion to closing sessions.  [default: 5m]"
 )
+@click.option(
+    "--used-cpu/--no-used-cpu",
+    default=None,
+    help="Charge the greater of reserved and used CPU, or reserved only.",
+)
 @pass_invocation
-def set_prices(run: Invocation, /, account: str | None, grace: float | None, **rates: int | None) -> None:
+def set_prices(
+    run: Invocation, /, account: str | None, grace: float | None, used_cpu: bool | None, **rates: int | None
+) -> None:
     """Show the price list, or change the given parts of it."""
     from raftos.state.domains.usage import DEFAULT_GRACE_MS, Prices
 
@@ -47,10 +55,12 @@ def set_prices(run: Invocation, /, account: str | None, grace: float | None, **r
         prices = client.usage.budgets().prices or Prices("", 0, 0, 0, DEFAULT_GRACE_MS)
         if not (account or prices.account):
             raise InvalidInput("there is no price list; create one with --account and at least one price")
-        if any(value is not None for value in (account, grace, *rates.values())):
+        if any(value is not None for value in (account, grace, used_cpu, *rates.values())):
             merged = {name: getattr(prices, name) if rate is None else rate for name, rate in rates.items()}
             grace_s = prices.grace_ms / 1000 if grace is None else grace
-            prices = client.usage.set_prices(account or prices.account, grace_s=grace_s, **merged)
+            prices = client.usage.set_prices(
+                account or prices.account, grace_s=grace_s, used_cpu=used_cpu, **merged
+            )
     run.output.record(prices, prices.account, lambda: _text(prices))
 
 

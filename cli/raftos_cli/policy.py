@@ -7,6 +7,7 @@ import click
 from raftos.errors import Denied
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.policy_limits import limit, limits_text
 
 OPERATOR_NOTE = "Operators cannot be restricted: only a policy's secret grants and rate apply."
 
@@ -19,6 +20,7 @@ policy = Group(
         raftos policy check user:ann write kv:team-a/config
     """,
 )
+policy.add_command(limit)
 
 
 @policy.command(
@@ -116,14 +118,14 @@ def default(run: Invocation, name: str | None) -> None:
 @policy.command("ls", examples="raftos policy ls")
 @pass_invocation
 def ls(run: Invocation) -> None:
-    """List the policies, their grants and their principals."""
+    """List the policies, their grants, limits and principals."""
     from raftos.state.domains.access import UNRESTRICTED
 
     with run.client() as client:
         listed = client.access.policies()
     columns = [
         Column("NAME"),
-        *(Column(title, wraps=True) for title in ("READ", "WRITE", "RATE", "ATTACHED TO")),
+        *(Column(title, wraps=True) for title in ("READ", "WRITE", "RATE", "LIMITS", "ATTACHED TO")),
     ]
     rows = [
         [
@@ -131,6 +133,7 @@ def ls(run: Invocation) -> None:
             ", ".join(each.read) or None,
             "all but secrets" if each.name == UNRESTRICTED else ", ".join(each.write) or None,
             each.rate,
+            limits_text(each.limits) if each.limits else None,
             ", ".join(each.principals) or None,
         ]
         for each in listed.items

@@ -48,6 +48,7 @@ from raftos.state.domains.access import (
     ListPolicies,
     ListTokens,
     ListUsers,
+    PolicyLimits,
     PutUser,
     ReleaseName,
     RemovePolicy,
@@ -57,6 +58,7 @@ from raftos.state.domains.access import (
     Role,
     SecretScope,
     SetDefaultPolicy,
+    SetLimits,
     SetPolicy,
     SetSecretScope,
     Token,
@@ -73,6 +75,7 @@ _decode_tokens = msgspec.msgpack.Decoder(Tokens).decode
 _decode_user = msgspec.msgpack.Decoder(User).decode
 _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 _decode_policy = msgspec.msgpack.Decoder(AccessPolicy).decode
+_decode_limits = msgspec.msgpack.Decoder(PolicyLimits).decode
 _decode_policies = msgspec.msgpack.Decoder(AccessPolicies).decode
 _decode_attachment = msgspec.msgpack.Decoder(Attachment).decode
 _decode_decision = msgspec.msgpack.Decoder(Decision).decode
@@ -266,6 +269,13 @@ class AsyncAccess:
         command = SetPolicy(name, _as_tuple(read), _as_tuple(write), rate)
         return await self._core.command(command, _decode_policy)
 
+    async def set_limits(self, name: str, limits: PolicyLimits) -> PolicyLimits:
+        """Replace the limits that a policy puts on each of its principals. Raises NotFound, Denied.
+
+        `PolicyLimits(cpu=4_000, queued=100)` allows four cores and 100 queued tasks. `policies` returns them.
+        """
+        return await self._core.command(SetLimits(name, limits), _decode_limits)
+
     async def remove_policy(self, name: str) -> AccessPolicy:
         """Remove a policy. Raises Conflict while it is in use, NotFound, Denied."""
         return await self._core.command(RemovePolicy(name), _decode_policy)
@@ -358,6 +368,7 @@ class BlockingAccess(Blocking):
     remove_user = blocking(AsyncAccess.remove_user)
     users = blocking(AsyncAccess.users)
     set_policy = blocking(AsyncAccess.set_policy)
+    set_limits = blocking(AsyncAccess.set_limits)
     remove_policy = blocking(AsyncAccess.remove_policy)
     attach_policy = blocking(AsyncAccess.attach_policy)
     detach_policy = blocking(AsyncAccess.detach_policy)

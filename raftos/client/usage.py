@@ -45,10 +45,15 @@ class AsyncUsage:
         memory: int = 0,
         gpu: int = 0,
         grace_s: float = DEFAULT_GRACE_MS / 1000,
+        used_cpu: bool | None = None,
     ) -> Prices:
-        """Set the price of a core, a GiB and a GPU per hour, paid to `account`. Raises NotFound, Conflict."""
+        """Set the price of a core, a GiB and a GPU per hour, paid to `account`. Raises NotFound, Conflict.
+
+        `used_cpu` charges each attempt the greater of its reserved and used CPU; None keeps the setting.
+        """
+        option = msgspec.UNSET if used_cpu is None else used_cpu
         return await self._core.command(
-            usage.SetPrices(account, cpu, memory, gpu, round(grace_s * 1000)), _decode_prices
+            usage.SetPrices(account, cpu, memory, gpu, round(grace_s * 1000), option), _decode_prices
         )
 
     async def set_budget(self, principal: str, account: str) -> Budget:

@@ -39,6 +39,8 @@ class Verified(msgspec.Struct, frozen=True):
     entries: int
     signatures: int
     balances: dict[str, int]
+    unchecked_payouts: int = 0
+    """Payouts checked only against the balance, since an export lacks the scripts that decided them."""
 
 
 class _Account(msgspec.Struct):
@@ -64,7 +66,7 @@ class _Replay:
         self._holds: dict[tuple[str, str], LedgerEntry] = {}
         self.accounts: dict[str, _Account] = {}
         self.height, self.hash = 0, GENESIS
-        self.entries = self.signatures = 0
+        self.entries = self.signatures = self.payouts = 0
 
     def block(self, block: Block) -> None:
         _require(block.height == self.height + 1, f"found block {block.height} in its place")
@@ -108,6 +110,7 @@ class _Replay:
             account.balance - account.held - entry.amount >= account.opened.amount, "an account is overdrawn"
         )
         if entry.kind == "payout":
+            self.payouts += 1
             return
         is_new = self._ids.execute(
             "INSERT OR IGNORE INTO ids VALUES (?)", (f"{entry.debit} {entry.id}",)
@@ -153,7 +156,7 @@ def verify_lines(lines: Iterable[str], head: LedgerHead | None = None) -> Verifi
         if at > replay.height:
             raise RaftosError(f"block {replay.height + 1} is missing: the {source} names block {at}")
     balances = {name: account.balance for name, account in replay.accounts.items()}
-    return Verified(replay.height, replay.hash, replay.entries, replay.signatures, balances)
+    return Verified(replay.height, replay.hash, replay.entries, replay.signatures, balances, replay.payouts)
 
 
 def verify(path: str | Path, head: LedgerHead | None = None) -> Verified:

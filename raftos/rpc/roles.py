@@ -62,7 +62,7 @@ _ADDED: dict[Role, str] = {
         ledger.chown usage.set_prices usage.set_budget
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
-        access.default_policy access.policies access.check
+        access.default_policy access.set_limits access.policies access.check
         services.chown triggers.chown volumes.chown
         access.belongings access.release_name access.set_secret_scope
         stores.has stores.keep stores.read stores.inspect stores.promote
@@ -124,7 +124,7 @@ LASTING = {
     "contracts.deploy", "contracts.call", "usage.set_prices", "usage.set_budget",
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
-    "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
+    "access.default_policy", "access.set_limits", "cluster.join", "agents.enroll", "secrets.export_keys",
     "triggers.chown", "volumes.chown", "access.release_name", "access.set_secret_scope",
     *NEEDS_PASSWORD_LOGIN,
 }  # fmt: skip

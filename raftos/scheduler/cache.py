@@ -3,16 +3,16 @@
 The cache is loaded from the tables when a member becomes leader, and then follows committed events. Planning
 does not modify it, so a plan that is rejected or lost leaves no trace, and the next round plans from scratch.
 
-The tasks of a submission are interchangeable, and so are submissions with the same demand. These share a
-`DemandQueue`, oldest first, so a round examines only the heads of a few queues however many tasks wait. Nodes
-are in `ranking`, a heap with the least used first, whose outdated entries are skipped.
+The tasks of a submission are interchangeable, and so are one principal's submissions with the same demand.
+These share a `DemandQueue`, oldest first, so a round examines only the heads of a few queues however many
+tasks wait. Nodes are in `ranking`, a heap with the least used first, whose outdated entries are skipped.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,6 +20,8 @@ import msgspec
 from raftos.common.histogram import Histogram
 from raftos.levels import TASKS_SINCE
 from raftos.scheduler.forecast import Forecaster
+from raftos.scheduler.queues import DemandKey, DemandQueue, Queue, key_of
+from raftos.scheduler.shares import Owner, Shares
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import (
     ASSIGNED,
@@ -102,78 +104,15 @@ class Node(msgspec.Struct):
         return max(shares, default=0.0)
 
 
-DemandKey = tuple[int, frozenset[tuple[str, int]], frozenset[tuple[str, str]], int, int]
-
-
-class Queue(msgspec.Struct):
-    """The pending tasks of one submission, and the number of its assigned tasks."""
-
-    number: int
-    demand: Demand
-    line: DemandKey
-    since_ms: int
-    waits: bool
-    """Whether placing this submission's tasks is paused, as it depends on other submissions or is being
-    cancelled.
-    """
-    waiting: dict[int, None] = {}
-    under_way: int = 0
-    explained: str = ""
-    usual_ms: float | None = None
-    """The estimated task duration, biased upwards; None until a task has ended."""
-    blocked: str = ""
-    """Why the submission's secrets cannot be delivered now; empty if they can."""
-
-    def placeable(self) -> int:
-        """How many of the submission's tasks may be placed now."""
-        if self.waits or self.blocked:
-            return 0
-        parallel = self.demand.parallel
-        return len(self.waiting) if parallel is None else min(len(self.waiting), parallel - self.under_way)
-
-
-class DemandQueue(msgspec.Struct):
-    """Submissions whose tasks have equal requirements, such as CPU and memory.
-
-    `order` is a heap of submission ids, oldest first. A removed id stays in the heap and is skipped.
-    """
-
-    key: DemandKey
-    members: set[int] = set()
-    order: list[int] = []
-    known: set[int] = set()
-    """The submission ids in the heap `order`, as a set for fast membership tests."""
-
-    def add(self, number: int) -> None:
-        self.members.add(number)
-        if number not in self.known:
-            self.known.add(number)
-            heapq.heappush(self.order, number)
-        if len(self.order) > 2 * len(self.members) + 16:
-            self.order = sorted(self.members)
-            self.known = set(self.members)
-
-    def discard(self, number: int) -> None:
-        self.members.discard(number)
-        while self.order and self.order[0] not in self.members:
-            self.known.discard(heapq.heappop(self.order))
-
-    def oldest_first(self) -> Iterator[int]:
-        """Yield submission ids, oldest first, reading the heap lazily instead of copying or sorting it."""
-        order = self.order
-        frontier = [(order[0], 0)] if order else []
-        while frontier:
-            number, position = heapq.heappop(frontier)
-            for child in range(2 * position + 1, min(2 * position + 3, len(order))):
-                heapq.heappush(frontier, (order[child], child))
-            if number in self.members:
-                yield number
-
-
 class SchedulerCache:
     """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
-    def __init__(self) -> None:
+    def __init__(self, owner_of: Callable[[int], Owner] = lambda _: Owner()) -> None:
+        self._owner_of = owner_of
+        self._now_ms = 0
+        self.shares = Shares()
+        self.reserving: dict[int, None] = {}
+        """Submissions that keep their turn until a task is placed, because nodes are reserved for them."""
         self.nodes: dict[str, Node] = {}
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
@@ -230,6 +169,7 @@ class SchedulerCache:
         now_ms: int,
     ) -> None:
         """Fill an empty cache."""
+        self._now_ms = now_ms
         for each in submissions:
             self._queue(each.id, each.demand, each.created_ms, waits=each.waits).explained = each.explained
         for task in tasks:
@@ -266,9 +206,12 @@ class SchedulerCache:
         """Record the committed explanations, as (submission, reason), of why tasks are still pending."""
         for number, reason in explained:
             if number in self.queues:
-                self.queues[number].explained = reason
-                if reason == self.queues[number].blocked:
+                queue = self.queues[number]
+                queue.explained = reason
+                if reason == queue.blocked or queue.placeable() > 0:
                     self.unexplained.discard(number)
+                else:  # It left the queue while the reason was being committed.
+                    self.unexplained.add(number)
 
     def forget(self, name: str) -> None:
         """Mark a node as removed. Its tasks stay assigned to it until they are declared lost."""
@@ -285,7 +228,7 @@ class SchedulerCache:
         """Apply the events of one log entry; return the names of the agents whose records changed."""
         if b"tasks." not in batch.body and b"agents." not in batch.body:
             return []
-        agents = []
+        agents, self._now_ms = [], batch.time_ms
         self._ended_now.clear()
         for _, event in _decode(batch.body):
             kind = event["type"]
@@ -393,19 +336,20 @@ class SchedulerCache:
             self.unexplained.add(number)
             self._sync_demand_queue(queue)
 
+    def contenders(self) -> list[Queue]:
+        """The oldest submission of each demand queue that its owner's policies let start."""
+        heads = (self.queues[each.order[0]] for each in self.demand_queues.values())
+        return [queue for queue in heads if not self.shares[queue.line.principal].obstacle(queue.demand)]
+
     # Tracking pending and assigned tasks
 
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
         queue = self.queues.get(number)
         if queue is None:
-            key = (
-                demand.priority,
-                frozenset(demand.needs.items()),
-                frozenset(demand.where.items()),
-                demand.together or 1,
-                demand.level,
-            )
-            queue = self.queues[number] = Queue(number, demand, key, since_ms, waits)
+            principal, is_sensitive = self._owner_of(number)
+            key = key_of(principal, demand)
+            queue = self.queues[number] = Queue(number, demand, key, since_ms, waits, is_sensitive)
+            self.shares.add_submission(principal)
             if demand.secrets:
                 self.unchecked.add(number)
         return queue
@@ -419,9 +363,12 @@ class SchedulerCache:
             demand_queue.add(queue.number)
         elif demand_queue is not None:
             self._leave_demand_queue(demand_queue, queue.number)
+            if queue.explained:
+                self.unexplained.add(queue.number)
 
     def _leave_demand_queue(self, demand_queue: DemandQueue, number: int) -> None:
         demand_queue.discard(number)
+        self.reserving.pop(number, None)
         if not demand_queue.members:
             del self.demand_queues[demand_queue.key]
 
@@ -454,6 +401,8 @@ class SchedulerCache:
     def _place(self, task: int, place: TaskLocation) -> None:
         queue = self.queues[task >> NUMBER_BITS]
         queue.under_way += 1
+        self.shares[queue.line.principal].hold(queue.demand, 1, self._now_ms)
+        self.reserving.pop(queue.number, None)
         self._sync_demand_queue(queue)
         self.places[task] = place
         if place.state == ASSIGNED:
@@ -483,6 +432,7 @@ class SchedulerCache:
             self.ahead.discard(task)
             queue, node = self.queues[task >> NUMBER_BITS], self._node(place.node)
             queue.under_way -= 1
+            self.shares[queue.line.principal].hold(queue.demand, -1, self._now_ms)
             node.tasks.discard(task)
             self._use(node, queue.demand, -1)
             self._sync_demand_queue(queue)
@@ -494,9 +444,10 @@ class SchedulerCache:
     def _drop(self, number: int) -> None:
         self.unchecked.discard(number)
         self.unexplained.discard(number)
-        queue = self.queues.pop(number, None)
-        if queue is not None and (demand_queue := self.demand_queues.get(queue.line)) is not None:
-            self._leave_demand_queue(demand_queue, number)
+        if (queue := self.queues.pop(number, None)) is not None:
+            self.shares[queue.line.principal].submissions -= 1
+            if (demand_queue := self.demand_queues.get(queue.line)) is not None:
+                self._leave_demand_queue(demand_queue, number)
 
     # Tracking the usage and ranking of nodes
 

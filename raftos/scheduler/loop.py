@@ -19,6 +19,7 @@ import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from traceback import format_exc
 
@@ -34,7 +35,7 @@ from raftos.member.health.reports import Machines
 from raftos.member.member import Member
 from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
-from raftos.scheduler import metrics, placement, stealing
+from raftos.scheduler import metrics, placement, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.environment import with_environment
 from raftos.scheduler.heartbeats import HeartbeatTracker
@@ -43,7 +44,7 @@ from raftos.scheduler.services.controller import ServiceController
 from raftos.scheduler.triggers.controller import TriggerController
 from raftos.state import events
 from raftos.state.command import Command
-from raftos.state.domains import agents, tasks
+from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.agents.domain import everyone, found
 from raftos.state.domains.tasks.queries import (
     OpenSubmission,
@@ -55,7 +56,7 @@ from raftos.state.domains.tasks.queries import (
     work_of,
 )
 from raftos.state.features import required_level
-from raftos.state.tally import SCHEDULING
+from raftos.state.tally import CLOCK_AHEAD, SCHEDULING
 
 AWAITING_RESTORE = (
     "the restore to finish: `raftos backup restore TARGET --contents-only`, or after --paused, "
@@ -139,8 +140,12 @@ class SchedulerTerm:
         # `agents.Lead` has been applied, so the tables include everything that earlier leaders committed.
         # Buffer new events while the tables are read.
         self._buffered = []
+        now_ms = member.consensus.cluster_time_ms()
+        wall_ms = now_ms + member.machine.tallies[CLOCK_AHEAD]
+        _, usage = await member.read_at_once(lambda db: shares.recent_usage(db, now_ms, wall_ms))
         revision, opened = await member.read_at_once(_read_all)
-        cache, early = SchedulerCache(), self._buffered
+        cache, early = SchedulerCache(self._owner_of), self._buffered
+        cache.shares.load_usage(usage, now_ms)
         cache.load(*opened, member.consensus.cluster_time_ms())
         self._cache, self._buffered = cache, None
         self._agents = HeartbeatTracker(
@@ -164,6 +169,8 @@ class SchedulerTerm:
             return
         for each in batches:
             self._follow_one(each)
+        if self._cache.queues and self._cache.shares.is_outdated(self._access_changes()):
+            self._wakeup.set()
         if self._cache.has_ended:
             self._cache.has_ended = False
             self._wake_upkeep()
@@ -185,6 +192,12 @@ class SchedulerTerm:
         if self._cache.changes != changes:
             self._wakeup.set()
 
+    def _access_changes(self) -> int:
+        return self._member.machine.tallies[access.CHANGES] + self._member.machine.level
+
+    def _owner_of(self, submission: int) -> shares.Owner:
+        return self._member.read_now(partial(shares.owner_of, submission=submission))
+
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
         works = self._member.read_now(lambda db: work_of(db, numbers))
         filled = {task: with_environment(self._member, task, work) for task, work in works.items()}
@@ -197,6 +210,8 @@ class SchedulerTerm:
         now_s, now_ms = time.monotonic(), self._member.consensus.cluster_time_ms()
         self._cache.release_due(now_ms)
         self._secrets.update(self._cache)
+        if self._cache.shares.is_outdated(access_changes := self._access_changes()):
+            self._member.read_now(partial(self._cache.shares.read_policies, changes=access_changes))
         commands: list[Command] = []
         if now_s - self._ticked_s >= LIVENESS_S:
             self._ticked_s, commands = now_s, self._agents.tick(now_s)
@@ -205,6 +220,8 @@ class SchedulerTerm:
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         if self._cache.demand_queues and not is_paused:
             self._place(now_ms)
+        if recalled := stealing.out_of_turn(self._cache):
+            commands.append(tasks.Recall(self._term, tuple(recalled)))
         # Look for queued tasks to move to idle nodes. While tasks are pending, nodes are seldom idle, so
         # check only periodically then.
         if is_periodic_round or (changes != self._planned and not self._cache.demand_queues):
@@ -213,7 +230,7 @@ class SchedulerTerm:
         explained: list[tuple[int, str]] = []
         if is_periodic_round:
             self._explained_s = now_s
-            explained = placement.explain(self._cache, now_ms, AWAITING_RESTORE if is_paused else None)
+            explained = waiting.explain(self._cache, now_ms, AWAITING_RESTORE if is_paused else None)
             if explained:
                 commands.append(tasks.Explain(self._term, tuple(explained)))
             commands += self._forget_commands()

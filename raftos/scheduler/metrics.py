@@ -9,6 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from raftos.rpc.agents import Load
 from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.shares import add_needs
 from raftos.state.domains.tasks import CORE, NUMBER_BITS
 
 STANDARD_RESOURCES = ("cpu", "memory", "gpu")
@@ -105,11 +106,16 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
         buckets=cache.waits.cumulative(),
         sum_value=cache.waits.sum_s,
     )
-    # Only tasks that more capacity would start: not those held by dependencies, backoff or `parallel`.
+    # Only tasks that more capacity would start: not those held by dependencies, backoff or a limit.
     ready = Counter(task >> NUMBER_BITS for task in cache.ahead)
-    ready.update(
-        {number: count for number, queue in cache.queues.items() if (count := queue.placeable()) > 0}
-    )
+    held = {principal: share.held.copy() for principal, share in cache.shares.items()}
+    for number, queue in cache.queues.items():
+        principal = queue.line.principal
+        if (
+            count := min(queue.placeable(), cache.shares[principal].allowance(queue.demand, held[principal]))
+        ) > 0:
+            ready[number] += count
+            add_needs(held[principal], queue.demand, count)
     needed = dict.fromkeys(STANDARD_RESOURCES, 0)
     for number, count in ready.items():
         if "node" in cache.queues[number].demand.where:  # A new node would not start it.

@@ -1,20 +1,23 @@
 """Task placement: a pure function from the scheduler cache to assignments.
 
-**Order.** The highest priority goes first. Priority rises by one per minute of waiting, which prevents
-starvation. Submissions with the same demand share a queue, oldest first.
+**Order.** `turns.py` orders submissions by priority and fair share. A principal at a limit of its policy, or
+without the grant `tasks`, is passed over.
 
 **Node choice.** A task reserves its resources until it ends. Among the nodes where it fits, it goes to the
 one whose scarcest resource is least used, then to the least loaded. A requeued task avoids its previous node
-if it fits on another.
+if it fits on another. A task with secrets or credentials goes to a node with private uids if one has room.
 
 **Queueing ahead.** When all nodes are full, each is assigned up to its capacity again in advance. The node
 requests the start of such a task as soon as another ends, without waiting for a planning round. These tasks
 are recalled if another node has free capacity (`scheduler/stealing.py`). For short tasks, the request would
 take longer than the task, so a node gets about 300 ms of work that it may start on its own. If one of them
-turns out to be long, the node returns those queued behind it.
+turns out to be long, the node returns those queued behind it. Tasks queued in advance would take the next
+principal's turn, so a node that several principals wait for gets them only if all their tasks are short.
 
 **Large tasks.** Smaller tasks would starve a large one by taking all capacity as it becomes free. So after a
-few seconds, the node that is closest to fitting the large task is reserved for it.
+few seconds, the node that is closest to fitting the large task is reserved for it. Shares change while that
+node empties, so the submission keeps its turn in `cache.reserving`, the only part of the cache that a plan
+changes.
 
 **Service instances.** When an instance ends, its resources are held for its successor, which is placed first.
 
@@ -27,14 +30,20 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import cached_property
 from itertools import chain, groupby, islice
 
-from raftos.scheduler.cache import DemandKey, Node, Queue, Ranked, SchedulerCache
-from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand, amount_of
+import msgspec
+
+from raftos.scheduler.cache import Node, Ranked, SchedulerCache
+from raftos.scheduler.queues import Queue, Shape
+from raftos.scheduler.shares import add_needs
+from raftos.scheduler.turns import Turns
+from raftos.state.domains.agents import PRIVATE_UIDS
+from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand
 
 MAX_PLACED = 1_000
 """Maximum tasks placed per round; more would delay the other commands in the same log entry."""
-AGEING_MS = 60_000
 RESERVE_AFTER_MS = 5_000
 MAX_RESERVED = 2
 """Maximum submissions for which nodes are reserved in one round."""
@@ -42,21 +51,20 @@ AHEAD_MS = 300
 """How much work, in milliseconds of short tasks, is queued on a node in advance."""
 MAX_AHEAD = 64
 """The limit on tasks queued in advance, as a multiple of the node's capacity."""
+TURNS_EACH = 4
+"""In about how many turns a principal gets its part of the free capacity. Fewer are faster, but less even."""
 MAX_TASKS_PER_NODE = 4_000
 """Maximum tasks assigned to one node, however few resources they need, because each of the node's heartbeats
 lists them all (`MAX_HELD`).
 """
 WAITS = ""
 """Returned instead of a node name when the task fits only on the node of its last failed attempt."""
-EXPLAIN_AFTER_MS = 1_000
-MAX_EXPLAINED = 100
-MAX_NAMED = 5
 
 
 def plan(
     cache: SchedulerCache, now_ms: int, most: int = MAX_PLACED, under_way: Iterable[Assignment] = ()
 ) -> list[Assignment]:
-    """Return up to `most` assignments of tasks to nodes, without modifying the cache.
+    """Return up to `most` assignments of tasks to nodes.
 
     `under_way` lists the assignments of earlier rounds that are not known to be committed yet.
     """
@@ -64,20 +72,12 @@ def plan(
         return []
     round_ = _Round(cache, now_ms, under_way)
     most -= round_.place_successors(most) if cache.holds else 0
-    short: list[tuple[Queue, int]] = []
-    while most > 0 and (queue := round_.next_queue()) is not None:
-        count = round_.count_to_place(queue, most)
-        placed, is_short = round_.place(queue, count)
-        most -= placed
-        if not is_short:
-            round_.advance_queue(queue.line)
-        else:
-            short.append((queue, placed))
-            if now_ms - queue.since_ms >= RESERVE_AFTER_MS:
-                round_.reserve(queue.demand)
-    for queue, placed in short:
+    while most > 0 and (queue := round_.turns.next()) is not None:
+        most -= round_.place_reserving(most)
+        most -= round_.take_turn(queue, most)
+    for queue in round_.short:
         if most > 0 and not queue.demand.together:
-            most -= round_.place_ahead(queue, placed, min(round_.placeable(queue) - placed, most))
+            most -= round_.place_ahead(queue, min(round_.placeable(queue), most))
     return round_.assignments()
 
 
@@ -92,10 +92,10 @@ def _times_ahead(queue: Queue) -> int:
 
 
 def matches(node: Node, demand: Demand) -> bool:
-    return node.level >= demand.level and _has_labels(node, demand)
+    return node.level >= demand.level and has_labels(node, demand)
 
 
-def _has_labels(node: Node, demand: Demand) -> bool:
+def has_labels(node: Node, demand: Demand) -> bool:
     return all(node.labels.get(label) == value for label, value in demand.where.items())
 
 
@@ -126,10 +126,18 @@ class _Round:
         self._given: defaultdict[str, int] = defaultdict(int)
         """The number of tasks assigned to each node that are not in the cache yet."""
         self._reserved: set[str] = set()
-        self._reservations = 0
+        self._reserved_for: set[int] = set()
         self._placed: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
-        self._orders = {key: demand_queue.oldest_first() for key, demand_queue in cache.demand_queues.items()}
-        self._heads: list[tuple[int, int]] = []
+        self.turns = Turns(cache, now_ms, cache.demand_queues)
+        self._reserving = list(cache.reserving)
+        self.short: list[Queue] = []
+        """The submissions for which capacity ran out, in the order of their turns."""
+        self._full: set[Shape] = set()
+        self._full_private: set[Shape] = set()
+        self._full_ahead: set[tuple[Shape, int]] = set()
+        self._slots: dict[Shape, int] = {}
+        self._withheld: defaultdict[str, set[str]] = defaultdict(set)
+        """For each principal, the resources whose limit is kept free for one of its large tasks."""
         takers = sum(node.alive and not node.draining for node in cache.nodes.values()) or 1
         numbers = chain.from_iterable(demand_queue.members for demand_queue in cache.demand_queues.values())
         waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MAX_PLACED))
@@ -138,14 +146,14 @@ class _Round:
         nodes.
         """
         self._in_flight: defaultdict[int, set[int]] = defaultdict(set)
-        """For each submission, the tasks that are pending in the cache but have an assignment in flight."""
+        """For each submission, the pending tasks that this or an earlier round has assigned."""
         for given in under_way:
-            for task in given.tasks:
-                if task not in cache.places and (queue := cache.queues.get(task >> NUMBER_BITS)) is not None:
-                    self._in_flight[queue.number].add(task)
-                    self._use(given.node, queue.demand, 1)
-        for key in self._orders:
-            self.advance_queue(key)
+            for number, tasks in groupby(given.tasks, lambda task: task >> NUMBER_BITS):
+                if (queue := cache.queues.get(number)) is not None:
+                    pending = [task for task in tasks if task not in cache.places]
+                    self._use(given.node, queue.demand, len(pending))
+                    self._take(queue, pending)
+        self._pending = waiting - sum(map(len, self._in_flight.values()))
 
     def place_successors(self, most: int) -> int:
         """Withhold the resources of ended instances, and give them to their successors; return how many."""
@@ -175,33 +183,116 @@ class _Round:
                 holds[name].remove(own)
                 self._use(name, demand, 1)
                 self._placed[name, not demand.ports].append(task)
-                self._in_flight[queue.number].add(task)
+                self._take(queue, [task])
                 placed += 1
             else:
                 self._use(name, own.demand, 1)
         return placed
 
-    # Choosing the next submission
+    # Taking turns
 
-    def advance_queue(self, key: DemandKey) -> None:
-        """Make the next-oldest submission with the resource requirements `key` a candidate for placement.
-
-        Not called if the previous such submission did not fit, since the next would not fit either.
-        """
-        if (number := next(self._orders[key], None)) is not None:
+    def place_reserving(self, most: int) -> int:
+        """Place one task or group of each submission that has kept its turn, or reserve its nodes again."""
+        placed = 0
+        for number in [each for each in self._reserving if self.turns.reaches_bar(self._cache.queues[each])]:
+            self._reserving.remove(number)
             queue = self._cache.queues[number]
-            urgency = queue.demand.priority + (self._now_ms - queue.since_ms) // AGEING_MS
-            heapq.heappush(self._heads, (-urgency, number))
+            is_in_flight = bool(self._in_flight.get(number))
+            count = 0 if is_in_flight else self.count_to_place(queue, queue.demand.together or 1)
+            if count > most - placed:
+                continue
+            given, is_short = self.place(queue, count)
+            placed += given
+            if not (is_short and self.reserve(queue)):
+                del self._cache.reserving[number]
+        return placed
 
-    def next_queue(self) -> Queue | None:
-        if not self._heads:
-            return None
-        _, number = heapq.heappop(self._heads)
-        return self._cache.queues[number]
+    def take_turn(self, queue: Queue, most: int) -> int:
+        """Place some of a submission's tasks, at most `most`, and pass the turn on; return how many."""
+        together = queue.demand.together or 1
+        count = self.count_to_place(queue, min(most, self._turn_size(queue)))
+        if not count and self._allowance(queue) < together:
+            self._withhold(queue)
+            self.turns.skip(queue)
+            return 0
+        is_known_full = queue.line.shape in self._full and together == 1
+        placed, is_short = (0, count > 0) if is_known_full else self.place(queue, count)
+        if is_short:
+            self.short.append(queue)
+            self.turns.skip(queue)
+            if self._has_waited(queue) and queue.line.shape not in self._full and self._has_other_shapes():
+                self.reserve(queue)
+            self._full.add(queue.line.shape)
+        elif placed and self._unplaced(queue):
+            self.turns.again(queue)
+        else:
+            self.turns.advance(queue)
+        return placed
+
+    def _turn_size(self, queue: Queue) -> int:
+        """How many tasks to place in a turn: one, unless there are no rivals or much capacity is free."""
+        if not self.turns.rivals or self._has_room_for_all:
+            return MAX_PLACED
+        return max(
+            queue.demand.together or 1, self._free_slots(queue) // (TURNS_EACH * (self.turns.rivals + 1))
+        )
+
+    @cached_property
+    def _has_room_for_all(self) -> bool:
+        cache = self._cache
+        heads = {key.shape: cache.queues[each.order[0]] for key, each in cache.demand_queues.items()}
+        return len(cache.queues) <= MAX_PLACED and all(
+            self._free_slots(queue) >= self._pending for queue in heads.values()
+        )
+
+    def _free_slots(self, queue: Queue) -> int:
+        """How many such tasks fitted when they were first counted. Counting stops once all would fit."""
+        if (shape := queue.line.shape) not in self._slots:
+            slots = 0
+            for node in self._cache.nodes.values():
+                if slots >= self._pending:
+                    break
+                if (
+                    node.alive
+                    and not node.draining
+                    and fits(node.free, queue.demand)
+                    and matches(node, queue.demand)
+                ):
+                    slots += max(0, self._fitting(node.name, queue.demand))
+            self._slots[shape] = slots
+        return self._slots[shape]
+
+    def _has_waited(self, queue: Queue) -> bool:
+        return self._now_ms - queue.since_ms >= RESERVE_AFTER_MS
+
+    def _has_other_shapes(self) -> bool:
+        """Whether a later turn could take the capacity that is too small for the current one."""
+        return self.turns.has_more and len({key.shape for key in self._cache.demand_queues}) > 1
+
+    def _allowance(self, queue: Queue) -> int:
+        """How many more tasks of a submission its owner's policies allow."""
+        principal = queue.line.principal
+        if any(map(queue.demand.needs.get, self._withheld.get(principal, ()))):
+            return 0
+        return self._cache.shares[principal].allowance(queue.demand, self.turns.held(principal))
+
+    def _withhold(self, queue: Queue) -> None:
+        """Keep a principal's smaller tasks from using up the limit that this submission waits for."""
+        principal, demand = queue.line.principal, queue.demand
+        share = self._cache.shares[principal]
+        if self._has_waited(queue) and self._unplaced(queue) and not share.exceeded(demand, {}):
+            self._withheld[principal].update(share.exceeded(demand, self.turns.held(principal)))
+
+    def _take(self, queue: Queue, tasks: list[int]) -> None:
+        self._in_flight[queue.number].update(tasks)
+        self.turns.charge(queue, len(tasks))
+
+    def _unplaced(self, queue: Queue) -> int:
+        return max(0, queue.placeable() - len(self._in_flight.get(queue.number, ())))
 
     def placeable(self, queue: Queue) -> int:
-        """How many tasks of a submission may be placed in this round."""
-        return max(0, queue.placeable() - len(self._in_flight.get(queue.number, ())))
+        """How many more tasks of a submission may be placed in this round."""
+        return min(self._unplaced(queue), self._allowance(queue))
 
     def count_to_place(self, queue: Queue, limit: int) -> int:
         """How many tasks to place: at most `limit`, without splitting tasks that must run together."""
@@ -232,27 +323,41 @@ class _Round:
 
     def place(self, queue: Queue, count: int) -> tuple[int, bool]:
         """Place up to `count` tasks of a submission; return how many fit, and whether capacity ran out."""
+        placed, shape = 0, queue.line.shape
+        if queue.is_sensitive and shape not in self._full_private:
+            private = msgspec.structs.replace(queue.demand, where={PRIVATE_UIDS: "yes", **queue.demand.where})
+            placed, _ = self._place_as(queue, private, count)
+            if placed == count:
+                return placed, False
+            self._full_private.add(shape)
+        more, is_short = self._place_as(queue, queue.demand, count - placed)
+        return placed + more, is_short
+
+    def _place_as(self, queue: Queue, demand: Demand, count: int) -> tuple[int, bool]:
         aside: list[Ranked] = []
-        if (queue.demand.together or 1) == 1:
-            placed, is_short = self._place_shares(queue, count, aside)
+        if (demand.together or 1) == 1:
+            placed, is_short = self._place_shares(queue, demand, count, aside)
         else:
             placed = 0
             for tasks in self._groups(queue, count):
-                if not self._place_all(tasks, queue.demand, aside):
+                if not self._place_all(tasks, demand, aside):
                     break
+                self._take(queue, tasks)
                 placed += len(tasks)
             is_short = placed < count
         for entry in aside:
             heapq.heappush(self._ranking, entry)
         return placed, is_short
 
-    def _place_shares(self, queue: Queue, count: int, aside: list[Ranked]) -> tuple[int, bool]:
+    def _place_shares(
+        self, queue: Queue, demand: Demand, count: int, aside: list[Ranked]
+    ) -> tuple[int, bool]:
         """Assign up to `count` tasks to nodes; return how many were assigned, and whether capacity ran out.
 
         Each chosen node is filled up to the cluster's average number of tasks per node, as far as they fit.
         Assigning a batch to one node needs fewer messages to agents than spreading tasks one by one.
         """
-        demand, avoid, placed = queue.demand, self._cache.avoid, 0
+        avoid, placed = self._cache.avoid, 0
         tasks = list(islice(self._waiting(queue), count))
         while placed < count:
             name = self._node_for(tasks[placed], demand, aside)
@@ -266,6 +371,7 @@ class _Round:
                 given = given[:1]
             self._use(name, demand, len(given))
             self._placed[name, not demand.ports] += given
+            self._take(queue, given)
             placed += len(given)
         return placed, False
 
@@ -278,14 +384,14 @@ class _Round:
     def _places_left(self, name: str) -> int:
         return MAX_TASKS_PER_NODE - len(self._cache.nodes[name].tasks) - self._given[name]
 
-    def place_ahead(self, queue: Queue, placed: int, count: int) -> int:
-        """Assign up to `count` tasks to wait on busy nodes until capacity frees up; return how many.
-
-        The first `placed` pending tasks of the submission are skipped, as they already have a node.
-        """
-        demand, given, times = queue.demand, 0, _times_ahead(queue)
-        candidates = self._with_room_ahead(demand, times)
-        for task in islice(self._waiting(queue), placed, placed + count):
+    def place_ahead(self, queue: Queue, count: int) -> int:
+        """Assign up to `count` tasks to wait on busy nodes until capacity frees up; return how many."""
+        demand, times = queue.demand, _times_ahead(queue)
+        if (queue.line.shape, times) in self._full_ahead:
+            return 0
+        candidates = self._with_room_ahead(queue, times)
+        given: list[int] = []
+        for task in islice(self._waiting(queue), count):
             if not candidates:
                 break
             if task in self._cache.avoid:
@@ -293,20 +399,46 @@ class _Round:
             used, name = heapq.heappop(candidates)
             self._use(name, demand, 1)
             self._placed[name, times > 1].append(task)
-            given += 1
+            given.append(task)
             if self._has_room_ahead(name, demand, times):
                 heapq.heappush(candidates, (used + 1, name))
-        return given
+        if not candidates:
+            self._full_ahead.add((queue.line.shape, times))
+        self._take(queue, given)
+        return len(given)
 
-    def _with_room_ahead(self, demand: Demand, times: int) -> list[tuple[float, str]]:
+    def _with_room_ahead(self, queue: Queue, times: int) -> list[tuple[float, str]]:
+        demand, principal = queue.demand, queue.line.principal
+        rivals = {
+            other.line.shape: other.demand
+            for other in self._contenders
+            if other.line.principal != principal and min(times, _times_ahead(other)) == 1
+        }
+        if queue.line.shape in rivals:
+            return []
         found = [
             (node.used(self._free.get(node.name, node.free)), node.name)
             for node in self._cache.nodes.values()
             if node.alive and not node.draining and node.name not in self._reserved
             and node.rests_until_ms <= self._now_ms and node.name not in self._cache.holds
             and matches(node, demand) and self._has_room_ahead(node.name, demand, times)
+            and not any(can_take(node, other) for other in rivals.values())
+            and all(other == principal for other in self._ahead.get(node.name, ()))
         ]  # fmt: skip
         heapq.heapify(found)
+        return found
+
+    @cached_property
+    def _contenders(self) -> list[Queue]:
+        """As in `stealing.out_of_turn`, which would otherwise recall what this round queues."""
+        return self._cache.contenders()
+
+    @cached_property
+    def _ahead(self) -> dict[str, set[str]]:
+        """The principals whose tasks are queued on each node."""
+        cache, found = self._cache, defaultdict(set)
+        for task in cache.ahead if sum(share.submissions > 0 for share in cache.shares.values()) > 1 else ():
+            found[cache.places[task].node].add(cache.queues[task >> NUMBER_BITS].line.principal)
         return found
 
     def _has_room_ahead(self, name: str, demand: Demand, times: int) -> bool:
@@ -391,24 +523,49 @@ class _Round:
         rank = self._ranks[name] = self._ranks.get(name, node.rank) + 1
         heapq.heappush(self._ranking, Ranked(node.used(free), node.load, name, rank))
 
-    def reserve(self, demand: Demand) -> None:
-        """Keep other tasks off the nodes closest to fitting this demand, for the rest of the round."""
-        if self._reservations >= MAX_RESERVED or not self._heads:
-            return
+    def reserve(self, queue: Queue) -> bool:
+        """Keep other tasks off the nodes closest to fitting this submission; False if there are too few."""
+        demand = queue.demand
+        if len(self._reserved_for) >= MAX_RESERVED or queue.number in self._reserved_for:
+            return False
         lacks = sorted(
             (self._shortfall(node, demand), node.name)
             for node in self._cache.nodes.values()
             if node.alive and not node.draining and node.name not in self._reserved
             and can_take(node, demand)
         )  # fmt: skip
-        chosen, left = set(), demand.together or 1
+        chosen: list[Node] = []
+        left = demand.together or 1
         for _, name in lacks:
-            if left > 0:
-                chosen.add(name)
-                left -= room_of(self._cache.nodes[name], demand)
-        if left <= 0:
-            self._reserved |= chosen
-            self._reservations += 1
+            if left > 0 and (room := self._room_once_emptied(self._cache.nodes[name], demand)):
+                chosen.append(self._cache.nodes[name])
+                left -= room
+        if left > 0:
+            return False
+        self._reserved.update(node.name for node in chosen)
+        self._reserved_for.add(queue.number)
+        if self._holds_back_others(queue, chosen):
+            self._cache.reserving[queue.number] = None
+        return True
+
+    def _holds_back_others(self, queue: Queue, nodes: list[Node]) -> bool:
+        """Whether smaller tasks could use the capacity that is already free on these nodes."""
+        others = (self._cache.queues[each.order[0]] for each in self._cache.demand_queues.values())
+        return any(
+            matches(node, other.demand) and fits(self._free.get(node.name, node.free), other.demand)
+            for other in others
+            if other.line.shape != queue.line.shape and self.placeable(other)
+            for node in nodes
+        )
+
+    def _room_once_emptied(self, node: Node, demand: Demand) -> int:
+        """How many such tasks fit beside the node's sessions and service instances, which do not end soon."""
+        capacity = node.capacity.copy()
+        for task in node.tasks:
+            other = self._cache.queues[task >> NUMBER_BITS].demand
+            if other.session or task in self._cache.instances:
+                add_needs(capacity, other, -1)
+        return max(0, room_of(msgspec.structs.replace(node, capacity=capacity), demand))
 
     def _shortfall(self, node: Node, demand: Demand) -> float:
         free = self._free.get(node.name, node.free)
@@ -419,60 +576,3 @@ class _Round:
 
     def assignments(self) -> list[Assignment]:
         return [Assignment(node, tuple(tasks), start) for (node, start), tasks in self._placed.items()]
-
-
-def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
-    """Explain why submissions cannot run on any node, as (submission, reason) for changed reasons only.
-
-    The reason becomes empty once a node could run the submission; a cluster that is merely busy yields no
-    reasons. `common` is a reason that applies to all submissions.
-    """
-    changed = (cache.queues[number] for number in cache.unexplained)
-    found = [(queue.number, queue.blocked) for queue in changed if not queue.waits]
-    for demand_queue in islice(cache.demand_queues.values(), MAX_EXPLAINED):
-        reason = common
-        for number in islice(demand_queue.members, MAX_EXPLAINED):
-            queue = cache.queues[number]
-            if now_ms - queue.since_ms < EXPLAIN_AFTER_MS:
-                continue
-            if reason is None:
-                reason = obstacle(cache, queue.demand)
-            if queue.explained != reason:
-                found.append((number, reason))
-    return found[:MAX_EXPLAINED]
-
-
-def obstacle(cache: SchedulerCache, demand: Demand) -> str:
-    """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
-    alive = [node for node in cache.nodes.values() if node.alive and not node.draining]
-    if not alive:
-        return "a node that accepts tasks; none is available"
-    matching = [node for node in alive if _has_labels(node, demand)]
-    if not matching:
-        labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
-        return f"a node with {labels}; no schedulable node matches"
-    outdated = [node for node in matching if node.level < demand.level and fits(node.capacity, demand)]
-    current = [node for node in matching if node.level >= demand.level]
-    if outdated and sum(room_of(node, demand) for node in current) < (demand.together or 1):
-        names = sorted(node.name for node in outdated)
-        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-        return (
-            f"a node with feature level {demand.level}; upgrade {', '.join(names[:MAX_NAMED])}{more} "
-            "(an upgraded node gains the level once it is idle)"
-        )
-    if room := sum(room_of(node, demand) for node in matching):
-        together = demand.together or 1
-        return (
-            ""
-            if room >= together
-            else (f"capacity for {together} tasks together; there is capacity for {room}")
-        )
-    nearest = min(matching, key=lambda node: (_excess(node, demand)[0], node.name))
-    _, name = _excess(nearest, demand)
-    needed, available = demand.needs[name], nearest.capacity.get(name, 0)
-    return f"{amount_of(name, needed)}; {nearest.name} is closest with {amount_of(name, available)}"
-
-
-def _excess(node: Node, demand: Demand) -> tuple[float, str]:
-    """The highest ratio of a demanded resource to the node's capacity, and that resource's name."""
-    return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())

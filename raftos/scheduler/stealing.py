@@ -6,6 +6,8 @@
 | has more tasks than fit       | as many as other nodes have capacity for    |
 | has less capacity than before | those that it can never start               |
 | is full, and an instance ends | all, so that its successor finds room       |
+| is wanted by a principal      | those of all other principals               |
+| is any node                   | those that their owner may no longer start  |
 
 Free capacity that a pending task could use is left for that task. A recalled task is not moved directly: the
 next round places it by the usual rules. If its node requests the start concurrently, the first command in the
@@ -19,7 +21,9 @@ from collections.abc import Iterable
 
 from raftos.scheduler.cache import Node, SchedulerCache
 from raftos.scheduler.placement import MAX_TASKS_PER_NODE, can_take, fits, matches
-from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS
+from raftos.scheduler.queues import Shape
+from raftos.scheduler.shares import Share
+from raftos.state.domains.tasks import ASSIGNED, MAX_BULK, NUMBER_BITS, Demand
 
 Attempt = tuple[int, int]
 
@@ -46,6 +50,43 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
     return (recalled + _steal_queued(cache, now_ms))[:MAX_STOLEN]
 
 
+def out_of_turn(cache: SchedulerCache) -> list[Attempt]:
+    """The unstarted attempts that would take another principal's turn, or break their owner's policies."""
+    if not cache.ahead:
+        return []
+    waiting = _waiting(cache)
+    is_wanted: dict[tuple[str, str], bool] = {}
+    is_over = {principal: _is_over(share) for principal, share in cache.shares.items() if share.submissions}
+    if not any(is_over.values()) and (len(is_over) == 1 or not waiting):
+        return []
+    recalled = []
+    for task in cache.ahead:
+        place, queue = cache.places[task], cache.queues[task >> NUMBER_BITS]
+        node, principal = cache.nodes[place.node], queue.line.principal
+        if (node.name, principal) not in is_wanted:
+            is_wanted[node.name, principal] = min(node.free.values(), default=0) < 0 and any(
+                owners != {principal} and can_take(node, demand) for demand, owners in waiting
+            )
+        # The rest of a group may be running already.
+        if (is_over[principal] or is_wanted[node.name, principal]) and not queue.demand.together:
+            recalled.append((task, place.attempt))
+    return sorted(recalled)[:MAX_BULK]
+
+
+def _is_over(share: Share) -> bool:
+    return not share.has_grant or any(
+        share.held.get(name, 0) > limit.amount for name, limit in share.limits.items()
+    )
+
+
+def _waiting(cache: SchedulerCache) -> list[tuple[Demand, set[str]]]:
+    """The distinct demands of the tasks that wait only for capacity, each with their principals."""
+    found: dict[Shape, tuple[Demand, set[str]]] = {}
+    for queue in cache.contenders():
+        found.setdefault(queue.line.shape, (queue.demand, set()))[1].add(queue.line.principal)
+    return list(found.values())
+
+
 def in_the_way_of_successors(cache: SchedulerCache, node: Node, ended: Iterable[int]) -> list[Attempt]:
     """The unstarted attempts that would take the resources of instances that have ended, or `ended` now."""
     holds = cache.holds.get(node.name, {}).values()
@@ -69,9 +110,7 @@ def _steal_queued(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
         and min(node.free.values(), default=0) >= 0 and node.used(node.free) < 1
         and len(node.tasks) < MAX_TASKS_PER_NODE and node.name not in cache.holds
     ]  # fmt: skip
-    waiting = [
-        cache.queues[next(iter(demand_queue.members))].demand for demand_queue in cache.demand_queues.values()
-    ]
+    waiting = [demand for demand, _ in _waiting(cache)]
     idle = [node for node in idle if not any(can_take(node, demand) for demand in waiting)]
     free = {node.name: node.free.copy() for node in idle}
     recalled: list[Attempt] = []

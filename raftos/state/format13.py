@@ -17,4 +17,8 @@ ACTIONS = (
         directory TEXT NOT NULL, created_ms INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID""",
     "CREATE INDEX volumes_service ON volumes (service)",
+    # Limits in policies, and the price option for used CPU
+    "CREATE TABLE policy_limits (policy TEXT PRIMARY KEY, body BLOB NOT NULL) STRICT, WITHOUT ROWID",
+    "CREATE INDEX submissions_unfinished ON submissions (principal) WHERE principal > 0 AND ended_ms IS NULL",
+    "ALTER TABLE prices ADD COLUMN used_cpu INTEGER NOT NULL DEFAULT 0",
 )

@@ -159,11 +159,11 @@ MAY_IMPORT = {
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
     "blocks", "spec", "instance", "settings", "attribute_types", "chunk_types", "bundle_types",
-    "multipart_types", "grants", "policy_types", "purge_types", "types", "user_types", "principals",
-    "records", "tree", "names", "policies", "users", "chunk_sizes", "contents", "history", "retention",
-    "purge", "metering", "lifecycle", "owners", "groups", "losses", "replication", "apply", "attributes",
-    "steps", "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "walk",
-    "summaries", "domain",
+    "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types", "user_types",
+    "principals", "records", "tree", "names", "policies", "limits", "users", "chunk_sizes", "contents",
+    "history", "retention", "purge", "metering", "admission", "lifecycle", "owners", "groups", "losses",
+    "replication", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart", "apply_bundles",
+    "apply_placement", "queries", "walk", "summaries", "domain",
 )  # fmt: skip
 
 # The domains that each domain may use, where one command has to check or change both atomically.
@@ -369,6 +369,7 @@ def test_clients_load_only_type_definitions() -> None:
         "instance",
         "settings",
         "grants",
+        "limit_types",
         "policy_types",
         "user_types",
         "types",

@@ -97,7 +97,9 @@ class Machine:
         sync = Sync(
             instances=tuple(InstanceReport(each.task, healthy=True) for each in serving),
             agent=f"id-{self.name}",
-            about=About(self.name, capacity=capacity, level=level) if self._introduce else None,
+            about=About(self.name, capacity=capacity, labels=self._fleet.labels, level=level)
+            if self._introduce
+            else None,
             held=tuple(Attempt(*key) for key, process in self._processes.items() if process.ended is None),
             starts=tuple(
                 Wanted(*key, {"web": 80})
@@ -258,6 +260,7 @@ class Fleet(Caller):
     def __init__(self, world: World, count: int, *, services: bool = False) -> None:
         super().__init__(world, "yard", pace_s=1.2)
         self.services = services
+        self.labels: dict[str, str] = {}
         self.random = Random(f"machines {count} {world.random.random()}")
         self.planning = Planning(world)
         self.machines = [Machine(self, f"m{number}", self.random) for number in range(1, count + 1)]
@@ -340,7 +343,10 @@ class Submitter(Caller):
             return
         ports = random.choice(((), ("web",)))
         spec = Spec(("work",), ports=ports, retries=random.choice((0, 1, 2)), losses=random.choice((0, 3, 9)))
-        self.command(Submit(spec, count=random.choice((None, 1, 3))), self._submitted)
+        self.command(self.submission(spec), self._submitted)
+
+    def submission(self, spec: Spec) -> Submit:
+        return Submit(spec, count=self.world.random.choice((None, 1, 3)))
 
     def _submitted(self, asked: Asked) -> None:
         value = getattr(asked.result, "value", None)

@@ -69,6 +69,8 @@ class Plan:
     """The number of nodes that run tasks."""
     services: bool = False
     """Whether the task nodes also run services."""
+    teams: bool = False
+    """Whether users with limits compete for the task nodes."""
     leasers: int = 0
     """The number of clients of etcd leases."""
     few_events_kept: bool = False
@@ -114,6 +116,7 @@ def drawn(seed: int, members: int | None = None) -> Plan:
         # Separate generators, so that these choices do not shift the others of a seed.
         machines=Random(f"machines {seed}").choice((0, 2, 3)),
         services=Random(f"services {seed}").random() < 0.5,
+        teams=Random(f"users {seed}").random() < 0.5,
         leasers=Random(f"leases {seed}").choice((0, 0, 0, 2)),
     )
 

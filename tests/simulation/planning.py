@@ -12,14 +12,14 @@ from functools import partial
 
 from raftos.levels import LEVEL
 from raftos.rpc.agents import Sync, Told
-from raftos.scheduler import placement, stealing
+from raftos.scheduler import placement, shares, stealing
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import read_services
 from raftos.state import events
 from raftos.state.command import Command, encode_request
-from raftos.state.domains import agents, members, tasks
+from raftos.state.domains import access, agents, members, tasks
 from raftos.state.domains.agents.domain import everyone, found
 from raftos.state.domains.services import SERVICES
 from raftos.state.domains.tasks.queries import open_submissions, open_tasks, work_of
@@ -42,6 +42,7 @@ class Planning(Caller):
     def __init__(self, world: World) -> None:
         super().__init__(world, "planning", pace_s=POLL_S)
         self._leading: dict[str, Leading] = {}
+        self.check_plan = lambda _db, _assignments, _now_ms: None
 
     def go(self) -> None:
         for node in self.world.nodes.values():
@@ -87,7 +88,7 @@ class Leading:
         self._incarnation = node.incarnation
         self._term = node.replica.core.term
         self._began_s = self._world.now
-        self._cache = SchedulerCache()
+        self._cache = SchedulerCache(lambda number: self._read(partial(shares.owner_of, submission=number)))
 
     def is_current(self) -> bool:
         core = self._node.replica.core
@@ -118,6 +119,9 @@ class Leading:
         )
         self._round(self.agents)
 
+    def _read(self, function):
+        return self._node.reader.at_once(function)[1]
+
     def _time_ms(self) -> int:
         return self._node.replica.cluster_time_ms(self._world.now)
 
@@ -135,7 +139,13 @@ class Leading:
             return
         self._cache.release_due(self._time_ms())
         commands = tracker.tick(self._world.now)
+        changes = self._node.machine.tallies[access.CHANGES]
+        if self._cache.shares.is_outdated(changes):
+            self._read(partial(self._cache.shares.read_policies, changes=changes))
+        if recalled := stealing.out_of_turn(self._cache):
+            commands.append(tasks.Recall(self._term, tuple(recalled)))
         if assignments := placement.plan(self._cache, self._time_ms()):
+            self._read(lambda db: self._planning.check_plan(db, assignments, self._time_ms()))
             commands.append(tasks.Assign(self._term, tuple(assignments)))
         elif stolen := stealing.plan(self._cache, self._time_ms()):
             commands.append(tasks.Recall(self._term, tuple(stolen)))

@@ -19,6 +19,8 @@ from raftos.consensus.raft import proposals
 from raftos.consensus.raft.guard import Rules
 from raftos.state import events
 from raftos.state.db_files import current_file
+from raftos.state.domains.agents import ISOLATED
+from tests.simulation import teams
 from tests.simulation.caller import Caller
 from tests.simulation.care import Care, unchecked_body
 from tests.simulation.careless import careless_consensus
@@ -90,6 +92,7 @@ def _run(world: World, plan: Plan, folder: Path) -> Report:
         _check_against_replay(world, folder / "replay")
         if users.yard is not None:
             check_tasks(users.yard, users.submitters, world.ledger, _members(world)[0])
+            teams.check_limits(world.ledger, _members(world)[0])
     finally:
         world.stop()
     return Report(world.fingerprint, world.now - world.began, world.faults, _counts(world, users))
@@ -161,8 +164,14 @@ class Users:
         self.callers: list[Caller] = [*clients, *lockers, *chatters, *leasers]
         self.upkeep = Upkeep(world)
         self.yard = Fleet(world, plan.machines, services=plan.services) if plan.machines else None
-        self.submitters = [Submitter(world, f"s{number}") for number in range(2 if plan.machines else 0)]
+        self.submitters = [
+            Submitter(world, f"s{number}") for number in range(2 if plan.machines and not plan.teams else 0)
+        ]
         self.callers += self.submitters + ([Deployer(world)] if plan.machines and plan.services else [])
+        if self.yard is not None and plan.teams:
+            self.yard.labels, self.yard.planning.check_plan = {ISOLATED: "yes"}, teams.check_fair_share
+            self.submitters = [teams.TeamUser(world, name) for name in teams.LIMITS]
+            self.callers += self.submitters
         self.watchers = [
             Watcher(
                 world,

@@ -100,7 +100,9 @@ async def connected(target: Target, timeout_s: float) -> AsyncIterator[Core]:
 
 
 @asynccontextmanager
-async def acting(target: Target, nodes: int, capacity: dict[str, int]) -> AsyncIterator[list[Actor]]:
+async def acting(
+    target: Target, nodes: int, capacity: dict[str, int], labels: dict[str, str] = ACTING
+) -> AsyncIterator[list[Actor]]:
     """Run `nodes` simulated agents, spread evenly over the members, and yield once all are registered."""
     semaphore = asyncio.Semaphore(MAX_CONCURRENT)
     endpoints = target.endpoints
@@ -121,7 +123,7 @@ async def acting(target: Target, nodes: int, capacity: dict[str, int]) -> AsyncI
         actors = [
             Actor(
                 partial(cores[number % len(cores)].ask, SLOW_HEARTBEAT),
-                About(f"dry-{number}", version=version("raftos-cluster"), capacity=capacity, labels=ACTING),
+                About(f"dry-{number}", version=version("raftos-cluster"), capacity=capacity, labels=labels),
                 _begin,
             )
             for number in range(nodes)

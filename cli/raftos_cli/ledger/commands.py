@@ -230,3 +230,8 @@ def verify(run: Invocation, file: BinaryIO, head: str | None) -> None:
     run.output.record(
         done, last, lambda: f"valid: {done.entries} entries, {done.signatures} signed, up to {last}"
     )
+    if done.unchecked_payouts:
+        run.output.warn(
+            f"unchecked payouts: {done.unchecked_payouts}. They are within their contracts' balances, but an "
+            "export lacks the scripts that decided them."
+        )

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from raftos.scheduler import placement
+from raftos.scheduler import placement, waiting
 from raftos.scheduler.cache import Node, SchedulerCache
 from raftos.scheduler.services.view import Footprint, ServiceView
+from raftos.state.domains.tasks import NUMBER_BITS
 
 
 class Capacity:
@@ -22,7 +23,15 @@ class Capacity:
         self._ports: defaultdict[str, set[int]] = defaultdict(set)
         for service in services:
             for instance in service.instances:
-                self.take(instance.node, instance.footprint, assigned=instance.task in cache.places)
+                queue, is_assigned = (
+                    cache.queues.get(instance.task >> NUMBER_BITS),
+                    instance.task in cache.places,
+                )
+                if queue and not is_assigned and cache.shares[queue.line.principal].obstacle(queue.demand):
+                    # Over its owner's limit, it must not keep other services off the node.
+                    self._ports[instance.node] |= instance.footprint.ports
+                else:
+                    self.take(instance.node, instance.footprint, assigned=is_assigned)
 
     def take(self, node: str, footprint: Footprint, *, assigned: bool = False) -> None:
         self._held[node].update(footprint.demand.needs)
@@ -60,8 +69,7 @@ class Capacity:
         """Describe the resources that an instance is waiting for when it fits on no node."""
         ports = f" and port {', '.join(map(str, sorted(footprint.ports)))} free" if footprint.ports else ""
         return (
-            placement.obstacle(self._cache, footprint.demand)
-            or f"a node with room for another instance{ports}"
+            waiting.obstacle(self._cache, footprint.demand) or f"a node with room for another instance{ports}"
         )
 
 

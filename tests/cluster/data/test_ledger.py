@@ -58,6 +58,7 @@ def test_command_line_from_accounts_to_verification(single, tmp_path):
     assert "-80" in cli("history lab")
     verified = json.loads(cli(f"verify - --head {head} -o json", cli("export").encode()))
     assert [verified["balances"][name] for name in ("lab", "shop", "bill")] == [115, 175, 0]
+    assert verified["unchecked_payouts"] == 2
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from raftos.scheduler import placement
+from raftos.scheduler import placement, shares
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
-from raftos.state.domains import agents, tasks
+from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import Ending, Spec, Submit, name_of, task_of
 from raftos.state.domains.tasks.queries import is_ending, work_of
@@ -28,9 +28,12 @@ class Cluster(Feeder):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         enabled(self.machine)
-        self.cache = SchedulerCache()
         self._reader = self.machine.reader()
+        self.cache = self.new_cache()
         self.machine.on_events(self._follow)
+
+    def new_cache(self) -> SchedulerCache:
+        return SchedulerCache(lambda number: self.read(partial(shares.owner_of, submission=number)))
 
     def _follow(self, batches: Sequence[EventBatch]) -> None:
         for each in batches:
@@ -54,6 +57,7 @@ class Cluster(Feeder):
     def round(self) -> dict[str, list[str]]:
         """Run one placement round, and return the tasks that each node may start."""
         self.cache.release_due(self.now_ms)
+        self.read(partial(self.cache.shares.read_policies, changes=self.machine.tallies[access.CHANGES]))
         assignments = placement.plan(self.cache, self.now_ms)
         if assignments:
             self.ok(tasks.Assign(1, tuple(assignments)))

@@ -3,7 +3,7 @@
 import msgspec
 
 from raftos.rpc.agents import About, Attempt, Sync
-from raftos.scheduler import placement
+from raftos.scheduler import waiting
 from raftos.state.domains.tasks import Show, Spec
 from tests.unit.scheduler.planned import DOWN_AFTER_MS, TRUE
 
@@ -23,7 +23,7 @@ def test_task_waits_for_an_upgrade_without_blocking_others(cluster):
     sync(cluster, leader)
     new, plain = cluster.submit(NEEDS_LEVEL_3), cluster.submit()
     assert cluster.round() == {"a": [plain]}
-    [(_, reason)] = placement.explain(cluster.cache, cluster.now_ms + 2000)
+    [(_, reason)] = waiting.explain(cluster.cache, cluster.now_ms + 2000)
     assert "level 3; upgrade a" in reason
     sync(cluster, leader, 3)
     assert cluster.round() == {"a": [new]}

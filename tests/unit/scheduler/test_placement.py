@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import chain
 
 from raftos.rpc.agents import MAX_HELD
-from raftos.scheduler import placement, stealing
+from raftos.scheduler import placement, stealing, turns, waiting
 from raftos.scheduler.cache import FAILED_STARTS, NODE_BACKOFF_MS
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import Ending, Spec, task_of
@@ -34,7 +34,7 @@ def test_a_node_is_given_its_share_in_one_round(cluster: Cluster) -> None:
 def test_highest_priority_goes_first_with_ageing(cluster: Cluster) -> None:
     """Priority rises by one per minute of waiting."""
     old = cluster.submit(priority=10)
-    cluster.now_ms += 5 * placement.AGEING_MS
+    cluster.now_ms += 5 * turns.AGEING_MS
     cluster.submit(priority=14)
     high = cluster.submit(priority=90)
     cluster.node("n1", cores=2)
@@ -239,7 +239,7 @@ def test_oversized_group_is_explained_and_reserves_no_node(cluster: Cluster) -> 
     cluster.now_ms += placement.RESERVE_AFTER_MS
     cluster.submit(count=2)
     why = (int(group), "capacity for 3 tasks together; there is capacity for 2")
-    assert placement.explain(cluster.cache, cluster.now_ms) == [why]
+    assert waiting.explain(cluster.cache, cluster.now_ms) == [why]
     assert len(cluster.round()) == 2
 
 

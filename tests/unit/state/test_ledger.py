@@ -22,6 +22,7 @@ from raftos.state.domains.ledger import (
     SettleHold,
     Transfer,
 )
+from raftos.state.domains.usage.apply import MeterTasks
 from raftos.state.limits import MAX_INTEGER
 from tests.unit.enabling import enabled
 from tests.unit.state.test_tasks import assigned, rejection_code, settle
@@ -194,6 +195,22 @@ def test_budget_carries_fractions_posts_hourly_and_refuses_work_when_exhausted(s
     assert verify_lines(export(state)).balances["a"] == -1
     state.ok(move("mint", "a", 2, "more"))
     state.ok(submit)
+
+
+@pytest.mark.parametrize(
+    ("used_cpu", "cpu", "cost"), [(False, 1, 0), (True, 1, 10), (True, 500, 10), (True, 2_000, 20)]
+)
+def test_price_option_charges_the_greater_of_reserved_and_used_cpu(state, used_cpu, cpu, cost):
+    state.do(move("mint", "a", 90), usage.SetPrices("c", used_cpu=used_cpu), usage.SetBudget("dev", "a"))
+    state.ok(usage.SetPrices("c", cpu=7_200))  # As a released client sends it, without the option.
+    assert state.ask(usage.ListBudgets()).prices.used_cpu == used_cpu
+    task = state.ok(tasks.Submit(tasks.Spec(("x",), needs={"cpu": cpu}), owner="dev", origin=USER))["id"]
+    assigned(state, task, start=True)
+    state.now_ms += 2_000
+    state.ok(MeterTasks((tasks.task_of(task),)))
+    state.now_ms += 3_000
+    state.ok(tasks.Finish((tasks.Ending("n1", tasks.task_of(task), 1, 0, usage=tasks.Usage(5_000, 5_000)),)))
+    assert state.ask(usage.GetUsage()).items[0].cost == cost
 
 
 def test_lost_and_running_tasks_count_without_a_budget_or_log_entries(state):

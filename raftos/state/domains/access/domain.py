@@ -12,7 +12,7 @@ from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TEAMS_
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import policies, policy_types, principals, user_types, users
+from raftos.state.domains.access import limits, policies, policy_types, principals, user_types, users
 from raftos.state.domains.access.types import (
     ANSWERS,
     CHANGES,
@@ -422,7 +422,8 @@ DOMAIN = Domain(
         Use: apply_use,
         Expire: apply_expire,
         policy_types.SetPolicy: policies.apply_set,
-        policy_types.RemovePolicy: policies.apply_remove,
+        policy_types.SetLimits: limits.apply_set,
+        policy_types.RemovePolicy: limits.apply_remove_policy,
         policy_types.AttachPolicy: policies.apply_attach,
         policy_types.DetachPolicy: policies.apply_detach,
         policy_types.SetDefaultPolicy: policies.apply_set_default,
@@ -430,7 +431,7 @@ DOMAIN = Domain(
     queries={
         ListTokens: list_tokens,
         ListUsers: list_users,
-        policy_types.ListPolicies: policies.list_policies,
+        policy_types.ListPolicies: limits.list_policies,
         policy_types.CheckAccess: policies.check_access,
     },
     answers={**ANSWERS, **user_types.USER_ANSWERS},

@@ -8,9 +8,10 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import POLICIES_SINCE
+from raftos.levels import FAIR_SHARE_SINCE, POLICIES_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access.grants import Mode, check_grant, parse_resource
+from raftos.state.domains.access.limit_types import PolicyLimits
 from raftos.state.limits import check_count, check_name, check_number, shown
 
 POLICIES = "access.policies"
@@ -86,6 +87,19 @@ class SetPolicy(Command, frozen=True, tag="access.set_policy"):
             check_number("rate", self.rate, 1, MAX_RATE)
 
 
+class SetLimits(Command, frozen=True, tag="access.set_limits"):
+    """Replace the limits of a policy, which may be built in. Rejected with `not_found`."""
+
+    since: ClassVar[int] = FAIR_SHARE_SINCE
+
+    name: PolicyName
+    limits: Annotated[PolicyLimits, described("The limits for each of its principals.")]
+
+    def validate(self) -> None:
+        check_policy_name(self.name)
+        self.limits.validate()
+
+
 class RemovePolicy(Command, frozen=True, tag="access.remove_policy"):
     """Remove a policy. Rejected with `not_found`, and with `conflict` while it is attached or the default."""
 
@@ -154,13 +168,14 @@ class CheckAccess(Query, frozen=True, tag="access.check"):
 
 
 class AccessPolicy(msgspec.Struct, frozen=True):
-    """A named set of grants. `principals` is filled only in lists."""
+    """A named set of grants. `principals` and `limits` are filled only in lists."""
 
     name: str
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     rate: int | None = None
     principals: tuple[str, ...] = ()
+    limits: PolicyLimits | msgspec.UnsetType = msgspec.UNSET
 
 
 class AccessPolicies(msgspec.Struct, frozen=True):
@@ -194,6 +209,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 POLICY_ANSWERS: Answers = {
     SetPolicy: AccessPolicy,
+    SetLimits: PolicyLimits,
     RemovePolicy: AccessPolicy,
     AttachPolicy: Attachment,
     DetachPolicy: Attachment,

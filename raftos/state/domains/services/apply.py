@@ -31,6 +31,7 @@ from raftos.state.domains.services.types import (
     StopService,
 )
 from raftos.state.domains.tasks import check_spec
+from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.volumes import domain as volumes
 from raftos.state.limits import shown
 
@@ -202,6 +203,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
         or refuse_omissions(record, command, current)
         or refuse_volumes(db, record, command)
         or volumes.refuse_new(db, template.volumes, context)
+        or Admission(db, record.origin, context).check_work(template.spec, together=settings.replicas)
     ):
         return refusal
     is_new = current is None or template != current.definition or bool(command.pull)
@@ -245,6 +247,11 @@ def apply_scale(db: sqlite3.Connection, command: ScaleService, context: Context)
         )
     if command.replicas > 1 and context.level >= VOLUMES_SINCE and volumes.of_service(db, record.name):
         return Rejected("conflict", ONE_WRITER)
+    template = records.template_of(db, record.name, record.version)
+    if template is not None and command.replicas > record.settings.replicas:
+        admission = Admission(db, record.origin, context)
+        if rejected := admission.check_work(template.spec, together=command.replicas):
+            return rejected
     _resume(db, record, context)
     record.settings = replace(record.settings, replicas=command.replicas)
     return _commit(db, record, context)

@@ -19,6 +19,7 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     KEPT,
@@ -26,6 +27,7 @@ from raftos.state.domains.tasks.lifecycle import (
     Kept,
     by_submission,
     check_launch_allowed,
+    check_limits,
     decode_kept,
     demand_of,
     encode,
@@ -109,6 +111,13 @@ def apply_submit(
     origin = None if command.origin is msgspec.UNSET else command.origin
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
         return rejected
+    admission = Admission(db, origin, context)
+    # The planner decides how many instances a service has. Those over a limit stay pending, and say why.
+    if service is None and (
+        rejected := admission.check_work(command.spec, command.priority, command.together or 1)
+        or admission.check_queue(count)
+    ):
+        return rejected
     spec, number, now = command.spec, context.revision, context.time_ms
     if origin is not None:
         origin = principals.bind(db, origin, context)
@@ -116,7 +125,7 @@ def apply_submit(
             spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
     kept = Kept(
         spec,
-        command.priority,
+        admission.capped(command.priority),
         command.parallel,
         command.together,
         command.after,
@@ -176,6 +185,8 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
         )
     kept = decode_kept(blob)
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, kept.origin, kept.spec):
+        return rejected
+    if count and (rejected := check_limits(db, kept, count, context)):
         return rejected
     db.execute(_GROW, (count, command.more, context.time_ms, number))
     if not count:

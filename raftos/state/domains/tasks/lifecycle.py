@@ -34,6 +34,7 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import CONTAINERS
+from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
@@ -148,6 +149,12 @@ def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Sp
     """Return a `denied` rejection if the submitter `origin` may not run the task `spec`; else None."""
     reason = "" if origin is None else principals.launch_refusal(db, origin, spec.image)
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
+
+
+def check_limits(db: sqlite3.Connection, kept: Kept, count: int, context: Context) -> Rejected | None:
+    """Check `count` more pending tasks of a stored submission against its owner's current limits."""
+    admission = Admission(db, kept.origin, context)
+    return admission.check_work(kept.spec, kept.priority, kept.together or 1) or admission.check_queue(count)
 
 
 def take_noted(noted: list[int]) -> list[int]:
@@ -487,6 +494,8 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
             "conflict",
             reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=command.id),
         )
+    if rejected := check_limits(db, kept, len(retryable), context):
+        return rejected
     for task, _, attempt, node, exit_code, reason, usage, since_ms in retryable:
         if node is not None:
             db.execute(_KEEP_ATTEMPT, (task, attempt, node, since_ms, exit_code, reason, usage))

@@ -8,6 +8,7 @@ totals and posts the accrued cost.
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
 from collections.abc import Iterable
 from operator import add
 from typing import NamedTuple
@@ -78,6 +79,7 @@ def meter(db: sqlite3.Connection, attempts: Iterable[int | Ending], context: Con
         return
     submissions: dict[int, Metered] = {}
     totals: dict[tuple[str, str, str], Totals] = {}
+    excess: Counter[tuple[str, str, str]] = Counter()
     for attempt in attempts:
         task = attempt if isinstance(attempt, int) else attempt.task
         if (row := db.execute(_RUNNING, (task,)).fetchone()) is None:
@@ -86,7 +88,7 @@ def meter(db: sqlite3.Connection, attempts: Iterable[int | Ending], context: Con
             [(blob,)] = db.execute("SELECT kept FROM submissions WHERE id = ?", (task >> NUMBER_BITS,))
             work = submissions[task >> NUMBER_BITS] = decode_metered(blob)
         node, attempt_number, since_ms = row
-        duration_ms = context.time_ms - since_ms
+        duration_ms, key = context.time_ms - since_ms, (work.origin.principal, work.owner, node)
         if isinstance(attempt, int):
             added = Totals(0, *work.reserved(duration_ms))
         elif attempt.started and (node, attempt_number) == (attempt.node, attempt.attempt):
@@ -94,18 +96,27 @@ def meter(db: sqlite3.Connection, attempts: Iterable[int | Ending], context: Con
             if attempt.exit_code is not None:  # A short task counts as running while it waits on its node.
                 duration_ms = min(duration_ms, max(used.wall_ms, 0))
             added = Totals(1, *work.reserved(duration_ms), max(used.cpu_ms, 0), max(used.memory_mib_s, 0))
+            excess[key] += max(0, used.cpu_ms * CORE - work.reserved(max(used.wall_ms, 0))[0])
         else:
             continue
         if isinstance(attempt, int) or attempt.exit_code != 0:  # Its group may stop it in this command.
             db.execute("UPDATE tasks SET metered_ms = ? WHERE id = ?", (context.time_ms, task))
-        key = (work.origin.principal, work.owner, node)
         totals[key] = totals[key].plus(added) if key in totals else added
+    if any(excess.values()) and not charges_used_cpu(db):
+        excess.clear()
     for (principal, owner, node), added in totals.items():
+        charged = added._replace(cpu=added.cpu + excess[principal, owner, node])
         _store(
             db,
             (context.wall_of(context.time_ms) // DAY_MS, principal, owner, node),
-            added._replace(cost=_accrue(db, principal, added)),
+            added._replace(cost=_accrue(db, principal, charged)),
         )
+
+
+def charges_used_cpu(db: sqlite3.Connection) -> bool:
+    """Whether the CPU time that an attempt used beyond its reservation is charged when it ends."""
+    row = db.execute("SELECT * FROM prices").fetchone()
+    return row is not None and any(row[6:])  # The column `used_cpu` exists from `USED_CPU_SINCE` on.
 
 
 def _store(db: sqlite3.Connection, key: tuple[int, str, str, str], added: Totals) -> None:

@@ -12,6 +12,7 @@ from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
 from raftos.state.domains.tasks import Submit
+from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.triggers import records
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
@@ -85,6 +86,11 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
         return record
     if reason := principals.image_refusal(db, record.origin, command.spec.image):
         return Rejected("denied", f"the trigger cannot run: {reason}")
+    admission = Admission(db, record.origin, context)
+    if rejected := admission.check_work(command.spec, command.priority) or admission.check_queue(
+        command.count or 1, is_later=True
+    ):
+        return rejected
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"
         return Rejected("conflict", f"the trigger {command.name} {why}")

@@ -29,7 +29,7 @@ SELECT CASE
     THEN 'running' ELSE 'pending' END
 FROM submissions WHERE id = ?1
 """
-_BLOCKED = "runs stay queued because the quota `tasks.kept` is reached"
+_BLOCKED = "runs stay queued because the quota `tasks.kept` or a limit of its owner's policy is reached"
 
 
 def _run(db: sqlite3.Connection, submission: int, time_ms: int, cause: str) -> TriggerRun:

@@ -10,6 +10,8 @@ import sqlite3
 from contextlib import suppress
 from typing import Annotated, ClassVar
 
+from msgspec import UNSET
+
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound
 from raftos.levels import USAGE_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, described
@@ -76,7 +78,10 @@ def set_prices(db: sqlite3.Connection, command: SetPrices, _context: Context) ->
         if budget.unit != revenue.unit or budget.account == revenue.name:
             raise Conflict(f"{revenue.name} cannot receive the charges of {budget.account}, in {budget.unit}")
     row = (command.account, command.cpu, command.memory, command.gpu, command.grace_ms)
-    db.execute("REPLACE INTO prices VALUES (0, ?, ?, ?, ?, ?)", row)
+    used_cpu = metering.charges_used_cpu(db) if command.used_cpu is UNSET else command.used_cpu
+    db.execute("REPLACE INTO prices (id, account, cpu, memory, gpu, grace_ms) VALUES (0, ?, ?, ?, ?, ?)", row)
+    if used_cpu:
+        db.execute("UPDATE prices SET used_cpu = 1")
     return Ok(prices_of(db))
 
 

@@ -6,10 +6,12 @@ import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator
 
+import msgspec
+
 from raftos.state.clock import wall_of
 from raftos.state.domains.ledger import records
 from raftos.state.domains.tasks import CORE, NUMBER_BITS, RUNNING, STOPPING
-from raftos.state.domains.tasks.metering import DAY_MS, Totals, decode_metered
+from raftos.state.domains.tasks.metering import DAY_MS, Totals, charges_used_cpu, decode_metered
 from raftos.state.domains.usage.types import Budget, Budgets, GetUsage, Prices, UsageReport, UsageRow
 from raftos.state.limits import MAX_INTEGER
 
@@ -30,7 +32,9 @@ _TODAY = f"SELECT wall / 86400000, date(wall / 1000, 'unixepoch') FROM (SELECT {
 
 def prices_of(db: sqlite3.Connection) -> Prices | None:
     row = db.execute("SELECT account, cpu, memory, gpu, grace_ms FROM prices").fetchone()
-    return Prices(*row) if row else None
+    if row is None:
+        return None
+    return msgspec.structs.replace(Prices(*row), used_cpu=charges_used_cpu(db))
 
 
 def budgets_of(db: sqlite3.Connection, principal: str | None = None) -> Budgets:

@@ -10,9 +10,10 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import USAGE_SINCE
+from raftos.levels import USAGE_SINCE, USED_CPU_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.ledger import MAX_ID_BYTES, check_account
+from raftos.state.features import since
 from raftos.state.limits import check_name, check_number
 
 KEPT_DAYS = 800
@@ -21,6 +22,11 @@ DEFAULT_GRACE_MS = 300_000
 
 Grouping = Literal["user", "node", "day"]
 PrincipalName = Annotated[str, described("A user name, `user:NAME` or `token:ID`.", minLength=1)]
+UsedCpu = Annotated[
+    bool | msgspec.UnsetType,
+    described("Charge each attempt the greater of its reserved and used CPU. If omitted, it is unchanged."),
+    since(USED_CPU_SINCE),
+]
 
 
 class SetPrices(Command, frozen=True, tag="usage.set_prices"):
@@ -35,6 +41,7 @@ class SetPrices(Command, frozen=True, tag="usage.set_prices"):
     grace_ms: Annotated[int, described("From exhaustion to the end of sessions.", minimum=0)] = (
         DEFAULT_GRACE_MS
     )
+    used_cpu: UsedCpu = msgspec.UNSET
 
     def validate(self) -> None:
         check_account(self.account)
@@ -99,7 +106,7 @@ class UsageReport(msgspec.Struct, frozen=True):
     items: list[UsageRow]
 
 
-class Prices(msgspec.Struct, frozen=True):
+class Prices(msgspec.Struct, frozen=True, omit_defaults=True):
     """Prices per reserved hour of a core, a GiB and a GPU."""
 
     account: str
@@ -107,6 +114,7 @@ class Prices(msgspec.Struct, frozen=True):
     memory: int
     gpu: int
     grace_ms: int
+    used_cpu: Annotated[bool, described("Whether CPU use beyond the reservation is charged too.")] = False
 
 
 class Budget(msgspec.Struct, frozen=True):

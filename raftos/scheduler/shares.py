@@ -1,0 +1,147 @@
+"""What each principal holds and may hold: the input of fair share and of the limits on running tasks.
+
+Nothing here is replicated. A new leader derives it from unfinished tasks, policies and usage totals.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from raftos.levels import TEAMS_SINCE, USAGE_SINCE
+from raftos.state.domains.access import CLUSTER_PRINCIPAL, LIMITED_RESOURCES, Origin, principals
+from raftos.state.domains.access.limits import Limit, limits_of
+from raftos.state.domains.access.policies import grants_of
+from raftos.state.domains.tasks import CORE, NUMBER_BITS, Demand, amount_of
+from raftos.state.domains.tasks.metering import DAY_MS
+from raftos.state.domains.tasks.queries import submission_of_task
+from raftos.state.domains.usage import GetUsage, records
+from raftos.state.tally import enabled_level
+
+HALF_LIFE_MS = DAY_MS
+UNLIMITED = 2**62
+NO_GRANT = "its owner to regain the grant `tasks`; an admin can add it to a policy"
+
+
+class Owner(NamedTuple):
+    """Whose tasks a submission has, and whether they get secrets or credentials."""
+
+    principal: str = CLUSTER_PRINCIPAL
+    is_sensitive: bool = False
+
+
+def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
+    if (kept := submission_of_task(db, submission << NUMBER_BITS)) is None:
+        return Owner()
+    is_sensitive = bool(kept.spec.access or kept.spec.has_launcher_token or kept.spec.secret_names)
+    return Owner(kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL, is_sensitive)
+
+
+class Share(msgspec.Struct):
+    """One principal's part of the cluster."""
+
+    held: dict[str, int] = {}
+    """The resources of its assigned and running tasks."""
+    submissions: int = 0
+    limits: dict[str, Limit] = {}
+    has_grant: bool = True
+    used: float = 0.0
+    """Reserved millicores times milliseconds, up to `used_ms`. It halves every `HALF_LIFE_MS`."""
+    used_ms: int = 0
+
+    def recent_usage(self, now_ms: int) -> float:
+        elapsed_ms = max(0, now_ms - self.used_ms)
+        decay: float = 0.5 ** (elapsed_ms / HALF_LIFE_MS)
+        return self.used * decay + self.held.get("cpu", 0) * elapsed_ms
+
+    def hold(self, demand: Demand, times: int, now_ms: int) -> None:
+        if now_ms > self.used_ms:
+            self.used, self.used_ms = self.recent_usage(now_ms), now_ms
+        add_needs(self.held, demand, times)
+
+    def allowance(self, demand: Demand, held: Mapping[str, int]) -> int:
+        """How many more tasks with this demand the principal may hold, in addition to `held`."""
+        count = UNLIMITED if self.has_grant else 0
+        for name, limit in self.limits.items():
+            if amount := demand.needs.get(name):
+                count = min(count, max(0, limit.amount - held.get(name, 0)) // amount)
+        return count
+
+    def exceeded(self, demand: Demand, held: Mapping[str, int]) -> list[str]:
+        """The resources whose limit leaves no room for one task, or one group, in addition to `held`."""
+        return [
+            name
+            for name, limit in self.limits.items()
+            if (amount := demand.needs.get(name, 0) * (demand.together or 1))
+            and held.get(name, 0) + amount > limit.amount
+        ]
+
+    def obstacle(self, demand: Demand) -> str:
+        """What a task with this demand waits for because of its owner's policies; empty if nothing."""
+        if not self.has_grant:
+            return NO_GRANT
+        for held, remedy in (({}, "a higher limit"), (self.held, "its owner's other tasks to end")):
+            if names := self.exceeded(demand, held):
+                amount, policy = self.limits[names[0]]
+                return f"{remedy}; the policy {policy} allows {amount_of(names[0], amount)}"
+        return ""
+
+
+def add_needs(amounts: dict[str, int], demand: Demand, times: int) -> None:
+    for name, amount in demand.needs.items():
+        amounts[name] = amounts.get(name, 0) + amount * times
+
+
+class Shares(dict[str, Share]):
+    """The shares by principal. One is created when it is first used."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._unread: set[str] = set()
+        self._changes = -1
+
+    def __missing__(self, principal: str) -> Share:
+        share = self[principal] = Share()
+        return share
+
+    def add_submission(self, principal: str) -> None:
+        if not self[principal].submissions:
+            self._unread.add(principal)
+        self[principal].submissions += 1
+
+    def load_usage(self, usage: Mapping[str, float], now_ms: int) -> None:
+        for principal, used in usage.items():
+            self[principal].used, self[principal].used_ms = used, now_ms
+
+    def is_outdated(self, changes: int) -> bool:
+        """Whether `read_policies` is due. `changes` grows with each change of access or feature level."""
+        return bool(self._unread) or changes != self._changes
+
+    def read_policies(self, db: sqlite3.Connection, changes: int) -> None:
+        """Update the limits and grants of the principals that have unfinished tasks."""
+        level = enabled_level(db)
+        for principal in self._unread if changes == self._changes else self:
+            if (share := self[principal]).submissions:
+                limits = limits_of(db, principal, level)
+                share.limits = {name: limits[name] for name in LIMITED_RESOURCES if name in limits}
+                share.has_grant = level < TEAMS_SINCE or _has_grant(db, principal)
+        self._unread, self._changes = set(), changes
+
+
+def _has_grant(db: sqlite3.Connection, principal: str) -> bool:
+    # The state machine decides on the tasks of a removed principal or a viewer when they are assigned.
+    is_gone = bool(principals.role_refusal(db, Origin(principal)))
+    return is_gone or grants_of(db, principal).allows("write", "tasks")
+
+
+def recent_usage(db: sqlite3.Connection, now_ms: int, wall_ms: int) -> dict[str, float]:
+    """What each principal reserved today and yesterday, in the unit of `Share.used`."""
+    usage: dict[str, float] = {}
+    if enabled_level(db) >= USAGE_SINCE:
+        for row in records.report(db, GetUsage(since_ms=max(0, wall_ms - DAY_MS), now_ms=now_ms)).items:
+            principal = row.principal or CLUSTER_PRINCIPAL
+            usage[principal] = usage.get(principal, 0.0) + row.reserved_core_hours * CORE * 3_600_000
+    return usage

@@ -1,0 +1,71 @@
+"""Stores the limits of policies, and combines those of a principal.
+
+Limits are stored apart from grants, so replacing the grants keeps them, and built-in policies can have them.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import NamedTuple
+
+import msgspec
+
+from raftos.levels import FAIR_SHARE_SINCE
+from raftos.state.command import Ok, Result
+from raftos.state.domain import Context
+from raftos.state.domains.access import policies, principals
+from raftos.state.domains.access.limit_types import PolicyLimits
+from raftos.state.domains.access.policy_types import AccessPolicies, ListPolicies, RemovePolicy, SetLimits
+from raftos.state.domains.access.types import CHANGES, Origin
+from raftos.state.tally import enabled_level
+
+_decode = msgspec.msgpack.Decoder(PolicyLimits).decode
+
+
+class Limit(NamedTuple):
+    amount: int
+    policy: str
+
+
+def limits_of(db: sqlite3.Connection, principal: str, level: int) -> dict[str, Limit]:
+    """A principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set."""
+    found: dict[str, Limit] = {}
+    if level < FAIR_SHARE_SINCE or principals.role_of(db, Origin(principal)) == "admin":
+        return found
+    for policy in policies.effective(db, principal):
+        for (body,) in db.execute("SELECT body FROM policy_limits WHERE policy = ?", (policy,)):
+            for name, amount in _decode(body).given().items():
+                if name not in found or amount > found[name].amount:
+                    found[name] = Limit(amount, policy)
+    return found
+
+
+def apply_set(db: sqlite3.Connection, command: SetLimits, context: Context) -> Result:
+    if rejected := policies.reject_unknown(db, [command.name]):
+        return rejected
+    db.execute("DELETE FROM policy_limits WHERE policy = ?", (command.name,))
+    if command.limits.given():
+        body = msgspec.msgpack.encode(command.limits)
+        db.execute("INSERT INTO policy_limits VALUES (?, ?)", (command.name, body))
+    context.counts[CHANGES] += 1
+    return Ok(command.limits)
+
+
+def apply_remove_policy(db: sqlite3.Connection, command: RemovePolicy, context: Context) -> Result:
+    """Remove a policy with its limits."""
+    result = policies.apply_remove(db, command, context)
+    if isinstance(result, Ok) and context.level >= FAIR_SHARE_SINCE:
+        db.execute("DELETE FROM policy_limits WHERE policy = ?", (command.name,))
+    return result
+
+
+def list_policies(db: sqlite3.Connection, query: ListPolicies) -> AccessPolicies:
+    """All policies, with their limits."""
+    listed = policies.list_policies(db, query)
+    if enabled_level(db) < FAIR_SHARE_SINCE:
+        return listed
+    limits = {policy: _decode(body) for policy, body in db.execute("SELECT policy, body FROM policy_limits")}
+    items = [
+        msgspec.structs.replace(each, limits=limits.get(each.name, msgspec.UNSET)) for each in listed.items
+    ]
+    return msgspec.structs.replace(listed, items=items)
