@@ -134,7 +134,8 @@ PARTS = {
         workers=0,  # Django and Celery are installed from the package index.
     ),
     "triggers": Part(
-        "triggers through leader kills, and `raftos apply`", ("tests/cluster/compute/test_triggers.py",)
+        "triggers through leader kills, `raftos apply`, and fair share",
+        ("tests/cluster/compute/test_triggers.py", "tests/cluster/compute/test_fair_share.py"),
     ),
     "sessions": Part(
         "sessions with their limits, apps and SSH, and containers",
