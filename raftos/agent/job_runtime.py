@@ -42,6 +42,7 @@ class JobRuntime:
         problem = f"no: {self._user or 'the task user'} cannot run any python3 of version 3.11 or later"
         return {
             layout.LAUNCHER_LABEL: "yes" if self._python else problem,
+            layout.V2_LABEL: "yes",
             layout.UV_LABEL: "yes" if self._uv else "no",
             "arch": os.uname().machine,
         }

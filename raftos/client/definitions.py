@@ -22,24 +22,24 @@ async def staged(
     core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, upload: bool = True
 ) -> Put:
     """The command, changed to run with the script and inputs that the options name. Raises InvalidInput."""
-    script, inputs, keep_logs = options.get("script"), options.get("inputs"), options.get("keep_logs")
-    if not (script or inputs or keep_logs):
+    names = ("inputs", "keep_logs", "project", "module", "exclude")
+    script, given = options.get("script"), {name: options[name] for name in names if options.get(name)}
+    if not (script or given):
         return replace(command, spec=finished(command.spec))
     from raftos.client.files import AsyncFiles
     from raftos.client.jobs import AsyncJobs
     from raftos.client.tasks import AsyncTasks
 
-    if not (script or argv or command.spec.image):
+    if not (script or argv or "module" in given or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
     replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
     spec = await AsyncJobs(core, AsyncFiles(core), AsyncTasks(core)).stage(
         script,
         argv,
-        inputs=inputs or (),
-        keep_logs=bool(keep_logs),
         expires=False,
         base=command.spec,
         upload=upload,
+        **given,
     )
     if isinstance(command, PutService):
         spec = replace(spec, lost_after_ms=command.spec.lost_after_ms)

@@ -56,6 +56,9 @@ class TriggerOptions(TaskOptions, total=False):
     script: str | Path
     inputs: Sequence[str | Path]
     keep_logs: bool
+    project: str | Path
+    module: str
+    exclude: Sequence[str]
     count: int
     priority: int
     retries: int

@@ -40,6 +40,10 @@ class JobError(Exception):
         self.code = code
 
 
+class UnreachableError(JobError):
+    """No member accepted a request, so others would fail too."""
+
+
 class Api(threading.local):
     """Each thread has its own connection. All methods raise JobError."""
 
@@ -101,6 +105,15 @@ class Api(threading.local):
 
         return str(self._request("GET", _CONTENT + quote(path), receive))
 
+    def download_if_any(self, path: str, file: IO[bytes]) -> bool:
+        """Like `download`, but returns whether the file exists."""
+        try:
+            return bool(self.download(path, file))
+        except JobError as error:
+            if error.code != "not_found":
+                raise
+            return False
+
     def _request(
         self,
         method: str,
@@ -124,7 +137,7 @@ class Api(threading.local):
                 cause = str(failure)
             deadline_s = deadline_s or time.monotonic() + RETRY_S
             if time.monotonic() > deadline_s:
-                raise JobError(f"{method} {target} failed for {RETRY_S:g} s: {cause}")
+                raise UnreachableError(f"{method} {target} failed for {RETRY_S:g} s: {cause}")
             if self._connection:
                 self._connection.close()
             self._connection = None

@@ -1,6 +1,7 @@
 """Cached virtual environments, one per lock and system user, installed by uv.
 
 A task holds a shared lock on its environment while it runs, so eviction skips those in use.
+Tasks with different versions of a project share one, so the project's own packages are installed beside it.
 """
 
 from __future__ import annotations
@@ -21,11 +22,19 @@ from raftos.launcher.layout import UV_VARIABLE, FileTable
 
 UNUSED_S = 14 * 86_400
 INSTALL_S = 3_600
+SITE_VARIABLE = "RAFTOS_PROJECT_SITE"
+_SITE_HOOK = f"import os, site; path = os.environ.get({SITE_VARIABLE!r}); path and site.addsitedir(path)\n"
+
+
+def cache_directory(name: str) -> Path:
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftos" / name
+    cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return cache
 
 
 @contextmanager
-def virtual_environment(staged: StagedFiles, table: FileTable) -> Iterator[Path]:
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftos" / "jobs"
+def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> Iterator[Path]:
+    cache = cache_directory("jobs")
     entry = cache / hashlib.sha256(json.dumps(table).encode()).hexdigest()[:32]
     entry.mkdir(parents=True, exist_ok=True)
     with (entry / "in-use").open("w") as in_use:
@@ -35,17 +44,48 @@ def virtual_environment(staged: StagedFiles, table: FileTable) -> Iterator[Path]
             if not ((entry / "ready").exists() and (entry / "venv/bin/python3").exists()):
                 evict_unused(cache)
                 staged.extract(table, entry)
-                _install(entry)
+                _install(entry, work)
             (entry / "ready").touch()
         yield entry / "venv"
 
 
-def _install(entry: Path) -> None:
+def install_packages(venv: Path, packages: list[str], work: Path) -> None:
+    """Install a project's own packages for this task only, and make them visible in its environment."""
+    site = work.with_name("site")
+    _uv(venv, work, "pip", "install", "--no-deps", "--python", str(venv), "--target", str(site), *packages)
+    os.environ.update({SITE_VARIABLE: str(site), "PATH": f"{site}/bin:{os.environ['PATH']}"})
+
+
+def _install(entry: Path, work: Path) -> None:
     (entry / "ready").unlink(missing_ok=True)
+    venv = entry / "venv"
+    if (entry / "env.py").exists():
+        _uv(venv, entry, "sync", "--frozen", "--active", "--script", "env.py")
+        return
+    if (entry / "uv.lock").exists():
+        _uv(venv, work, "sync", "--frozen", "--active", "--no-install-local")
+    else:
+        _uv(venv, work, "venv", "--clear", str(venv))
+        _uv(
+            venv,
+            work,
+            "pip",
+            "install",
+            "--no-deps",
+            "--python",
+            str(venv),
+            "-r",
+            f"{entry}/requirements.txt",
+        )
+    for site in venv.glob("lib/*/site-packages"):
+        (site / "raftos-project.pth").write_text(_SITE_HOOK)
+
+
+def _uv(venv: Path, directory: Path, *arguments: str) -> None:
     done = subprocess.run(
-        [os.environ.get(UV_VARIABLE, "uv"), "sync", "--quiet", "--frozen", "--active", "--script", "env.py"],
-        env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "VIRTUAL_ENV": str(entry / "venv")},
-        cwd=entry,
+        [os.environ.get(UV_VARIABLE, "uv"), "--quiet", *arguments],
+        env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "VIRTUAL_ENV": str(venv)},
+        cwd=directory,
         capture_output=True,
         text=True,
         timeout=INSTALL_S,

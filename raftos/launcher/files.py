@@ -1,9 +1,11 @@
-"""Moves a task's files: staged inputs, verified against their hashes, and outputs."""
+"""Fetches a task's staged files, verified against their hashes."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from io import BytesIO
 from pathlib import Path
 from typing import IO, Any, TypeVar
@@ -13,6 +15,8 @@ from raftos.launcher.layout import FileTable
 
 THREADS = 8
 Item = TypeVar("Item")
+Listing = dict[str, tuple[int, int] | None]
+"""Maps a relative path to its size and modification time, or to None for a directory."""
 
 
 def for_each(action: Callable[[Item], object], items: Iterable[Item]) -> None:
@@ -60,27 +64,20 @@ class StagedFiles:
             raise JobError(f"{name} was changed in the file store after it was staged; run the job again")
 
 
-def upload_tree(api: Api, directory: Path, folder: str, *, follow_links: bool = True) -> None:
-    """A container's links must not be followed, because they would name the host's files."""
-
-    def upload(local: Path) -> None:
-        name = local.relative_to(directory)
-        if not follow_links and (local.is_symlink() or directory.is_symlink()):
-            raise JobError(f"the output {str(name)!r} is a link, which a container cannot store")
-        try:
-            with local.open("rb", buffering=0) as file:
-                api.upload(f"{folder}/{name}", file)
-        except JobError as error:
-            raise JobError(f"cannot store {str(name)!r}: {error}") from error
-
-    for_each(upload, _walk(directory))
-
-
-def _walk(directory: Path) -> Iterator[Path]:
-    for entry in directory.iterdir():
-        if entry.is_file():
-            yield entry
-        elif entry.is_dir() and not entry.is_symlink():
-            yield from _walk(entry)
-        else:
-            raise JobError(f"the output {entry.name!r} is not a file, a directory or a link to a file")
+def listing_of(directory: Path) -> Listing:
+    """All entries below a directory, without following links. It tolerates concurrent changes."""
+    found: Listing = {}
+    pending = [""]
+    while pending:
+        prefix = pending.pop()
+        with suppress(OSError), os.scandir(directory / prefix) as entries:
+            for entry in entries:
+                found[prefix + entry.name] = (0, 0)  # Listed even if it cannot be inspected.
+                with suppress(OSError):
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(f"{prefix}{entry.name}/")
+                        found[prefix + entry.name] = None
+                    else:
+                        stat = entry.stat(follow_symlinks=False)
+                        found[prefix + entry.name] = (stat.st_size, stat.st_mtime_ns)
+    return found

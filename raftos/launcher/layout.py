@@ -5,18 +5,23 @@ SHA-256, and the manifest names every other file by its SHA-256, so the command 
 
     /.jobs/USER/staged/SHA256                     manifests, scripts, locks and inputs that expire
     /.jobs/USER/pinned-ID/SHA256                  the same, kept while a trigger or service uses them
-    /.jobs/USER/runs/SUBMISSION/TASK/ATTEMPT/     output/, stdout, stderr and result.json
+    /.jobs/USER/runs/SUBMISSION/TASK/ATTEMPT/     output/, output.json, checkpoint/, logs and result.json
 """
 
 from __future__ import annotations
 
 import zlib
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 PROGRAM = "raftos-job"
+FAILED = 125
+"""The exit code of a launcher that failed."""
 JOBS_FOLDER = "/.jobs"
 LAUNCHER_LABEL = "launcher"
+V2_LABEL = "launcher_v2"
+"""The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
 UV_LABEL = "uv"
+CHECKPOINT_VARIABLE, INTERVAL_VARIABLE = "RAFTOS_CHECKPOINT", "RAFTOS_CHECKPOINT_INTERVAL_S"
 UV_VARIABLE = "RAFTOS_JOB_UV"
 AFTER_VARIABLE = "RAFTOS_FLOW_AFTER"
 TOKEN_VARIABLE = "RAFTOS_JOB_TOKEN"  # noqa: S105 - a name
@@ -28,9 +33,25 @@ WORK_FOLDER, OUTPUT_FOLDER, START_MARKER = "job", "output", ".raftos-started"
 CONTAINER_INPUTS, CONTAINER_OUTPUT = "/inputs", "/output"
 RESULT_FILE = "result.json"
 STEPS_FOLDER = "steps"
+MODES_SUFFIX = ".json"
 
 FileTable = dict[str, tuple[str, bool]]
 """Maps a relative path to its SHA-256 (empty for a directory) and whether the file is executable."""
+
+
+class Modes(TypedDict):
+    """What the files in `output/` do not say. It is stored as `output.json`, unless it is empty."""
+
+    executable: list[str]
+    directories: list[str]
+    """The empty ones."""
+
+
+class Project(TypedDict):
+    files: FileTable
+    links: dict[str, str]
+    packages: list[str]
+    """Arguments with which `uv pip install` installs the packages in the tree."""
 
 
 class Manifest(TypedDict):
@@ -39,9 +60,11 @@ class Manifest(TypedDict):
     shards: list[str]
     """Hashes of JSON objects from item to FileTable. A task reads only the shard of its own item."""
     environment: FileTable
-    """`env.py` with the PEP 723 block and `env.py.lock`; empty without dependencies."""
+    """`env.py` with the PEP 723 block and `env.py.lock`, or a project's lock; empty without dependencies."""
     python: bool
     keep_logs: bool
+    project: NotRequired[str]
+    """The hash of a Project."""
 
 
 def shard_of(item: str, shard_count: int) -> int:
@@ -65,3 +88,9 @@ def task_folder(root: str, task: str) -> str:
 def task_ids(submission: str, count: int | None) -> list[str]:
     """The tasks of a submission; `count` is None unless it is an array."""
     return [submission] if count is None else [f"{submission}.{number}" for number in range(1, count + 1)]
+
+
+def merge_tasks(reused: list[str | None], submitted: list[str]) -> list[str]:
+    """The tasks of a flow's step in item order. The submitted ones fill the gaps between the reused ones."""
+    rest = iter(submitted)
+    return [*filter(None, [each or next(rest, None) for each in reused]), *rest]

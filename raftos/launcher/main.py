@@ -13,15 +13,19 @@ import sys
 from contextlib import ExitStack
 from io import BytesIO
 from pathlib import Path
+from typing import Any
 
 from raftos.launcher import layout
 from raftos.launcher.api import Api, JobError
-from raftos.launcher.environment import virtual_environment
-from raftos.launcher.files import StagedFiles, upload_tree
+from raftos.launcher.checkpoint import Checkpoint
+from raftos.launcher.environment import install_packages, virtual_environment
+from raftos.launcher.files import StagedFiles, listing_of
+from raftos.launcher.outputs import store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
+from raftos.launcher.project import extract_project
 from raftos.launcher.steps import fetch_step
 
-FAILED = 125
+KILLED = 137
 MAX_RESULT_BYTES = 64 * 1024
 
 
@@ -30,7 +34,7 @@ def main() -> int:
         return launch(sys.argv[1], sys.argv[2:])
     except (JobError, OSError, subprocess.TimeoutExpired) as error:
         sys.stderr.write(f"{layout.PROGRAM}: {error}\n")
-        return FAILED
+        return layout.FAILED
 
 
 def launch(manifest_path: str, argv: list[str]) -> int:
@@ -55,25 +59,47 @@ def launch(manifest_path: str, argv: list[str]) -> int:
         env.update(_group_of_one())
     staged.extract({**_item_inputs(staged, manifest["shards"]), **manifest["files"]}, work)
     if after := env.pop(layout.AFTER_VARIABLE, None):
-        _fetch_steps(api, root, json.loads(after), work / layout.STEPS_FOLDER)
+        _fetch_steps(api, staged, root, json.loads(after), work / layout.STEPS_FOLDER)
+    task, number = layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"])
+    checkpoint = Checkpoint(api, result.with_name("checkpoint"), task, number)
     with ExitStack() as stack:
-        if manifest["python"]:
-            env.setdefault("PYTHONUNBUFFERED", "1")
-            env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
-        if manifest["environment"]:
-            venv = stack.enter_context(virtual_environment(staged, manifest["environment"]))
-            env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
+        _prepare_environment(stack, staged, manifest, work)
+        if not in_container:
+            env[layout.CHECKPOINT_VARIABLE] = str(result.with_name("checkpoint"))
+            checkpoint.start()
+        before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
         code = run_program(argv, work, logs if manifest["keep_logs"] else None)
-    attempt = f"{layout.task_folder(root, env['RAFTOS_TASK_ID'])}/{env['RAFTOS_TASK_ATTEMPT']}"
-    upload_tree(api, logs, attempt, follow_links=not in_container)
+    # A program that was killed may have been writing its checkpoint.
+    checkpoint.stop(store=code > 0 and code != KILLED)
+    attempt = f"{task}/{number}"
+    store_tree(api, logs, attempt, follow_links=not in_container)
     if code == 0:
-        upload_tree(api, output, f"{attempt}/output", follow_links=not in_container)
+        warn_about_leftovers(work, before)
+        store_tree(api, output, f"{attempt}/output", follow_links=not in_container)
         if after:  # Written last: it marks the step's task as complete after the task has expired.
             api.upload(
                 f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result, follow_link=not in_container))
             )
-    return code
+    return code if code >= 0 else 128 - code
+
+
+def _prepare_environment(
+    stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, work: Path
+) -> None:
+    env, packages = os.environ, []
+    if "project" in manifest:
+        project: layout.Project = staged.read_json(manifest["project"])
+        extract_project(staged, project, work)
+        packages = project["packages"]
+    if manifest["python"]:
+        env.setdefault("PYTHONUNBUFFERED", "1")
+        env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
+    if manifest["environment"]:
+        venv = stack.enter_context(virtual_environment(staged, manifest["environment"], work))
+        env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
+        if packages:
+            install_packages(venv, packages, work)
 
 
 def _group_of_one() -> dict[str, str]:
@@ -92,10 +118,13 @@ def _item_inputs(staged: StagedFiles, shards: list[str]) -> layout.FileTable:
     return dict(staged.read_json(shards[layout.shard_of(item, len(shards))]).get(item, {}))
 
 
-def _fetch_steps(api: Api, root: str, after: dict[str, tuple[str, int | None]], directory: Path) -> None:
-    for name, (submission, count) in after.items():
-        result = fetch_step(api, root, submission, count, directory / name)
-        (directory / f"{name}.json").write_text(json.dumps(result))
+def _fetch_steps(api: Api, staged: StagedFiles, root: str, after: dict[str, Any], directory: Path) -> None:
+    for name, (submission, count, *reused) in after.items():
+        tasks = layout.task_ids(submission, count) if submission else []
+        if reused:
+            tasks = layout.merge_tasks(staged.read_json(reused[0]), tasks)
+        results = fetch_step(api, root, tasks, directory / name)
+        (directory / f"{name}.json").write_text(json.dumps(results[0] if count is None else results))
 
 
 def _read_result(file: Path, *, follow_link: bool) -> bytes:

@@ -19,7 +19,7 @@ DRAIN_S = 1.0
 
 
 def run_program(argv: list[str], directory: Path, logs: Path | None) -> int:
-    """Return the exit code as a shell reports it."""
+    """Return the exit code, or the negative number of the signal that ended the program."""
     stop_signal, is_alone = map(int, os.environ.pop(STOP_VARIABLE, f"{signal.SIGTERM:d} 0").split())
     # The program decides when to exit.
     signal.signal(stop_signal, lambda *_: None)
@@ -35,7 +35,7 @@ def run_program(argv: list[str], directory: Path, logs: Path | None) -> int:
     with process:
         if logs:
             _copy_output(process, logs)
-    return process.returncode if process.returncode >= 0 else 128 - process.returncode
+    return process.returncode
 
 
 def _copy_output(process: subprocess.Popen[bytes], logs: Path) -> None:

@@ -10,28 +10,36 @@ from typing import Any
 
 from raftos.launcher.api import Api, JobError
 from raftos.launcher.files import for_each
-from raftos.launcher.layout import RESULT_FILE, task_folder, task_ids
+from raftos.launcher.layout import MODES_SUFFIX, RESULT_FILE, Modes, task_folder
 
 
-def fetch_step(api: Api, root: str, submission: str, count: int | None, directory: Path) -> Any:
-    """Download a step's outputs and return its result, which is a list for an array."""
+def fetch_step(api: Api, root: str, tasks: list[str], directory: Path) -> list[Any]:
+    """Download the outputs of a step's tasks and return their results."""
     directory.mkdir(parents=True)
-    results, sources = [], dict[str, str]()
-    for task in task_ids(submission, count):
+    results, sources, executable = [], dict[str, str](), set[str]()
+    for task in tasks:
         folder, result = _accepted_attempt(api, task, task_folder(root, task))
         results.append(result)
         for name in _list_files(api, f"{folder}/output"):
             if name in sources:
                 raise JobError(f"several tasks of step {directory.name} wrote {name!r}; use distinct names")
             sources[name] = f"{folder}/output/{name}"
+        if api.download_if_any(f"{folder}/output{MODES_SUFFIX}", saved := BytesIO()):
+            modes: Modes = json.loads(saved.getvalue())
+            executable.update(modes["executable"])
+            for name in modes["directories"]:
+                if not {"", ".."} & set(name.split("/")):
+                    (directory / name).mkdir(parents=True, exist_ok=True)
 
     def download(name: str) -> None:
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         with (directory / name).open("wb") as file:
             api.download(sources[name], file)
+        if name in executable:
+            (directory / name).chmod(0o755)
 
     for_each(download, sources)
-    return results[0] if count is None else results
+    return results
 
 
 def _accepted_attempt(api: Api, task: str, folder: str) -> tuple[str, Any]:

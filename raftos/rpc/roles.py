@@ -130,7 +130,7 @@ LASTING = {
 }  # fmt: skip
 """Requests that a JWT cannot authorize: their effect outlasts the JWT, which third parties may have seen."""
 
-LAUNCHER = frozenset({"files.open", "files.commit", "files.commit_many"})
+LAUNCHER = frozenset({"files.open", "files.commit", "files.commit_many", "files.mkdir"})
 STEP_LAUNCHER = LAUNCHER | {"files.stat", "files.list", "tasks.show"}
 """What the token of a job launcher may send, and that of a flow's step that depends on others."""
 

@@ -64,8 +64,8 @@ def parse(text: str) -> list[Definition]:
 def _argv(table: dict[str, Any]) -> list[str]:
     from raftos.client.options.keys import command_of, words_of
 
-    if "command" in table and table.keys() & {"script", "args"}:
-        raise InvalidInput("give either `command`, or `script` with `args`")
+    if "command" in table and table.keys() & {"script", "module", "args"}:
+        raise InvalidInput("give either `command`, or `script` or `module` with `args`")
     if "command" in table:
         command = table["command"]
         return [] if isinstance(command, str) and command.isspace() else command_of("command", command)

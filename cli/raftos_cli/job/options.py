@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from raftos.client.fanout import FanOut
 
 Callback = Callable[..., Any]
+JOB_OPTIONS = ("project", "module", "inputs", "exclude", "keep_logs")
 
 output_dir_option = click.option(
     "--output-dir",
@@ -23,7 +24,7 @@ output_dir_option = click.option(
 
 
 def job_options(command: Callback) -> Callback:
-    """Adds `inputs` and `keep_logs`, as `client.jobs.stage` takes them."""
+    """Adds the options in JOB_OPTIONS, as `client.jobs.stage` takes them."""
     inputs = click.option(
         "--input",
         "inputs",
@@ -33,7 +34,22 @@ def job_options(command: Callback) -> Callback:
         help="Send this file or directory; repeatable.",
     )
     logs = click.option("--keep-logs", is_flag=True, help="Also store stdout and stderr in the file store.")
-    return inputs(logs(command))
+    project = click.option(
+        "--project",
+        type=click.Path(),
+        metavar="DIR",
+        help="Send this directory as git sees it, and run in its Python environment.",
+    )
+    module = click.option(
+        "-m", "--module", metavar="NAME", help="Run this Python module instead of a script."
+    )
+    exclude = click.option(
+        "--exclude",
+        multiple=True,
+        metavar="PATTERN",
+        help="Leave out matching files, as in rsync; repeatable.",
+    )
+    return project(module(inputs(exclude(logs(command)))))
 
 
 def _parse_need(ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | None:

@@ -13,7 +13,7 @@ from raftos_cli.common.output import Column, print_table, to_json
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.sizes import progress_bar
 from raftos_cli.common.streams import FAILED
-from raftos_cli.job.options import fan_out_of, fan_out_options, job_options, output_dir_option
+from raftos_cli.job.options import JOB_OPTIONS, fan_out_of, fan_out_options, job_options, output_dir_option
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import submit_arguments, task_options
 from raftos_cli.task.submit import wait_for_task
@@ -21,6 +21,7 @@ from raftos_cli.task.submit import wait_for_task
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.client.fanout import FanOut
+    from raftos.state.domains.tasks.types import Submitted
 
 
 class ScriptCommand(Wrapping):
@@ -33,6 +34,7 @@ class ScriptCommand(Wrapping):
     cls=ScriptCommand,
     examples="""
         raftos run train.py --input data --output-dir out -- --epochs 3
+        raftos run --project . -m pytest -- -q tests
         ls in/* | raftos run job.sh --input in --each - --output-dir out -- {}
         raftos run simulate.py --count 100 --merge sum
         raftos run analytics.forecast sales.csv --output-dir out
@@ -57,8 +59,10 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
     """
     from raftos.client.jobs.outputs import check_directory
 
+    if options["module"]:  # All words are its arguments.
+        script = ("", *script)
     if sum(map(bool, (script, options["attach"], options["list"]))) != 1:
-        raise click.UsageError("Give exactly one of SCRIPT, --attach and --list.", ctx)
+        raise click.UsageError("Give exactly one of SCRIPT, -m, --attach and --list.", ctx)
     if options["list"]:
         return _list_bundled(invocation)
     rule, output_dir = fan_out_of(options), options["output_dir"]
@@ -68,23 +72,37 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
         check_directory(output_dir)
     words = [*script[1:], *words_of(ctx)]
     arguments = _job_arguments(invocation, words, options) if script else {}
+    id = options["attach"]
     try:
         with invocation.client() as client:
-            if options["attach"]:
-                return _follow(invocation, client, options["attach"], rule, output_dir, may_retry=True)
-            with progress_bar("Uploading") as progress:
-                job = client.jobs.submit(script[0], words, progress=progress, **arguments)
+            if id:
+                return _follow(invocation, client, id, rule, output_dir, may_retry=True)
+            job = _submit(invocation, client, script[0] or None, words, arguments)
+            id = job.id
             if options["detach"]:
                 invocation.output.data(job, lambda: job.id)
                 return 0
-            invocation.output.remark(f"Submitted job {job.id}.")
+            invocation.output.say(f"Submitted job {job.id}.")
             return _follow(invocation, client, job.id, rule, output_dir, may_retry=bool(options["retries"]))
+    except KeyboardInterrupt:
+        if id:
+            invocation.output.warn(f"job {id} continues; `raftos run --attach {id}` follows it again")
+        raise
     except RaftosError as error:
         # A plain RaftosError says that the tasks gave no answer, which is not a failure of raftos.
         if options["detach"] or isinstance(error, InvalidInput) or (rule and type(error) is RaftosError):
             raise
         invocation.report(error)
         return FAILED
+
+
+def _submit(
+    invocation: Invocation, client: Client, script: str | None, words: list[str], arguments: dict[str, Any]
+) -> Submitted:
+    if project := arguments["project"]:
+        invocation.output.say(f"Sending {project} without .git, environments, caches and git-ignored files.")
+    with progress_bar("Uploading") as progress:
+        return client.jobs.submit(script, words, progress=progress, **arguments)
 
 
 def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, Any]) -> dict[str, Any]:
@@ -94,7 +112,7 @@ def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, 
     if arguments["items"] and not options["placeholders"]:
         for warning in placeholder_warnings(words, options["replace"]):
             invocation.output.warn(warning)
-    return {**arguments, "inputs": options["inputs"], "keep_logs": options["keep_logs"], "large_output": True}
+    return {**arguments, **{name: options[name] for name in JOB_OPTIONS}, "large_output": True}
 
 
 def _follow(

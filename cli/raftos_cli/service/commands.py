@@ -79,7 +79,7 @@ def _change(
 @click.pass_context
 def create(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **options: Any) -> None:
     """Create the service NAME, which keeps CMD running. Exits 4 if it exists."""
-    if not (words_of(ctx) or options["script"] or options["image"]):
+    if not (words_of(ctx) or options["script"] or options["module"] or options["image"]):
         raise click.UsageError("Write the command after --, or give --script.", ctx)
     arguments = service_arguments(options)
     _change(run, "created", wait, lambda services: services.run(name, words_of(ctx), **arguments))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import time
 from collections.abc import Mapping, Sequence
@@ -66,7 +67,7 @@ def _row(found: Task, now_ms: float) -> list[Any]:
         found.attempt or None,
         ended,
         age_text(now_ms - found.since_ms),
-        found.command,
+        re.sub(r"^raftos-job '?/\.jobs/.*?/[0-9a-f]{64}'? ", "", found.command),
     ]
 
 

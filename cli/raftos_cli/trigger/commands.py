@@ -54,7 +54,7 @@ def add(ctx: click.Context, run: Invocation, /, name: str, replace: bool, **opti
     """Create the trigger NAME, which submits CMD as a task. Exits 4 if it exists."""
     from raftos.common.cron import step_warnings
 
-    if not (words_of(ctx) or options["script"] or options["image"]):
+    if not (words_of(ctx) or options["script"] or options["module"] or options["image"]):
         raise click.UsageError("Write the command after --, or give --script.", ctx)
     arguments = trigger_arguments(options)
     for warning in step_warnings(options["cron"] or ""):

@@ -20,7 +20,7 @@ from raftos.client.core import Core
 from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
-from raftos.client.jobs.outputs import check_directory, download_outputs
+from raftos.client.jobs.outputs import check_directory, download_outputs, has_outputs
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.store import JobStore
 from raftos.client.jobs.submission import task_arguments, with_group_secret
@@ -54,6 +54,9 @@ class AsyncJobs:
         *,
         inputs: Sequence[str | Path] = (),
         keep_logs: bool = False,
+        project: str | Path | None = None,
+        module: str | None = None,
+        exclude: Sequence[str] = (),
         expires: bool = True,
         upload: bool = True,
         base: Spec | None = None,
@@ -65,7 +68,16 @@ class AsyncJobs:
         while a trigger or service uses them. With `upload=False` only the spec is computed.
         Without a script, `args` is a command on the nodes. Raises InvalidInput.
         """
-        package = await asyncio.to_thread(Package, script, args, inputs, keep_logs=keep_logs)
+        package = await asyncio.to_thread(
+            Package,
+            script,
+            args,
+            inputs,
+            keep_logs=keep_logs,
+            project=project,
+            module=module,
+            exclude=exclude,
+        )
         if package.bundled and package.bundled.group_port:
             raise InvalidInput(f"{script} needs a group of tasks; start it with `raftos run` or in a flow")
         folder = (
@@ -81,23 +93,32 @@ class AsyncJobs:
     async def submit(
         self,
         /,
-        script: str | Path,
+        script: str | Path | None = None,
         args: Sequence[str] = (),
         *,
         inputs: Sequence[str | Path] = (),
         keep_logs: bool = False,
+        project: str | Path | None = None,
+        module: str | None = None,
+        exclude: Sequence[str] = (),
         progress: Progress | None = None,
         **options: Any,
     ) -> Submitted:
         """Upload a script, or a bundled job given by name, with its inputs and submit it.
 
+        `project` is a directory that is sent as git sees it, and in whose environment the job runs. `module`
+        runs instead of a script. `exclude` has rsync patterns for files to leave out.
+
         `options` are those of `tasks.submit`, except `cwd`. An input that one of `items` names goes only to
         that item's task. `progress` counts uploaded bytes. Raises InvalidInput before anything is submitted,
         and Conflict if `key` belongs to a different job.
         """
+        if script is None and module is None:
+            raise InvalidInput("give a script or a module")
         package = await asyncio.to_thread(
-            Package, script, args, inputs, items=options.get("items"), keep_logs=keep_logs
-        )
+            Package, script, args, inputs, items=options.get("items"), keep_logs=keep_logs,
+            project=project, module=module, exclude=exclude,
+        )  # fmt: skip
         folder = await self._store.folder()
         arguments = task_arguments(package, folder, options)
         await self._store.upload(folder, package.contents, progress)
@@ -112,7 +133,7 @@ class AsyncJobs:
     async def run(
         self,
         /,
-        script: str | Path,
+        script: str | Path | None = None,
         args: Sequence[str] = (),
         *,
         output_dir: str | Path | None = None,
@@ -131,10 +152,11 @@ class AsyncJobs:
     ) -> list[Path]:
         """Download the outputs of a job's successful tasks, or of the tasks in `only`; return their paths.
 
+        A task that failed because it could not store some outputs contributes the others.
         Raises Conflict if two tasks wrote the same name, after saving the second under `task-ID/`.
         """
         root, wanted = await self._root_of(job), set(only or ())
-        tasks = [task async for task in self._tasks.list(submission=job, state="succeeded")]
+        tasks = [task async for task in self._tasks.list(submission=job) if has_outputs(task)]
         attempts = {
             task.id: f"{layout.task_folder(root, task.id)}/{task.attempt}"
             for task in sorted(tasks, key=lambda task: _index(task.id))

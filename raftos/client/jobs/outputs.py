@@ -7,12 +7,21 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
+
 from raftos.client.files import AsyncFiles
 from raftos.client.files.local_names import LocalNames
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
+from raftos.launcher.layout import FAILED, MODES_SUFFIX, Modes
+from raftos.state.domains.tasks.types import Task
 
 SHOWN_PROBLEMS = 10
+
+
+def has_outputs(task: Task) -> bool:
+    """The launcher fails a finished program whose outputs it could store only in part."""
+    return task.state == "succeeded" or (task.state == "failed" and task.exit_code == FAILED)
 
 
 def check_directory(directory: str | Path) -> None:
@@ -56,6 +65,19 @@ class Destinations:
         self._folders.update(dict.fromkeys(path.parents, task))
         return self._directory / path
 
+    def make_directory(self, name: str) -> None:
+        """Create an empty directory, which several tasks may share."""
+        problem = LocalNames().reserve(name)
+        try:
+            if not problem and Path(os.path.realpath(self._real / name)).is_relative_to(self._real):
+                (self._directory / name).mkdir(parents=True, exist_ok=True)
+                return
+        except OSError as error:
+            problem = error.strerror or str(error)
+        self.problems.append(
+            RaftosError(f"{name} was not created: {problem or 'it is outside the directory'}")
+        )
+
     def _owner(self, path: Path) -> str | None:
         return next(filter(None, map(self._files.get, (path, *path.parents))), self._folders.get(path))
 
@@ -68,28 +90,35 @@ async def download_outputs(
 ) -> list[Path]:
     """`attempts` has the folder of each task's accepted attempt. Fetches all it can before it raises."""
 
-    async def list_outputs(task: str) -> list[tuple[str, str, str]]:
-        folder = f"{attempts[task]}/output"
+    async def list_outputs(task: str) -> tuple[str, list[str], Modes]:
+        folder, names, modes = f"{attempts[task]}/output", [], Modes(executable=[], directories=[])
         with suppress(NotFound):
             paths = [found.path async for found in files.tree(folder) if found.entry.kind == "file"]
-            return [(task, path, path.removeprefix(f"{folder}/")) for path in paths]
-        return []
+            names = [path.removeprefix(f"{folder}/") for path in paths]
+        try:
+            if await files.version(folder + MODES_SUFFIX):
+                modes = msgspec.json.decode(await files.cat(folder + MODES_SUFFIX), type=Modes)
+        except msgspec.DecodeError as error:
+            problems.append(RaftosError(f"{folder}{MODES_SUFFIX} is damaged: {error}"))
+        return task, names, modes
 
     destinations, tasks, fetched = Destinations(directory), list(attempts), list[Path]()
     problems = destinations.problems
     for at in range(0, len(tasks), WINDOW):
-        pairs = [
-            (path, target)
-            for outputs in await gather(map(list_outputs, tasks[at : at + WINDOW]))
-            for task, path, name in outputs
-            if (
-                target := destinations.choose(
-                    task, f"{subdirectories[task]}/{name}" if subdirectories else name
-                )
-            )
-        ]
+        pairs, executable, empty = [], [], []
+        for task, names, modes in await gather(map(list_outputs, tasks[at : at + WINDOW])):
+            prefix, marked = f"{subdirectories[task]}/" if subdirectories else "", set(modes["executable"])
+            empty += [prefix + name for name in modes["directories"]]
+            for name in names:
+                if target := destinations.choose(task, prefix + name):
+                    pairs.append((f"{attempts[task]}/output/{name}", target))
+                    executable += [target] if name in marked else []
         problems += [each for each in await files.get_many(pairs) if isinstance(each, RaftosError)]
         fetched += [target for _, target in pairs]
+        for target in filter(Path.is_file, executable):
+            target.chmod((mode := target.stat().st_mode) | (mode & 0o444) >> 2)
+        for name in empty:
+            destinations.make_directory(name)
     if problems:
         more = f"; and {len(problems) - SHOWN_PROBLEMS} more" if len(problems) > SHOWN_PROBLEMS else ""
         raise type(problems[0])("; ".join(each.message for each in problems[:SHOWN_PROBLEMS]) + more)

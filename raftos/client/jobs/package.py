@@ -5,21 +5,26 @@ from __future__ import annotations
 import hashlib
 import os
 import posixpath
+import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
 import msgspec
 
 from raftos.bundled import catalog
+from raftos.client.files.excludes import Excludes
+from raftos.client.jobs.project import Project
 from raftos.client.jobs.script import read_script
 from raftos.client.options.spec import finished
 from raftos.common.portable import IS_WINDOWS
+from raftos.common.textinput import warn
 from raftos.errors import InvalidInput, TooLarge
 from raftos.launcher import layout
 from raftos.state.domains.tasks.spec import Spec
 
 MAX_INPUTS = 100_000
 ITEMS_PER_SHARD = 200
+MANY_SHARED_FILES, MANY_SHARED_BYTES = 10, 64 << 20
 LOST_AFTER_MS = 60_000
 """So that a short loss of quorum does not discard a job's work."""
 
@@ -29,7 +34,8 @@ class Package:
 
     Paths are relative to `directory`. An input outside it appears under its last component, and arguments
     and items that name it are changed to match. Paths under `provided` exist only in the task. Packages
-    that share `hashes` read each input once. Raises InvalidInput.
+    that share `hashes` and `projects` read each file once. The input `{}` stands for every item.
+    Raises InvalidInput.
     """
 
     def __init__(
@@ -43,30 +49,51 @@ class Package:
         directory: Path = Path(),
         provided: tuple[str, ...] = (),
         hashes: dict[Path, str] | None = None,
+        project: str | Path | None = None,
+        module: str | None = None,
+        exclude: Sequence[str] = (),
+        projects: dict[object, Project] | None = None,
     ) -> None:
         if isinstance(args, str) or isinstance(inputs, str):
             raise TypeError("args and inputs must be lists, not strings")
         self.contents: dict[str, bytes | Path] = {}
         self.sources: dict[str, Path] = {}
         """The local path of each input, by its name in the task."""
-        self._has_script = script is not None
+        if module is not None and (script is not None or not re.fullmatch(r"[\w.]+", module)):
+            raise InvalidInput("give either a script or a module, which has a name like pkg.train")
+        self._has_script = bool(script is not None or module or project)
+        self._excludes = Excludes(exclude)
+        self._project: Project | None = None
+        self._needs_v2 = bool(project) or any(layout.CHECKPOINT_VARIABLE in str(word) for word in args)
+        self.project_files: layout.FileTable = {}
+        self.item_inputs: dict[str, layout.FileTable] = {}
         self._directory = directory.resolve()
         self._hashes = {} if hashes is None else hashes
         self._roots: dict[Path, Path] = {}
         self._manifest = layout.Manifest(
-            files={}, shards=[], environment={}, python=False, keep_logs=keep_logs
+            files={}, shards=[], environment={}, python=bool(module or project), keep_logs=keep_logs
         )
         self.bundled = None if (directory / str(script)).is_file() else catalog.JOBS.get(str(script))
         try:
+            if project:
+                root, known = self._absolute(project), {} if projects is None else projects
+                self._project = known.get((root, *exclude)) or Project(root, exclude)
+                known[root, *exclude], self._roots[root] = self._project, Path()
             for each in inputs:
-                self._add_input(each)
+                for path in items if items and each == "{}" else [each]:
+                    self._add_input(path)
             for name in _bundled_inputs(self.bundled, args, items):
                 if not name.startswith(provided) and self._translate(name) not in self.sources:
                     self._add_input(name)
-            program = [] if script is None else self._add_script(script)
+            program = ["python3", "-m", module] if module else []
+            if script is not None:
+                program = self._add_script(script)
+            if self._project:
+                self._add_project(self._project)
             self.command = [*program, *map(self._translate, args)]
             self.items = None if items is None else [*map(self._translate, items)]
             self._distribute_inputs()
+            self._warn_about_inputs()
             self.sha256 = self._add(msgspec.json.encode(self._manifest, order="sorted"))
         except OSError as error:
             raise InvalidInput(f"cannot read {error.filename}: {error.strerror}") from error
@@ -82,6 +109,8 @@ class Package:
         if clashes := base.secret_files.keys() & {*self.sources, *self._manifest["files"]}:
             raise InvalidInput(f"the secret file {min(clashes)} has the name of an input; choose another")
         labels = [layout.LAUNCHER_LABEL, *([layout.UV_LABEL] if self._manifest["environment"] else [])]
+        if self._needs_v2 or layout.INTERVAL_VARIABLE in base.env:
+            labels.append(layout.V2_LABEL)
         spec = msgspec.structs.replace(
             base,
             argv=(layout.PROGRAM, f"{folder}/{self.sha256}", *self.command),
@@ -91,6 +120,12 @@ class Package:
             lost_after_ms=base.lost_after_ms or LOST_AFTER_MS,
         )
         return finished(spec)
+
+    def shared_digest(self) -> str:
+        """A hash of everything that all tasks get."""
+        return hashlib.sha256(
+            msgspec.json.encode({**self._manifest, "shards": []}, order="sorted")
+        ).hexdigest()
 
     def _add(self, content: bytes | Path) -> str:
         if isinstance(content, Path):
@@ -107,6 +142,8 @@ class Package:
         return Path(os.path.normpath(self._directory / path))
 
     def _name_of(self, path: Path) -> Path:
+        if self._project and path.is_relative_to(self._project.root):
+            return path.relative_to(self._project.root)
         return path.relative_to(self._directory if path.is_relative_to(self._directory) else path.parent)
 
     def _add_input(self, given: str | Path) -> None:
@@ -114,7 +151,7 @@ class Package:
         if not given or not root.exists():
             raise InvalidInput(f"the input {str(given)!r} does not exist")
         self._roots[root] = self._name_of(root)
-        for name, path in _walk(self._roots[root], root):
+        for name, path in _walk(self._roots[root], root, self._excludes):
             if (other := self.sources.setdefault(name, path)) != path:
                 raise InvalidInput(f"the inputs {other} and {path} would both be named {name}; rename one")
             if len(self.sources) > MAX_INPUTS:
@@ -122,6 +159,8 @@ class Package:
 
     def _add_script(self, given: str | Path) -> list[str]:
         file = self.bundled.file if self.bundled else self._absolute(given)
+        if self._project and not file.exists():
+            file = Path(os.path.normpath(self._project.root / given))
         if not file.exists():
             raise InvalidInput(f"the script {given} does not exist; `raftos run --list` shows bundled jobs")
         in_task = self._name_of(self._absolute(self._translate(str(file))))
@@ -134,16 +173,61 @@ class Package:
         self._manifest["environment"] = {
             key: (self._add(each), False) for key, each in script.environment.items()
         }
-        self._manifest["python"] = script.is_python
+        self._manifest["python"] |= script.is_python
+        self._needs_v2 |= layout.CHECKPOINT_VARIABLE.encode() in script.content
+        if script.is_python and not script.environment and self._project and self._project.environment:
+            return ["python3", f"./{name}"]  # Its `#!` line may name a Python outside the environment.
         return [*script.interpreter, f"./{name}"]
 
+    def _add_project(self, project: Project) -> None:
+        """As in uv, a script's own dependencies replace those of the project."""
+        has_own = bool(self._manifest["environment"])
+        if not has_own:
+            self._manifest["environment"] = {
+                name: (self._add(each), False) for name, each in project.environment.items()
+            }
+        self.contents.update(project.contents)
+        self.project_files = project.table["files"]
+        table = {**project.table, "packages": []} if has_own else project.table
+        self._manifest["project"] = self._add(msgspec.json.encode(table, order="sorted"))
+
+    def _warn_about_inputs(self) -> None:
+        named = set(self._roots.values())
+        found = (re.match(r"(.*/)?\.(git|env)(?=/|$)", name) for name in self.sources)
+        if private := sorted({each[0] for each in found if each and Path(each[0]) not in named}):
+            warn(
+                f"the inputs include {', '.join(private[:4])}, which other users may read; "
+                "use --project instead of --input, or add --exclude"
+            )
+        listed = self.sources.keys() & {"requirements.txt", "uv.lock", "pyproject.toml"}
+        if listed and self._manifest["python"] and not self._manifest["environment"]:
+            warn(f"the libraries in {max(listed)} are not installed; use --project instead of --input")
+        folders = {posixpath.dirname(posixpath.normpath(item)) for item in self.item_inputs} - {""}
+        prefixes = tuple(f"{folder}/" for folder in folders)
+        shared = [
+            self.sources[n] for n in self._manifest["files"] if n.startswith(prefixes) and n in self.sources
+        ]
+        size_bytes = sum(path.stat().st_size for path in shared)
+        if len(shared) >= MANY_SHARED_FILES or size_bytes >= MANY_SHARED_BYTES:
+            warn(
+                f"every task gets the {len(shared):,} files ({size_bytes / 2**20:,.1f} MiB) "
+                f"in {min(folders)} that no item names; to send only the items' files, use --input '{{}}'"
+            )
+
     def _translate(self, word: str) -> str:
-        if word.startswith(("/", "../")) or self._is_windows_path(word):
+        if found := re.fullmatch(r"(--?[\w.-]+=)(.+)", word):
+            return found[1] + self._translate(found[2])
+        # A path through the project's directory would not exist in the task, which starts inside it.
+        below = self._project and self._project.root != self._directory and "/" in word
+        if word.startswith(("/", "../")) or self._is_windows_path(word) or (below and self._is_sent(word)):
             path = self._absolute(word)
             for root in (path, *path.parents):
                 if root in self._roots:
                     return (self._roots[root] / path.relative_to(root)).as_posix()
         return word
+
+    def _is_sent(self, word: str) -> bool:
+        return os.path.lexists(self._absolute(word.partition("{")[0] if "/{" in word else word))
 
     def _is_windows_path(self, word: str) -> bool:
         """Other words with a backslash, such as regular expressions, must stay as they are."""
@@ -157,7 +241,7 @@ class Package:
         spellings: dict[str, set[str]] = {}
         for item in self.items or ():
             spellings.setdefault(posixpath.normpath(item), set()).add(item)
-        own: dict[str, layout.FileTable] = {}
+        own = self.item_inputs
         for name, path in self.sources.items():
             entry = ("", False) if path.is_dir() else (self._add(path), bool(path.stat().st_mode & 0o100))
             owners = [
@@ -182,7 +266,7 @@ def _bundled_inputs(
     return [args[0].replace("{}", item) for item in items or ["{}"]]
 
 
-def _walk(name: Path, path: Path) -> Iterator[tuple[str, Path]]:
+def _walk(name: Path, path: Path, excludes: Excludes) -> Iterator[tuple[str, Path]]:
     """The files and empty directories under a path, with their names in the task."""
     pending = [(name, path)]
     while pending:
@@ -193,6 +277,8 @@ def _walk(name: Path, path: Path) -> Iterator[tuple[str, Path]]:
         if not entries:
             yield name.as_posix(), path
         for entry in reversed(entries):
+            if excludes.match(f"/{(name / entry.name).as_posix()}", is_folder=entry.is_dir()):
+                continue
             if entry.is_symlink() and entry.is_dir():
                 raise InvalidInput(f"{entry} is a link to a directory; name the inputs beside it separately")
             pending.append((name / entry.name, entry))

@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import codecs
-import hashlib
-import os
+import json
 import re
-import shutil
-import subprocess
-import sys
+import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from raftos.client.jobs.resolver import OLDEST_PYTHON, find_uv, resolve_once, run_uv
 from raftos.common.documents import parse_toml
-from raftos.common.home import home
 from raftos.common.textinput import decode, read_bytes, warn, wide_encoding
-from raftos.errors import InvalidInput, RaftosError
+from raftos.errors import InvalidInput
 
 MAX_SCRIPT_BYTES = 16 << 20
-LOCK_S = 600
+_ANY_NODE = re.compile(r"(>=3(\.(\d|10|11)(\.0)?)?(,<4(\.0)?)?)?")
+"""A `requires-python` that every Python which can run the launcher satisfies."""
+_HARMLESS_OPTION = re.compile(
+    r"-[qvsn]+|python3?|--(script|quiet|verbose|isolated|frozen|locked|offline|exact|refresh|native-tls|"
+    r"system-certs|no-(project|cache|progress|config)|)"
+)
+_HINTS = {
+    ".pl": "start it with `#!/usr/bin/env perl`",
+    ".ipynb": "convert it with `jupyter nbconvert --to script`",
+}
 
 
 class Script(NamedTuple):
@@ -45,6 +51,8 @@ def read_script(file: Path) -> Script:
     shebang = text.partition("\n")[0][2:].strip() if text.startswith("#!") else ""
     uses_uv = "uv run" in shebang
     if not (file.suffix.lower() == ".py" or "python" in shebang or uses_uv):
+        if not shebang and (hint := _HINTS.get(file.suffix.lower())):
+            raise InvalidInput(f"{file} is not a shell or Python script; {hint}")
         default = "bash" if file.suffix.lower() == ".bash" else "sh"
         if b"\r\n" in content and b"\0" not in content:  # Not converted: a here-document may need them.
             line = content.count(b"\n", 0, content.index(b"\r\n")) + 1
@@ -53,76 +61,94 @@ def read_script(file: Path) -> Script:
                 "command; save the file with one kind of line end"
             )
         return Script(content, shebang.split(maxsplit=1) or [default], False, {})
-    if block := _dependency_block(text, file):
+    if block := _dependency_block(text, file, _uv_options(shebang, file)):
         return Script(content, ["python3"], True, {"env.py": block, "env.py.lock": _lock(block, file)})
     return Script(content, shebang.split(maxsplit=1) if shebang and not uses_uv else ["python3"], True, {})
 
 
 def _blocks(text: str) -> Iterator[str]:
-    """Yield the comments between each `# /// script` and its `# ///`."""
+    """Yield the comments between each `# /// script` and the first `# ///` that is not inside a string."""
     body: list[str] | None = None
-    for line in text.split("\n"):
+    invalid = None
+    for line in [*text.split("\n"), ""]:
         if body is None:
             body = [] if line.rstrip(" \t") == "# /// script" else None
-        elif line.rstrip(" \t") == "# ///":
-            yield "".join(body)
-            body = None
         elif line == "#" or line.startswith("# "):
-            body.append(f"{line}\n")
+            if line.rstrip(" \t") == "# ///":
+                with suppress(InvalidInput):
+                    _metadata(invalid := "".join(body))
+                    yield invalid
+                    body = invalid = None
+            if body is not None:
+                body.append(f"{line}\n")
         else:
-            body = None
+            yield from filter(None, [invalid])
+            body = invalid = None
 
 
-def _dependency_block(text: str, file: Path) -> bytes | None:
+def _metadata(body: str) -> dict[str, Any]:
+    return parse_toml(re.sub("(?m)^# ?", "", body))
+
+
+def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
+    """What the options of `uv run` ask for, as keys of a script block."""
+    asked: dict[str, Any] = {}
+    try:
+        words = iter(shlex.split(shebang.partition("uv run")[2], comments=True))
+    except ValueError as error:
+        raise InvalidInput(f"{file}: in the `#!` line: {error}") from error
+    for word in words:
+        flag, _, value = word.partition("=")
+        if flag in {"--with", "-w"}:
+            # A comma separates requirements, unless it is between extras or version bounds.
+            packages = re.split(r",(?![^\[]*\])\s*(?=\w)", value or next(words, ""))
+            asked.setdefault("dependencies", []).extend(packages)
+        elif flag in {"--python", "-p"}:
+            version = (value or next(words, "")).removeprefix("python")
+            asked["requires-python"] = f"=={version}.*" if version[:1].isdigit() else version
+        elif not _HARMLESS_OPTION.fullmatch(word):
+            raise InvalidInput(
+                f"{file}: a job cannot apply `uv run {word}`; use a `# /// script` block or --project"
+            )
+    return asked
+
+
+def _dependency_block(text: str, file: Path, asked: dict[str, Any]) -> bytes | None:
     blocks = list(_blocks(text))
     if len(blocks) > 1 or (not blocks and re.search(r"(?m)^# /// script\s*$", text)):
         raise InvalidInput(f"{file}: expected one `# /// script` block of comments that ends with `# ///`")
     body = "".join(blocks)
     try:
-        metadata = parse_toml(re.sub("(?m)^# ?", "", body))
+        metadata = _metadata(body)
     except InvalidInput as error:
         raise InvalidInput(f"{file}: in the `# /// script` block: {error}") from error
+    if asked:
+        if "tool" in metadata or not isinstance(listed := metadata.get("dependencies", []), list):
+            raise InvalidInput(f"{file}: move the options of `uv run` into the `# /// script` block")
+        metadata |= asked | {"dependencies": [*listed, *asked.get("dependencies", ())]}
+        body = "".join(f"# {key} = {json.dumps(value, default=str)}\n" for key, value in metadata.items())
     if not metadata.get("dependencies"):
-        return None
+        if _ANY_NODE.fullmatch(wanted := str(metadata.get("requires-python", "")).replace(" ", "")):
+            return None
+        if find_uv() is None:
+            warn(f"{file} requires Python {wanted}, which is ignored because uv is not installed")
+            return None
     if "requires-python" not in metadata:  # Otherwise uv would require this machine's version on the nodes.
-        body = f'# requires-python = ">=3.11"\n{body}'
+        body = f'# requires-python = ">={OLDEST_PYTHON}"\n{body}'
     return f"# /// script\n{body}# ///\n".encode()
 
 
 def _lock(block: bytes, file: Path) -> bytes:
-    """Resolve once for each block and index. The versions in SCRIPT.lock are kept where they still fit."""
+    """The versions in SCRIPT.lock are kept where they still fit."""
     beside = Path(f"{file}.lock")
     existing = read_bytes(beside, MAX_SCRIPT_BYTES) if beside.exists() else b""
-    settings = sorted((key, value) for key, value in os.environ.items() if key.startswith("UV_"))
-    cached = home() / "job-locks" / hashlib.sha256(repr((block, existing, settings)).encode()).hexdigest()
-    with suppress(FileNotFoundError):
-        return cached.read_bytes()
-    import tempfile
 
-    home().mkdir(mode=0o700, parents=True, exist_ok=True)
-    cached.parent.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=cached.parent) as directory:
-        script, lock = Path(directory, "env.py"), Path(directory, "env.py.lock")
+    def resolve(directory: Path) -> bytes:
+        script, lock = directory / "env.py", directory / "env.py.lock"
         script.write_bytes(block)
         if existing:
             lock.write_bytes(existing)
-        _resolve(script, file)
-        lock.replace(cached)
-    return cached.read_bytes()
+        run_uv(file, None, "lock", "--script", script)
+        return lock.read_bytes()
 
-
-def _resolve(script: Path, original: Path) -> None:
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
-    if (uv := shutil.which("uv", path=path)) is None:
-        raise InvalidInput(f"{original} has dependencies, which need uv: pip install 'raftos-cluster[jobs]'")
-    try:
-        subprocess.run(
-            [uv, "lock", "--quiet", "--color", "never", "--script", script],
-            env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "PATH": path},
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=LOCK_S, check=True,
-        )  # fmt: skip
-    except subprocess.CalledProcessError as error:
-        message = " ".join(error.stderr.split())
-        raise InvalidInput(f"cannot resolve the dependencies of {original}: {message}") from error
-    except subprocess.TimeoutExpired as error:
-        raise RaftosError(f"uv did not resolve the dependencies of {original} within {LOCK_S} s") from error
+    return resolve_once((block, existing), resolve)

@@ -30,6 +30,9 @@ class ServiceOptions(TaskOptions, total=False):
     script: str | Path
     inputs: Sequence[str | Path]
     keep_logs: bool
+    project: str | Path
+    module: str
+    exclude: Sequence[str]
     volumes: Sequence[str]
     before: str
     replicas: int
@@ -104,7 +107,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
     if "ports" in given:
         names, fixed_ports = _parse_ports(given["ports"])
         spec = replace(spec, ports=names)
-    if argv or "script" in given:
+    if argv or "script" in given or "module" in given:
         spec = replace(_without_launcher(spec), argv=tuple(argv))
     if "secret_files" in given:
         spec = replace(spec, secret_files={})
@@ -138,7 +141,7 @@ def _without_launcher(spec: Spec) -> Spec:
     """The spec without what staging a script added to it."""
     if spec.argv[:1] != (layout.PROGRAM,):
         return spec
-    added = {layout.LAUNCHER_LABEL, layout.UV_LABEL}
+    added = {layout.LAUNCHER_LABEL, layout.V2_LABEL, layout.UV_LABEL}
     return replace(
         spec,
         # `none` and `viewer` were chosen by the user, and must not widen to the default of a script.

@@ -19,7 +19,7 @@ async def carry_over(
 ) -> tuple[Sequence[str], ServiceOptions]:
     """Complete an update of the command `current`. Raises InvalidInput if it omits the inputs."""
     script = options.get("script")
-    if not (script or argv) or len(current) < 2 or current[0] != layout.PROGRAM:
+    if not (script or argv or options.get("module")) or len(current) < 2 or current[0] != layout.PROGRAM:
         return argv, options
     program = next((word for word in current[2:] if word.startswith("./")), "")
     if script and not argv and program and Path(script).name == Path(program).name:
@@ -28,6 +28,10 @@ async def carry_over(
         manifest = msgspec.json.decode(await files.cat(current[1]), type=layout.Manifest)
     except (NotFound, msgspec.DecodeError):  # The update repairs a service whose files were lost.
         return argv, options
+    if "project" in manifest and options.get("project") is None:
+        raise InvalidInput(
+            'this update would drop the project; give --project again, or remove it with --project ""'
+        )
     inputs = [
         name
         for name, (_, is_executable) in manifest["files"].items()

@@ -234,18 +234,18 @@ def _subject(principal: str, *, launcher: bool) -> str:
 
 
 def _as_launcher(who: Identity, spec: Spec, task: int) -> Identity:
-    """Limit an identity to reading the job's staged files and writing its outputs.
+    """Limit an identity to reading the job's staged files, and to its task's outputs and checkpoints.
 
     The program can take this token from its launcher, so only a flow's step may read other jobs' outputs.
     """
     root, staged = layout.root_of(spec.argv[1]), spec.argv[1].rpartition("/")[0]
-    readable, permissions = {staged}, roles.LAUNCHER
+    own = layout.task_folder(root, name_of(task))
+    readable, permissions = {staged, own}, roles.LAUNCHER
     if layout.AFTER_VARIABLE in spec.env:
         readable, permissions = {staged, f"{root}/runs"}, roles.STEP_LAUNCHER
 
     def granted(mode: Mode, *folders: str) -> tuple[str, ...]:
         return tuple(sorted(f"files:{each}/" for each in folders if who.grants.allows(mode, "files", each)))
 
-    own = layout.task_folder(root, name_of(task))
     grants = Grants(True, granted("read", *readable), granted("write", own), who.grants.rate)
     return msgspec.structs.replace(who, grants=grants, launcher_permissions=permissions)

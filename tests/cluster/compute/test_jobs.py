@@ -4,7 +4,11 @@ import hashlib
 import json
 import os
 import shlex
+import signal
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -185,3 +189,52 @@ def test_500_outputs_are_correct_while_a_node_is_killed(cluster):
         ran = running.result()
     assert ran.exit_code == 0, ran.stderr
     assert read("out") == {str(number): f"TEXT {number}" for number in range(500)}
+
+
+@nightly
+def test_outputs_keep_modes_and_survive_those_that_cannot_be_stored(node):
+    script = "echo > model.pkl; cd $RAFTOS_OUTPUT; mkdir -p ck a/empty; echo 1 > ck/w; chmod +x ck/w; "
+    write({"job.sh": script + "ln -s ck latest; touch \"$(printf 'c\\rr')\" model.bin"})
+    ran = node.cli("run", "job.sh", "--output-dir", "out", "--access", "none")
+    assert (ran.exit_code, read("out")) == (125, {"ck/w": "1\n", "model.bin": ""}), ran.stderr
+    assert [os.access(f"out/{name}", os.X_OK) for name in ("ck/w", "model.bin")] == [True, False]
+    assert Path("out/a/empty").is_dir()
+    assert all(text in ran.stderr for text in ("'latest'", "'c\\rr'", "'model.pkl'", "$RAFTOS_OUTPUT"))
+    assert "raftos-job /" not in node.cli("task", "ls").stdout
+
+
+@nightly
+@pytest.mark.parametrize("command", ["run job.sh --count 2 --merge sum", "flow run flow.toml"])
+def test_ctrl_c_prints_how_to_attach(node, command):
+    write({"job.sh": "sleep 999", "flow.toml": '[steps.a]\nscript = "job.sh"'})
+    with node.environment():
+        argv = [Path(sys.executable).with_name("raftos"), *command.split()]
+        process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+    with process, node.client() as client:
+        job = process.stderr.readline().split()[-1].rstrip(".")
+        process.send_signal(signal.SIGINT)
+        printed = process.stderr.read()
+        (client.flows if "flow" in command else client.tasks).cancel(job)
+    assert f"--attach {job}" in printed or f"flow resume {job}" in printed
+
+
+@nightly
+def test_trigger_and_service_run_in_a_project(node):
+    main = "import sys, time; print(open('link').read(), flush=True); time.sleep(int(sys.argv[1]))"
+    write({"p/pkg/__main__.py": main, "p/data": "from the project"})
+    Path("p/link").symlink_to("data")
+    assert (
+        node.cli(
+            *["trigger", "add", "t", "--cron", "@yearly", "--project", "p", "-m", "pkg", "--", "0"]
+        ).exit_code
+        == 0
+    )
+    write({"s.toml": '[service.s]\nproject = "p"\nmodule = "pkg"\nargs = [999]'})
+    assert node.cli("apply", "-f", "s.toml").exit_code == 0
+    with node.client() as client:
+        task = client.tasks.wait(client.triggers.fire("t").id)
+    assert node.cli("task", "logs", task.id).stdout == "from the project\n"
+    wait_until("it runs", lambda: "from the project" in node.cli("service", "logs", "s").stdout, 60)
+    ran = node.cli(*["service", "update", "s", "-m", "pkg", "--", "998"])
+    assert (ran.exit_code, "--project" in ran.stderr) == (2, True)
+    assert node.cli("service", "rm", "s").exit_code == 0

@@ -53,7 +53,9 @@ class Person:
             env=environment,
             cwd=self.folder,
             input=stdin,
-            capture_output=True, check=False, timeout=120,
+            capture_output=True,
+            check=False,
+            timeout=120,
             text=True,
         )
 

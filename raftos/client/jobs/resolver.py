@@ -1,0 +1,61 @@
+"""Runs uv on the client, and caches what it resolved. Blocks."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.common.home import home
+from raftos.errors import InvalidInput, RaftosError
+
+LOCK_S = 600
+OLDEST_PYTHON = "3.11"
+
+
+def resolve_once(key: tuple[object, ...], resolve: Callable[[Path], bytes]) -> bytes:
+    """Call `resolve` with an empty directory, once for each key and index."""
+    settings = sorted((name, value) for name, value in os.environ.items() if name.startswith("UV_"))
+    cached = home() / "job-locks" / hashlib.sha256(repr((*key, settings)).encode()).hexdigest()
+    with suppress(FileNotFoundError):
+        return cached.read_bytes()
+    import tempfile
+
+    home().mkdir(mode=0o700, parents=True, exist_ok=True)
+    cached.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as directory:
+        resolved = resolve(Path(directory))
+    draft = cached.with_suffix(f".{os.urandom(8).hex()}")  # Several clients may resolve concurrently.
+    draft.write_bytes(resolved)
+    draft.replace(cached)
+    return resolved
+
+
+def find_uv() -> str | None:
+    return shutil.which("uv", path=_search_path())
+
+
+def run_uv(subject: Path, directory: Path | None, *arguments: str | Path) -> str:
+    """Return uv's output. Errors name `subject`. Raises InvalidInput."""
+    if (uv := find_uv()) is None:
+        raise InvalidInput(f"{subject} has dependencies, which need uv: pip install 'raftos-cluster[jobs]'")
+    try:
+        return subprocess.run(
+            [uv, "--quiet", "--color", "never", *arguments],
+            env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "PATH": _search_path()}, cwd=directory,
+            stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", timeout=LOCK_S, check=True,
+        ).stdout  # fmt: skip
+    except subprocess.CalledProcessError as error:
+        message = " ".join(error.stderr.split())
+        raise InvalidInput(f"cannot resolve the dependencies of {subject}: {message}") from error
+    except subprocess.TimeoutExpired as error:
+        raise RaftosError(f"uv did not resolve the dependencies of {subject} within {LOCK_S} s") from error
+
+
+def _search_path() -> str:
+    return f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}"

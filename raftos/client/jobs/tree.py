@@ -1,0 +1,91 @@
+"""Chooses the files of a project: those that git sees, without environments and caches. Blocks."""
+
+from __future__ import annotations
+
+import functools
+import os
+import subprocess
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from raftos.client.files.excludes import Excludes
+from raftos.common.textinput import warn
+from raftos.errors import InvalidInput, TooLarge
+
+MAX_FILES = 100_000
+MAX_BYTES = 1 << 30
+GIT_S = 120
+_SKIPPED = frozenset({".git", ".hg", ".tox", ".nox", "__pycache__", ".ipynb_checkpoints"})
+_MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
+"""Entries that identify an environment or a cache."""
+
+
+def project_files(root: Path, excludes: Excludes) -> dict[str, os.stat_result]:
+    """The files and links by their relative names. Raises InvalidInput, OSError."""
+
+    @functools.cache
+    def is_wanted(folder: str) -> bool:
+        parent, _, name = folder.rpartition("/")
+        return not folder or (
+            is_wanted(parent)
+            and not (name in _SKIPPED or excludes.match(f"/{folder}", is_folder=True))
+            and not (root / folder).is_symlink()
+            and not any(os.path.lexists(root / folder / marker) for marker in _MARKERS)
+        )
+
+    in_git = any(os.path.lexists(each / ".git") for each in (root, *root.parents))
+    found = {}
+    for name in _git_files(root) if in_git else _all_files(root, "", is_wanted):
+        if is_wanted(name.rpartition("/")[0]) and not excludes.match(f"/{name}", is_folder=False):
+            found[name] = os.lstat(f"{root}/{name}")
+    if not found:
+        raise InvalidInput(f"the project {root} has no files, or all are git-ignored or excluded")
+    _check_limits(root, found)
+    if secrets := [name for name in found if f"/{name}".endswith("/.env")]:
+        warn(f"the project includes {secrets[0]}, which other users may read; omit it with --exclude .env")
+    return found
+
+
+def _git_files(root: Path) -> Iterator[str]:
+    """Tracked and untracked files, also of submodules. Any failure is an error: secrets might be sent."""
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    try:
+        done = subprocess.run(command, cwd=root, capture_output=True, timeout=GIT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise InvalidInput(f"{root} is in a git repository, but git did not run: {error}") from error
+    if done.returncode:
+        raise InvalidInput(f"git cannot list {root}: {' '.join(os.fsdecode(done.stderr).split())}")
+    for name in filter(None, os.fsdecode(done.stdout).split("\0")):
+        path = f"{root}/{name}"
+        if os.path.isfile(path) or os.path.islink(path):  # noqa: PTH113, PTH114 - faster than Path
+            yield name
+        elif os.path.lexists(f"{path}/.git"):
+            yield from (f"{name.rstrip('/')}/{each}" for each in _git_files(Path(path)))
+
+
+def _all_files(root: Path, prefix: str, is_wanted: Callable[[str], bool]) -> Iterator[str]:
+    for entry in list(os.scandir(root / prefix)):
+        name = prefix + entry.name
+        if entry.is_symlink() or entry.is_file():
+            yield name
+        elif entry.is_dir() and entry.name != "node_modules" and is_wanted(name):
+            is_repository = os.path.lexists(f"{entry.path}/.git")
+            inner = (f"{name}/{each}" for each in _git_files(Path(entry)))
+            yield from inner if is_repository else _all_files(root, f"{name}/", is_wanted)
+
+
+def _check_limits(root: Path, found: dict[str, os.stat_result]) -> None:
+    counts, sizes = Counter[str](), Counter[str]()
+    for name, stat in found.items():
+        counts[top := "".join(name.partition("/")[:2])] += 1
+        sizes[top] += stat.st_size
+    if len(found) > MAX_FILES or sizes.total() > MAX_BYTES:
+        largest = ", ".join(
+            f"{top} ({counts[top]:,} files, {sizes[top] / 2**20:,.0f} MiB)"
+            for top, _ in (counts if len(found) > MAX_FILES else sizes).most_common(3)
+        )
+        raise TooLarge(
+            f"the project {root} has more than {MAX_FILES:,} files or {MAX_BYTES >> 20:,} MiB; its largest "
+            f"parts are {largest}. Leave some out with --exclude, and send data with --input"
+        )

@@ -1,0 +1,68 @@
+"""Stores a task's outputs, and warns about the files that it wrote elsewhere."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from io import BytesIO
+from pathlib import Path
+
+from raftos.launcher import layout
+from raftos.launcher.api import Api, JobError, UnreachableError
+from raftos.launcher.files import Listing, for_each, listing_of
+
+SHOWN_NAMES = 5
+_CACHE = re.compile(r"(^|/)(\.[^/]*cache|\.hypothesis|__pycache__|[^/]*\.egg-info)/")
+
+
+def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) -> None:
+    """Store all that can be stored, with its `layout.Modes`; then raise JobError if anything was left out.
+
+    A container's links must not be followed, because they would name the host's files.
+    """
+    modes, problems = layout.Modes(executable=[], directories=[]), list[str]()
+    if not follow_links and directory.is_symlink():
+        raise JobError(f"the {directory.name} directory is a link, which a container cannot store")
+
+    def store(local: Path) -> None:
+        name = str(local.relative_to(directory))
+        try:
+            if local.is_symlink() and not follow_links:
+                problems.append(f"{name!r} is a link, which a container cannot store")
+            elif local.is_file():
+                with local.open("rb", buffering=0) as file:
+                    api.upload(f"{folder}/{name}", file)
+                if local.stat().st_mode & 0o100:
+                    modes["executable"].append(name)
+            elif local.is_symlink() or not local.is_dir():
+                problems.append(f"{name!r} is not a file, a directory or a link to a file")
+            elif not any(local.iterdir()):
+                name.encode()
+                modes["directories"].append(name)
+        except UnreachableError:
+            raise
+        except (JobError, OSError, UnicodeError) as error:
+            problems.append(f"{name!r}: {error}")
+
+    os.scandir(directory).close()  # Raises OSError if the program removed it.
+    for_each(store, [directory / name for name in listing_of(directory)])
+    if any(modes.values()):
+        api.upload(f"{folder}{layout.MODES_SUFFIX}", BytesIO(json.dumps(modes).encode()))
+    if problems:
+        raise JobError(f"stored all outputs except: {_some(problems, '; ')}")
+
+
+def warn_about_leftovers(work: Path, before: Listing) -> None:
+    names = [name for name, stamp in listing_of(work).items() if stamp and stamp != before.get(name)]
+    if names := [repr(name) for name in names if not _CACHE.search(name)]:
+        sys.stderr.write(
+            f"{layout.PROGRAM}: warning: files in the working directory are not kept: "
+            f"{_some(names, ', ')}; write results to $RAFTOS_OUTPUT\n"
+        )
+
+
+def _some(texts: list[str], separator: str) -> str:
+    more = [f"and {len(texts) - SHOWN_NAMES:,} more"] if len(texts) > SHOWN_NAMES else []
+    return separator.join([*sorted(texts)[:SHOWN_NAMES], *more])

@@ -1,0 +1,124 @@
+"""Which files of a project are sent, and the warnings about inputs and environments."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from raftos.client.jobs import tree
+from raftos.client.jobs.package import Package
+from raftos.client.jobs.script import read_script
+from raftos.errors import InvalidInput, TooLarge
+from raftos.state.domains.tasks.spec import Spec
+from tests.trees import write
+
+pytestmark = pytest.mark.usefixtures("project")
+
+JUNK = dict.fromkeys(["env/pyvenv.cfg", "env/lib/x.py", "pkg/__pycache__/a.pyc", ".cache/CACHEDIR.TAG"], "")
+
+
+def git(*arguments):
+    subprocess.run(["git", *arguments], check=True, capture_output=True)
+
+
+def manifest_of(package):
+    return json.loads(package.contents[package.sha256])
+
+
+def sent(**options):
+    package = Package(None, module="pkg", project=".", **options)
+    table = json.loads(package.contents[manifest_of(package)["project"]])
+    return {*table["files"], *(f"{name} -> {target}" for name, target in table["links"].items())}
+
+
+def test_repository_is_sent_as_git_sees_it():
+    write({**JUNK, ".gitignore": ".env\n*.log", ".env": "secret", "kept.log": "", "gone": "", "new é": ""})
+    write({"sub/.gitignore": "key", "sub/key": "secret", "sub/a": ""})
+    Path("link").symlink_to(".env")
+    git("init")
+    git("init", "sub")
+    git("add", "--force", "kept.log", "gone")
+    Path("gone").unlink()
+    assert sent() == {".gitignore", "kept.log", "new é", "link -> .env", "sub/.gitignore", "sub/a"}
+    assert b"secret" not in map(read, Package(None, module="pkg", project=".").contents.values())
+    assert sent(exclude=["sub/", ".*", "/link"]) == {"kept.log", "new é"}
+
+
+def read(content):
+    return content.read_bytes() if isinstance(content, Path) else content
+
+
+def test_without_a_repository_only_environments_and_caches_are_left_out(caplog):
+    write({**JUNK, "node_modules/x": "", "pkg/a.py": "", ".env": ""})
+    assert (sent(), ".env" in caplog.text) == ({"pkg/a.py", ".env"}, True)
+
+
+def test_nothing_is_sent_if_git_fails():
+    write({".git": "gitdir: /missing", ".env": ""})
+    with pytest.raises(InvalidInput, match="git cannot list"):
+        sent()
+
+
+@pytest.mark.parametrize(("limit", "first"), [("MAX_FILES", "many/"), ("MAX_BYTES", "large/")])
+def test_project_over_a_limit_names_its_largest_directories(monkeypatch, limit, first):
+    write({"many/a": "", "many/b/c": "", "large/a": "xxx"})
+    monkeypatch.setattr(tree, limit, 2)
+    with pytest.raises(TooLarge, match=f"parts are {first}"):
+        sent()
+
+
+@pytest.mark.parametrize("script", ["app/src/job.py", "src/job.py"])
+def test_paths_are_relative_to_the_project(script):
+    write({"app/src/job.py": "", "app/data/a": "", "../d.csv": ""})
+    args = ["app/data/a", "data/a", "app", "--data=../d.csv", "--url=http://a/b"]
+    package = Package(script, args, ["../d.csv"], project="app")
+    assert package.command == ["python3", "./src/job.py", "data/a", "data/a", "app", "--data=d.csv", args[-1]]
+
+
+def test_only_jobs_that_use_new_features_need_the_new_launcher():
+    write({"old.sh": "", "new.sh": "ls $RAFTOS_CHECKPOINT"})
+    packages = [Package("old.sh"), Package("new.sh"), Package("old.sh", project=".")]
+    labels = [{*each.spec("/.jobs/a/staged", Spec(())).where} for each in packages]
+    assert labels == [{"launcher"}, {"launcher", "launcher_v2"}, {"launcher", "launcher_v2"}]
+    assert {*manifest_of(packages[0])} == {"files", "shards", "environment", "python", "keep_logs"}
+
+
+def test_inputs_draw_warnings_and_can_be_excluded(caplog):
+    write({"job.py": "", ".git/HEAD": "", ".env": "", "requirements.txt": "six", "env/a": ""})
+    Package("job.py", inputs=["."])
+    assert (".env, .git" in caplog.text, "requirements.txt are not installed" in caplog.text) == (True, True)
+    caplog.clear()
+    Path("env/lib64").symlink_to(".")
+    package = Package("job.py", inputs=[".", ".env"], exclude=[".git", "/env/", "*.txt"])
+    assert ({*package.sources}, caplog.text) == ({".env"}, "")
+
+
+def test_rerunning_some_items_can_send_only_their_files(caplog):
+    write({"job.sh": "", **{f"in/{number}": "" for number in range(30)}})
+    assert {*Package("job.sh", inputs=["{}"], items=["in/1", "in/2"]).sources} == {"in/1", "in/2"}
+    assert not caplog.text
+    Package("job.sh", inputs=["in"], items=["in/1", "in/2"])
+    assert ("28 files" in caplog.text, "--input '{}'" in caplog.text) == (True, True)
+
+
+@pytest.mark.parametrize("name", ["Pipfile", "setup.py", ".python-version"])
+def test_dependencies_that_are_not_installed_draw_a_warning(caplog, name):
+    write({name: ""})
+    sent()
+    assert f"{name} is not used" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("a.pl", ""), ("a.ipynb", "{}"), ("a.py", "#!/usr/bin/env -S uv run --with-requirements r.txt\n")],
+)
+def test_script_that_would_run_wrongly_is_rejected(name, text):
+    write({name: text})
+    with pytest.raises(InvalidInput, match=name):
+        read_script(Path(name))
+
+
+def test_block_may_have_its_end_marker_in_a_string():
+    write({"a.py": '# /// script\n# requires-python = ">=3.9"\n# [tool.a]\n# b = """\n# ///\n# """\n# ///\n'})
+    assert read_script(Path("a.py")).environment == {}
