@@ -85,8 +85,13 @@ PARTS = {
         ("tests/cluster/compute/test_jobs.py", "tests/cluster/compute/test_flows.py"),
         packages=("python3",),
     ),
+    "checkpoints": Part(
+        "checkpoints while nodes are killed, and flows that repeat only what changed",
+        ("tests/cluster/compute/test_checkpoints.py", "tests/cluster/compute/test_flow_reuse.py"),
+        packages=("python3",),
+    ),
     "bundled": Part(
-        "the bundled jobs, Dask, torchrun and OTLP export, with their libraries",
+        "projects, the bundled jobs, Dask, torchrun and OTLP export, with their libraries",
         modules=(("tox", "run", "-e", "jobs", "--"),),
         packages=("libgomp1", "openssl", "python3"),
     ),

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import InvalidInput
-from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos.errors import InvalidInput, NotFound
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, json_line, print_table
 from raftos_cli.common.sanitizer import one_line
 from raftos_cli.common.sizes import progress_bar
@@ -41,9 +41,12 @@ def flow() -> None:
 
 @flow.command("run", examples="raftos flow run nightly.toml --output-dir out")
 @click.argument("file", type=click.Path())
+@click.option(
+    "--reuse", type=Text(), metavar="RUN", help="Skip the steps and items that are unchanged since RUN."
+)
 @_submit_options
 @pass_invocation
-def run_file(run: Invocation, /, file: str, **options: Any) -> int:
+def run_file(run: Invocation, /, file: str, reuse: str | None, **options: Any) -> int:
     """Run the steps in a TOML file.
 
     Each step gets the results and outputs of the steps that it depends on. Exits 1 unless all succeed.
@@ -51,7 +54,7 @@ def run_file(run: Invocation, /, file: str, **options: Any) -> int:
 
     def submit(flows: BlockingFlows) -> FlowRun:
         with progress_bar("Uploading") as progress:
-            return flows.submit(file, progress=progress)
+            return flows.submit(file, reuse=reuse, progress=progress)
 
     return _start(run, submit, **options)
 
@@ -61,7 +64,10 @@ def run_file(run: Invocation, /, file: str, **options: Any) -> int:
 @_submit_options
 @pass_invocation
 def retry(run: Invocation, /, id: str, **options: Any) -> int:
-    """Run the failed, cancelled and skipped steps again."""
+    """Run the failed, cancelled and skipped steps and items again."""
+    run.output.say(
+        f"A retry uses the original files; after a change, use `raftos flow run FILE --reuse {id}`."
+    )
     return _start(run, lambda flows: flows.retry(id), **options)
 
 
@@ -85,6 +91,32 @@ def show(run: Invocation, id: str, output_dir: str | None, otlp: str | None) -> 
         _report(run, client.flows, client.flows.show(id), output_dir, otlp)
 
 
+@flow.command(examples="raftos flow logs 5d41402abc4b2a76 train -f")
+@_run_argument
+@click.argument("step", type=Text(), required=False)
+@click.option("-f", "--follow", is_flag=True, help="Follow the output until the steps finish.")
+@click.option("--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines of each task.")
+@pass_invocation
+def logs(run: Invocation, id: str, step: str | None, follow: bool, tail: int | None) -> int:
+    """Print the output of STEP, or of every step in order. Exits 1 if part of it is missing."""
+    from raftos_cli.task.printer import AttemptFilter, Printer
+
+    printer = Printer(run)
+    with run.client() as client:
+        for name in [step] if step else [each.name for each in client.flows.show(id).steps]:
+            if not step:
+                run.output.say(f"==> {name} <==")
+            try:
+                with AttemptFilter.open(printer, hold=False) as attempts:
+                    for event in client.flows.logs(id, name, follow=follow, tail=tail):
+                        attempts.feed(event)
+            except NotFound as error:
+                if step:
+                    raise
+                printer.fail(f"the output of {name} has expired: {error.message}")
+    return 0 if printer.is_complete else 1
+
+
 @flow.command(examples="raftos flow cancel 5d41402abc4b2a76")
 @_run_argument
 @pass_invocation
@@ -100,8 +132,8 @@ def ls(run: Invocation) -> None:
     """List your runs, the latest first."""
     with run.client() as client:
         runs = client.flows.list()
-    rows = [[each.id, each.name, age_text(time.time() * 1000 - each.created_ms)] for each in runs]
-    columns = [Column("ID"), Column("NAME"), Column("AGE", number=True)]
+    rows = [[each.id, each.name, each.state, age_text(time.time() * 1000 - each.created_ms)] for each in runs]
+    columns = [Column("ID"), Column("NAME"), Column("STATE"), Column("AGE", number=True)]
     items = [each.id for each in runs] if run.format == "name" else runs
     run.output.data({"items": items}, lambda: print_table(columns, rows))
 
@@ -124,14 +156,20 @@ def _start(
         check_export(otlp)
     with run.client() as client:
         started = submit(client.flows)
+        again = f"`raftos flow resume {started.id}`"
         if not wait:
+            if waiting := [step.name for step in started.steps if step.state == "unsubmitted"]:
+                run.output.warn(f"step {waiting[0]} takes its items from a result; {again} must submit it")
             run.output.record(started, started.id, lambda: started.id)
             return 0
+        run.output.say(f"Started run {started.id}.")
         try:
             for step in client.flows.follow(started.id):
                 run.output.say(one_line(": ".join(filter(None, (step.name, step.state, step.reason)))))
         except KeyboardInterrupt:
-            run.output.say(f"\nThe flow keeps running; `raftos flow cancel {started.id}` stops it.")
+            run.output.warn(
+                f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"
+            )
             raise
         done = client.flows.show(started.id)
         _report(run, client.flows, done, output_dir, otlp)

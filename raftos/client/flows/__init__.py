@@ -2,7 +2,8 @@
 
     run = client.flows.wait(client.flows.submit("flow.toml").id)
 
-The client submits all steps as tasks, and the cluster runs them without it. Submission is not atomic, but
+The client submits all steps as tasks, and the cluster runs them without it. Only a step that takes
+its items from a result needs a client that follows or resumes the run. Submission is not atomic, but
 each step has an idempotency key, so `resume` completes it without running a step twice.
 """
 
@@ -33,17 +34,21 @@ from raftos.client.flows.records import (
     PlannedStep,
     Record,
     StepRecord,
+    has_steps,
     step_records,
 )
+from raftos.client.flows.reuse import EarlierRun
 from raftos.client.flows.status import StatusReader
+from raftos.client.flows.submission import items_from, step_arguments
 from raftos.client.jobs.outputs import download_outputs
 from raftos.client.jobs.store import JobStore, escape
-from raftos.client.jobs.submission import with_group_secret
 from raftos.client.kv import AsyncKv
 from raftos.client.machines import AsyncMachines
 from raftos.client.tasks import AsyncTasks
-from raftos.errors import Conflict, NotFound, RaftosError
-from raftos.launcher.layout import AFTER_VARIABLE, task_ids
+from raftos.client.tasks.output import WINDOW, OutputEvent, gather
+from raftos.common.textinput import warn
+from raftos.errors import Conflict, Denied, NotFound, RaftosError
+from raftos.launcher.layout import task_ids
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.types import TaskDetail
@@ -60,14 +65,21 @@ class AsyncFlows:
         self._core, self._kv, self._files, self._tasks = core, kv, files, tasks
         self._store = JobStore(core, files)
 
-    async def submit(self, file: str | Path, *, progress: Progress | None = None) -> FlowRun:
+    async def submit(
+        self, file: str | Path, *, reuse: str | None = None, progress: Progress | None = None
+    ) -> FlowRun:
         """Upload a flow's scripts and inputs, and submit its steps.
 
-        Before any is submitted, raises InvalidInput, or Conflict if no node may run the caller's tasks.
+        Steps and items that succeeded with the same inputs in the run `reuse` do not run again.
+        Before any is submitted, raises InvalidInput, NotFound (`reuse`), or Conflict if no node may run the
+        caller's tasks.
         """
         folder = await self._store.folder()
         manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder)
         await self._require_permitted_node()
+        if reuse is not None and not (await self._verify(reuse))[1].steps[0].digest:
+            warn(f"run {reuse} was submitted by an earlier version, so all steps run again")
+        manifest = msgspec.structs.replace(manifest, reuse=reuse)
         encoded = msgspec.json.encode(manifest)
         sha256 = hashlib.sha256(encoded).hexdigest()
         await self._store.upload(folder, {**contents, sha256: encoded}, progress)
@@ -84,20 +96,44 @@ class AsyncFlows:
         """List the runs of the last 30 days, the latest first."""
         records = [_decode(item.key, item.value) async for item in self._kv.list(await self._key(""))]
         records.sort(key=lambda record: -record.created_ms)
-        return [FlowSummary(record.id, record.name, record.created_ms) for record in records]
+        summaries = []
+        for at in range(0, len(records), WINDOW):
+            summaries += await gather(map(self._summary, records[at : at + WINDOW]))
+        return summaries
 
     async def follow(self, run: str) -> AsyncIterator[Sequence[FlowStep]]:
-        """Yield steps as their state or reason changes, until none is pending or running."""
+        """Yield steps as their state or reason changes, until none is pending or running.
+
+        It also submits the steps that take their items from a result, and raises as `resume` if it cannot.
+        """
         reader, before = await self._open(run), dict[str, FlowStep]()
         while True:
             now = await reader.read()
             if changed := [step for step in now.steps if step != before.get(step.name)]:
                 before.update({step.name: step for step in changed})
                 yield changed
+            elif any(map(reader.can_expand, reader.record.steps)):
+                verified, manifest, _ = await self._verify(run)
+                await self._complete(verified.record, manifest)
+                reader = await self._open(run)
             elif now.state == "running":
                 await asyncio.sleep(POLL_S)
             else:
+                if now.state == "succeeded" and not reader.record.succeeded:
+                    with suppress(Denied):  # A viewer may follow a run too.
+                        await self._save(msgspec.structs.replace(reader.record, succeeded=True))
                 return
+
+    async def logs(
+        self, run: str, step: str, *, follow: bool = False, tail: int | None = None
+    ) -> AsyncIterator[Sequence[OutputEvent]]:
+        """Read the output of a step's tasks, as `tasks.collect` does. Raises NotFound."""
+        reader = await self._open(run)
+        if (found := next((each for each in reader.record.steps if each.name == step), None)) is None:
+            raise NotFound(f"run {run} has no step {step!r}; `raftos flow show {run}` lists its steps")
+        for task in await reader.tasks_of(found) if found.reused else filter(None, [found.task]):
+            async for events in self._tasks.collect(task, follow=follow, tail=tail):
+                yield events
 
     async def wait(self, run: str) -> FlowRun:
         """Wait until no step is pending or running. A failed run is returned too: check its `state`."""
@@ -110,23 +146,33 @@ class AsyncFlows:
 
         Raises Conflict if the stored run was altered or is not the caller's, and NotFound if it has expired.
         """
-        record, manifest, status = await self._verify(run)
+        reader, manifest, status = await self._verify(run)
         if expired := [step.name for step in status.steps if step.state == "expired"]:
             raise Conflict(f"step {expired[0]} has expired without a result; use `raftos flow retry {run}`")
-        return await self._complete(record, manifest)
+        return await self._complete(reader.record, manifest)
 
     async def retry(self, run: str) -> FlowRun:
-        """Submit new tasks for the steps that did not succeed and their dependants. Raises as `resume`."""
-        record, manifest, status = await self._verify(run)
+        """Run the tasks that did not succeed again, and the steps that depend on them. Raises as `resume`."""
+        reader, manifest, status = await self._verify(run)
         repeated: set[str] = set()
-        for stored, step in zip(record.steps, status.steps, strict=True):
-            if step.state in UNSUCCESSFUL or repeated.intersection(step.after):
-                await self._cancel(step)
+        for stored, step, planned in zip(reader.record.steps, status.steps, manifest.steps, strict=True):
+            is_outdated = bool(repeated.intersection(step.after))
+            if step.state in UNSUCCESSFUL or is_outdated:
                 repeated.add(step.name)
-                stored.task, stored.generation = None, stored.generation + 1
+                task = reader.details.get(step.task or "")
+                # A retried task ignores its dependencies, so they must have succeeded, and not been replaced.
+                before = [status.steps[at] for at in stored.after]
+                is_ready = not is_outdated and all(each.state == "succeeded" for each in before)
+                if task and is_ready and {*task.after} <= {each.task for each in before}:
+                    with suppress(Conflict, Denied):  # It is still being cancelled, or its token is gone.
+                        await self._tasks.retry(task.id)
+                        continue
+                await self._cancel(step)
+                stored.task, stored.reused, stored.count = None, None, planned.count
+                stored.generation, reader.record.succeeded = stored.generation + 1, False
         if not repeated:
             raise Conflict(f"no step of run {run} failed or was cancelled")
-        return await self._complete(record, manifest)
+        return await self._complete(reader.record, manifest)
 
     async def cancel(self, run: str) -> FlowRun:
         """Cancel the steps that have not finished. Raises as `resume`."""
@@ -142,7 +188,10 @@ class AsyncFlows:
         folders: dict[str, str] = {}
         status = await reader.read()
         for step in reader.record.steps:
-            accepted = await reader.accepted_attempts(step)
+            try:
+                accepted = await reader.accepted_attempts(step, partial=True)
+            except NotFound:  # The step has expired, which is reported below.
+                continue
             attempts.update(accepted)
             folders.update(dict.fromkeys(accepted, step.name))
         fetched = await download_outputs(self._files, attempts, Path(output_dir), folders)
@@ -180,7 +229,10 @@ class AsyncFlows:
         item = await self._kv.get(await self._key(run), default=None)
         if item is None:
             raise NotFound(f"you have no flow run {run!r}; `raftos flow ls` lists your runs")
-        return StatusReader(self._files, self._tasks, await self._store.root(), _decode(item.key, item.value))
+        return await self._reader(_decode(item.key, item.value))
+
+    async def _reader(self, record: Record) -> StatusReader:
+        return StatusReader(self._files, self._tasks, await self._store.root(), record)
 
     async def _save(self, record: Record) -> None:
         await self._kv.put_json(await self._key(record.id), record, ttl_s=RECORD_TTL_S)
@@ -190,7 +242,15 @@ class AsyncFlows:
             with suppress(Conflict):  # The task has already ended.
                 await self._tasks.cancel(step.task)
 
-    async def _verify(self, run: str) -> tuple[Record, Manifest, FlowRun]:
+    async def _summary(self, record: Record) -> FlowSummary:
+        run = (record.id, record.name, record.created_ms)
+        if record.succeeded:
+            return FlowSummary(*run, "succeeded")
+        status = await (await self._reader(record)).read()
+        is_unknown = {step.state for step in status.steps} & UNSUCCESSFUL == {"expired"}
+        return FlowSummary(*run, "expired" if is_unknown and status.state == "failed" else status.state)
+
+    async def _verify(self, run: str) -> tuple[StatusReader, Manifest, FlowRun]:
         """Load a run, and check that the caller wrote it: other users may write to its key and files."""
         reader = await self._open(run)
         record, user = reader.record, await self._store.user()
@@ -204,13 +264,13 @@ class AsyncFlows:
         if hashlib.sha256(encoded).hexdigest() != record.manifest:
             raise _altered(run, "its manifest does not match its hash")
         manifest = msgspec.json.decode(encoded, type=Manifest)
-        if [StepRecord(each.name, each.after, each.count) for each in record.steps] != step_records(manifest):
+        if not has_steps(record, manifest):
             raise _altered(run, "its steps differ from its manifest")
         status = await reader.read()
         for step, planned in zip(record.steps, manifest.steps, strict=True):
             if task := reader.details.get(step.task or ""):
                 await self._check_task(task, record, step, planned)
-        return record, manifest, status
+        return reader, manifest, status
 
     async def _check_task(
         self, task: TaskDetail, record: Record, step: StepRecord, planned: PlannedStep
@@ -220,38 +280,63 @@ class AsyncFlows:
             raise _altered(record.id, f"task {task.id} of {task.owner} is not its step {step.name}")
 
     async def _complete(self, record: Record, manifest: Manifest) -> FlowRun:
-        """Submit the steps that have no task."""
-        known = [step.task for step in record.steps if step.task]
-        expired = set(known) - {task.id for task in await self._tasks.show_many(known)}
+        """Submit the steps that have no task, except those that still wait for their items."""
+        reader, earlier = await self._reader(record), None
+        results = {step.name: step.result for step in (await reader.read()).steps}
+        expired = {step.task for step in record.steps if step.task} - reader.details.keys()
+        items = {
+            step.name: items_from(results[planned.source], planned)
+            for step, planned in zip(record.steps, manifest.steps, strict=True)
+            if planned.source and reader.can_expand(step)
+        }
+        if manifest.reuse:
+            with suppress(NotFound):  # It has expired since, so the steps run again.
+                earlier = EarlierRun(*(await self._verify(manifest.reuse))[:2])
         await self._save(record)
+        hint = f"the run is incomplete: continue it with `raftos flow resume {record.id}`"
         try:
             for at, (step, planned) in enumerate(zip(record.steps, manifest.steps, strict=True), 1):
-                step.task = step.task or await self._submit_step(record, step, planned, expired)
+                own = items.get(step.name) if step.source else planned.arguments.get("items", ())
+                is_ready = all(record.steps[each].is_submitted for each in step.after)
+                if is_ready and own is not None and not step.is_submitted:
+                    reused = await earlier.reusable(reader, step, planned, own) if earlier else []
+                    record.steps[at - 1] = await self._submit_step(
+                        record, step, planned, own, reused, expired
+                    )
                 if at % STEPS_PER_SAVE == 0 or at == len(record.steps):
                     await self._save(record)
+        except asyncio.CancelledError:
+            warn(hint)
+            raise
         except RaftosError as error:
             with suppress(RaftosError):
                 await self._save(record)
-            raise type(error)(
-                f"{error.message}; the run is incomplete: continue it with `raftos flow resume {record.id}`"
-            ) from error
-        return await self.show(record.id)
+            raise type(error)(f"{error.message}; {hint}") from error
+        status = await (reader := await self._reader(record)).read()
+        return await self._complete(record, manifest) if any(map(reader.can_expand, record.steps)) else status
 
     async def _submit_step(
-        self, record: Record, step: StepRecord, planned: PlannedStep, expired: set[str]
-    ) -> str:
-        earlier, key = [record.steps[at] for at in step.after], record.key_of(step)
-        arguments = with_group_secret(planned.arguments)
-        arguments["env"] |= {
-            AFTER_VARIABLE: msgspec.json.encode(
-                {each.name: (each.task, each.count) for each in earlier}
-            ).decode(),
-            "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
-        }
-        after = [each.task for each in earlier if each.task and each.task not in expired]
-        submitted = await self._tasks.submit(**arguments, key=key, after=after)
-        await self._check_task(await self._tasks.show(submitted.id), record, step, planned)
-        return submitted.id
+        self,
+        record: Record,
+        step: StepRecord,
+        planned: PlannedStep,
+        items: Sequence[str],
+        reused: Sequence[str | None],
+        expired: set[str],
+    ) -> StepRecord:
+        """Submit the tasks that `reused` lacks, and return the step's new record."""
+        step = msgspec.structs.replace(step, count=len(items) if items or step.source else step.count)
+        if any(reused) or step.count == 0:
+            listed = msgspec.json.encode(reused)
+            step.reused = hashlib.sha256(listed).hexdigest()
+            await self._store.upload(await self._store.folder(), {step.reused: listed})
+            items = [item for item, task in zip(items, reused, strict=False) if not task]
+            step.count = step.count and len(items)
+            if not items:
+                return step
+        step.task = (await self._tasks.submit(**step_arguments(record, step, planned, items, expired))).id
+        await self._check_task(await self._tasks.show(step.task), record, step, planned)
+        return step
 
 
 class BlockingFlows(Blocking):
@@ -261,6 +346,7 @@ class BlockingFlows(Blocking):
     show = blocking(AsyncFlows.show)
     list = blocking(AsyncFlows.list)
     follow = blocking_pages(AsyncFlows.follow)
+    logs = blocking_pages(AsyncFlows.logs)
     wait = blocking(AsyncFlows.wait)
     resume = blocking(AsyncFlows.resume)
     retry = blocking(AsyncFlows.retry)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import glob
 import graphlib
+import hashlib
 import os
 import re
 from collections.abc import Iterator
@@ -15,6 +17,7 @@ from msgspec import Meta
 
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
+from raftos.client.jobs.project import Project
 from raftos.client.jobs.submission import task_arguments
 from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec, finished
@@ -38,6 +41,13 @@ _NUMERIC_KEYS: dict[str, tuple[str, Any, str]] = {
     "lost-after-s": ("lost-after", Seconds, ""),
 }
 """Keys of flows only, with the unit in their name: the option, the type, and the unit to append."""
+_SHARED_KEYS = ("project", "exclude")
+"""Keys at the top of the file, which are the default of every step."""
+_PLACEMENT = frozenset({
+    "needs", "priority", "parallel", "retries", "losses",
+    "time_limit_s", "lost_after_s", "output_limit_bytes",
+})  # fmt: skip
+"""Arguments that can change without affecting what a successful task returned."""
 
 
 class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -49,9 +59,16 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     after: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
     keep_logs: bool = False
-    each: tuple[str, ...] | None = None
+    each: tuple[str, ...] | str | dict[str, str] | None = None
+    project: str | None = None
+    module: str | None = None
+    exclude: tuple[str, ...] = ()
     options: dict[str, Any] = {}
     """The task options, as arguments of `tasks.submit`."""
+
+    @property
+    def source(self) -> str | None:
+        return self.each["result"] if isinstance(self.each, dict) else None
 
 
 @contextmanager
@@ -69,23 +86,43 @@ def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path
     except OSError as error:
         raise InvalidInput(f"cannot read {file}: {error.strerror}") from error
     planned, contents = [], dict[str, bytes | Path]()
-    hashes: dict[Path, str] = {}
+    hashes, projects = dict[Path, str](), dict[object, Project]()
     with _prefixed(str(file)):
         document = parse_toml(text)
-        match_keys(document, ["name", "steps"], (), {})
+        match_keys(document, ["name", "steps", *_SHARED_KEYS], (), {})
         title = document.get("name", "")
         if not isinstance(title, str) or len(title) > MAX_NAME_CHARACTERS:
             raise InvalidInput(f"`name` must be a string of at most {MAX_NAME_CHARACTERS} characters")
-        for name, step in _ordered_steps(document.get("steps", {})).items():
+        shared = {key: document[key] for key in _SHARED_KEYS if key in document}
+        for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
-                package = _package(step, file.parent, hashes)
-                arguments = task_arguments(package, folder, step.options)
-                planned.append(PlannedStep(name, step.after, _checked_count(arguments), arguments))
+                package = _package(step, file, hashes, projects)
+                planned.append(_plan_step(name, step, package, folder))
+                if any(each.name == step.source and (each.count or each.source) for each in planned):
+                    raise InvalidInput(
+                        f"`each` needs the result of a single task, but {step.source} is an array"
+                    )
                 contents.update(package.contents)
     return Manifest(title or file.stem, os.urandom(16).hex(), planned), contents
 
 
-def _ordered_steps(tables: object) -> dict[str, Step]:
+def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedStep:
+    arguments = task_arguments(package, folder, step.options)
+    count = _checked_count(arguments)
+    relevant = {key: value for key, value in arguments.items() if key not in {*_PLACEMENT, "argv", "items"}}
+    digest = _digest(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
+    if step.source:
+        del arguments["items"]
+        return PlannedStep(name, step.after, None, arguments, digest, (), step.source, tuple(package.command))
+    items = tuple(_digest(item, package.item_inputs.get(item)) for item in package.items or ())
+    return PlannedStep(name, step.after, count, arguments, digest, items)
+
+
+def _digest(*values: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest()[:32]
+
+
+def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:
     if not (isinstance(tables, dict) and all(isinstance(each, dict) for each in tables.values())):
         raise InvalidInput("write each step as a [steps.NAME] table")
     if not 1 <= len(tables) <= MAX_STEPS:
@@ -95,7 +132,9 @@ def _ordered_steps(tables: object) -> dict[str, Step]:
         with _prefixed(f"step {name}"):
             if not re.match(STEP_NAME, name):
                 raise InvalidInput("a name has 1 to 40 letters, digits, `_` and `-`")
-            steps[name] = _read_step(table)
+            step = steps[name] = _read_step({**shared, **table})
+            if step.source is not None and step.source not in step.after:
+                raise InvalidInput(f"`each` takes the result of {step.source!r}, so `after` must name it")
             if unknown := [each for each in steps[name].after if each not in tables]:
                 raise InvalidInput(f"`after` names {unknown[0]!r}, which is not a step")
     sorter = graphlib.TopologicalSorter({name: step.after for name, step in steps.items()})
@@ -136,11 +175,17 @@ def _read_field(name: str, key: str, value: Any) -> object:
     """The value of a key that is not a task option. Raises InvalidInput."""
     if name == "keep-logs":
         return flag_of(key, value)
-    if name == "script":
+    if name in {"script", "project", "module"}:
         return texts_of(key, value, repeatable=False)[0]
     if name == "command":
         return command_of(key, value)
-    words = words_of(key, [value] if name in {"inputs", "after"} and isinstance(value, str) else value)
+    if name == "each" and isinstance(value, str | dict):
+        if isinstance(value, dict) and ([*value] != ["result"] or not isinstance(value["result"], str)):
+            raise InvalidInput('write `each` as a list, a glob like "in/*.csv", or { result = "STEP" }')
+        return value
+    words = words_of(
+        key, [value] if name in {"inputs", "after", "exclude"} and isinstance(value, str) else value
+    )
     if name == "each" and not 1 <= len(words) <= spec.MAX_ARRAY:
         raise InvalidInput(f"`each` has {len(words):,} items; list 1 to {spec.MAX_ARRAY:,}, or omit it")
     if name == "after" and len(words) > spec.MAX_AFTER:
@@ -148,21 +193,33 @@ def _read_field(name: str, key: str, value: Any) -> object:
     return words
 
 
-def _package(step: Step, directory: Path, hashes: dict[Path, str]) -> Package:
-    if bool(step.script) == bool(step.command) or (step.command and step.args):
-        raise InvalidInput("give either `script`, with optional `args`, or `command`")
+def _package(step: Step, file: Path, hashes: dict[Path, str], projects: dict[object, Project]) -> Package:
+    if sum(map(bool, (step.script, step.module, step.command))) != 1 or (step.command and step.args):
+        raise InvalidInput("give either `script` or `module`, with optional `args`, or `command`")
+    inputs, items = step.inputs, step.each
+    if isinstance(items, str):
+        inputs, items = (*inputs, "{}"), tuple(sorted(glob.glob(items, root_dir=file.parent, recursive=True)))  # noqa: PTH207
+        if not items:
+            raise InvalidInput(f"`each` matches no file: {step.each!r}")
+    elif isinstance(items, dict):  # It stands for the items until they are known.
+        items = (f"{STEPS_FOLDER}/{step.source}",)
     package = Package(
         step.script or None,
         step.args or step.command,
-        step.inputs,
-        items=step.each,
+        inputs,
+        items=items,
         keep_logs=step.keep_logs,
-        directory=directory,
+        directory=file.parent,
         hashes=hashes,
         provided=tuple(f"{STEPS_FOLDER}/{name}" for name in step.after),
+        project=step.project,
+        module=step.module,
+        # Otherwise every edit of the flow would change the inputs of all its steps.
+        exclude=[*step.exclude, *([glob.escape(file.name)] if step.project else [])],
+        projects=projects,
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}
-    for name in package.sources:
+    for name in (*package.sources, *package.project_files):
         if "/".join(name.split("/")[:2]) in reserved:
             raise InvalidInput(f"the input {name} is where an earlier step's outputs go; move it")
     return package

@@ -19,22 +19,33 @@ STEP_NAME = r"\A[\w-]{1,40}\Z"
 UNSUCCESSFUL = frozenset({"failed", "cancelled", "skipped", "expired"})
 ACTIVE = frozenset({"pending", "assigned", "running"})
 
+Sha256 = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 StepState = State | Literal["skipped", "expired", "unsubmitted"]
 
 
-class PlannedStep(msgspec.Struct, frozen=True):
+class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     after: tuple[str, ...]
     count: int | None
     arguments: dict[str, Any]
     """For `tasks.submit`."""
+    digest: str = ""
+    """A hash of all that determines the step's results, except its items and the tasks before it."""
+    item_digests: tuple[str, ...] = ()
+    """A hash of each item with its own inputs."""
+    source: str | None = None
+    """The step whose result has the items."""
+    template: tuple[str, ...] = ()
+    """With `source`: the command as it was written, against which the items are validated."""
 
 
-class Manifest(msgspec.Struct, frozen=True):
+class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     nonce: str
     steps: list[PlannedStep]
     """Each step follows its dependencies."""
+    reuse: str | None = None
+    """The id of the run whose unchanged tasks are used."""
 
 
 class StepRecord(msgspec.Struct, omit_defaults=True):
@@ -45,13 +56,24 @@ class StepRecord(msgspec.Struct, omit_defaults=True):
     task: str | None = None
     generation: int = 0
     """How often `retry` has replaced the task."""
+    source: str | None = None
+    reused: Sha256 | None = None
+    """The staged list that has, for each item, a task of an earlier run or null. `task` and `count` then
+    cover only the nulls. A step without items has an empty list.
+    """
+
+    @property
+    def is_submitted(self) -> bool:
+        return bool(self.task or self.reused)
 
 
-class Record(msgspec.Struct):
+class Record(msgspec.Struct, omit_defaults=True):
     name: str
-    manifest: Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+    manifest: Sha256
     created_ms: int
     steps: list[StepRecord]
+    succeeded: bool = False
+    """Saved by a client that saw the end, because the record outlasts the tasks and their files."""
 
     def __post_init__(self) -> None:
         if any(each >= at for at, step in enumerate(self.steps) for each in step.after):
@@ -66,7 +88,8 @@ class Record(msgspec.Struct):
         return self.manifest[:32]
 
     def key_of(self, step: StepRecord) -> str:
-        return f"flow/{self.manifest}/{step.name}/{step.generation}"
+        reused = f"/{step.reused[:ID_LENGTH]}" if step.reused else ""
+        return f"flow/{self.manifest}/{step.name}/{step.generation}{reused}"
 
     def span_id(self, name: str) -> str:
         return hashlib.sha256(f"{self.manifest} {name}".encode()).hexdigest()[:16]
@@ -75,8 +98,19 @@ class Record(msgspec.Struct):
 def step_records(manifest: Manifest) -> list[StepRecord]:
     positions = {step.name: at for at, step in enumerate(manifest.steps)}
     return [
-        StepRecord(step.name, [positions[each] for each in step.after], step.count) for step in manifest.steps
+        StepRecord(step.name, [positions[each] for each in step.after], step.count, source=step.source)
+        for step in manifest.steps
     ]
+
+
+def has_steps(record: Record, manifest: Manifest) -> bool:
+    """Whether a record matches its manifest. Reuse and items from a result change the size of an array."""
+    planned = step_records(manifest)
+    return len(record.steps) == len(planned) and all(
+        (step.name, step.after, step.source) == (plan.name, plan.after, plan.source)
+        and (step.count == plan.count or plan.source or (step.reused and manifest.reuse))
+        for step, plan in zip(record.steps, planned, strict=True)
+    )
 
 
 class FlowStep(msgspec.Struct, frozen=True):
@@ -91,15 +125,18 @@ class FlowStep(msgspec.Struct, frozen=True):
 
 
 class FlowSummary(msgspec.Struct, frozen=True):
-    """A run as it is listed."""
+    """A run as it is listed. It is `incomplete` if some steps were never submitted.
+
+    Only a list has the state `expired`: the outcome is no longer known.
+    """
 
     id: str
     name: str
     created_ms: int
+    state: Literal["running", "succeeded", "failed", "incomplete", "expired"]
 
 
 class FlowRun(FlowSummary, frozen=True):
-    """A run with its steps in dependency order. It is `incomplete` if some were never submitted."""
+    """A run with its steps in dependency order."""
 
-    state: Literal["running", "succeeded", "failed", "incomplete"]
     steps: list[FlowStep]

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 import msgspec
 
 from raftos.client.files import AsyncFiles
 from raftos.client.flows.records import ACTIVE, UNSUCCESSFUL, FlowRun, FlowStep, Record, StepRecord
+from raftos.client.jobs.outputs import has_outputs
 from raftos.client.tasks import AsyncTasks
+from raftos.client.tasks.output import WINDOW, gather
 from raftos.errors import NotFound
-from raftos.launcher.layout import RESULT_FILE, task_folder, task_ids
+from raftos.launcher.layout import RESULT_FILE, merge_tasks, task_folder, task_ids
 from raftos.state.domains.tasks.types import TaskDetail
 
 SHOWN_FAILURES = 10
@@ -40,6 +43,13 @@ class StatusReader:
             return FlowRun(*run, "failed", steps)
         return FlowRun(*run, "incomplete" if "unsubmitted" in states else "succeeded", steps)
 
+    def can_expand(self, step: StepRecord) -> bool:
+        """Whether a step that takes its items from a result can be submitted, as of the last `read`."""
+        source = self._steps.get(step.source or "")
+        return bool(source and source.state == "succeeded" and not step.is_submitted) and all(
+            self.record.steps[at].is_submitted for at in step.after
+        )
+
     def _dependencies(self, step: StepRecord) -> Sequence[FlowStep]:
         return [self._steps[self.record.steps[at].name] for at in step.after]
 
@@ -52,13 +62,19 @@ class StatusReader:
     async def _status(self, step: StepRecord, task: TaskDetail | None) -> FlowStep:
         dependencies = self._dependencies(step)
         identity = (step.name, [each.name for each in dependencies], step.task)
-        if step.task is None:
-            return FlowStep(*identity, "unsubmitted")
+        if not step.is_submitted:
+            return FlowStep(*identity, "unsubmitted", step.source and f"needs the result of {step.source}")
         if task is None:
-            if not (saved := await self.accepted_attempts(step)):
-                return FlowStep(*identity, "expired", "its task has expired and no result is stored")
-            result = b"null" if step.count else await self._files.cat(f"{saved[step.task]}/{RESULT_FILE}")
-            return FlowStep(*identity, "succeeded", result=msgspec.json.decode(result))
+            with suppress(NotFound):
+                tasks, saved = await self.tasks_of(step), await self.accepted_attempts(step)
+                if len(saved) == len(tasks):
+                    is_single = step.count is None and saved
+                    result = (
+                        await self._files.cat(f"{saved[tasks[0]]}/{RESULT_FILE}") if is_single else b"null"
+                    )
+                    reason = None if step.task else "reused" if tasks else "no items"
+                    return FlowStep(*identity, "succeeded", reason, msgspec.json.decode(result))
+            return FlowStep(*identity, "expired", "its task has expired and no result is stored")
         if task.state != "failed":
             return FlowStep(
                 *identity, task.state, task.waits_for and f"waits for {task.waits_for}", task.result
@@ -73,18 +89,36 @@ class StatusReader:
         ]
         return FlowStep(*identity, "failed", "; ".join(causes))
 
-    async def accepted_attempts(self, step: StepRecord) -> Mapping[str, str]:
-        """The folder of each successful task's attempt. For an expired step: of all its tasks, or of none."""
-        if step.task in self.details:
-            listed = self._tasks.list(submission=step.task, state="succeeded")
-            return {task.id: f"{task_folder(self._root, task.id)}/{task.attempt}" async for task in listed}
-        found = {}
-        for task in task_ids(step.task, step.count) if step.task else ():
-            folder = task_folder(self._root, task)
-            try:
-                attempts = [int(each.name) async for each in self._files.ls(folder) if each.name.isdecimal()]
-                found[task] = f"{folder}/{max(attempts, default=0)}"
-                await self._files.status(f"{found[task]}/{RESULT_FILE}")
-            except NotFound:
-                return {}
-        return found
+    async def tasks_of(self, step: StepRecord) -> Sequence[str]:
+        """A step's own and reused tasks, in item order. Raises NotFound if its list has expired."""
+        listed = await self._files.cat(f"{self._root}/staged/{step.reused}") if step.reused else b"[]"
+        own = task_ids(step.task, step.count) if step.task else []
+        return merge_tasks(msgspec.json.decode(listed, type=list[str | None]), own)
+
+    async def accepted_attempts(self, step: StepRecord, *, partial: bool = False) -> Mapping[str, str]:
+        """The folder of each successful task's attempt; with `partial`, also of those that stored a part."""
+        tasks = await self.tasks_of(step)
+        submissions = sorted({task.partition(".")[0] for task in tasks})
+        stored = {each.id for each in await self._tasks.show_many(submissions)}
+        attempts = {
+            task.id: task.attempt
+            for submission in stored
+            async for task in self._tasks.list(submission=submission)
+            if task.state == "succeeded" or (partial and has_outputs(task))
+        }
+        expired = [task for task in tasks if task.partition(".")[0] not in stored]
+        for at in range(0, len(expired), WINDOW):
+            batch = expired[at : at + WINDOW]
+            attempts.update(zip(batch, await gather(map(self._saved_attempt, batch)), strict=True))
+        return {
+            task: f"{task_folder(self._root, task)}/{attempts[task]}" for task in tasks if attempts.get(task)
+        }
+
+    async def _saved_attempt(self, task: str) -> int:
+        """The last attempt of an expired task if it saved a result, or else 0."""
+        folder = task_folder(self._root, task)
+        with suppress(NotFound):
+            attempts = [int(each.name) async for each in self._files.ls(folder) if each.name.isdecimal()]
+            await self._files.status(f"{folder}/{max(attempts, default=0)}/{RESULT_FILE}")
+            return max(attempts)
+        return 0

@@ -44,7 +44,7 @@ function layOut(steps, states) {
   const boxes = [], rows = [];
   for (const step of steps) {
     const after = step.after.map((at) => boxes[at]), column = Math.max(-1, ...after.map((each) => each.column)) + 1;
-    let state = step.task ? states.get(step.task) ?? "expired" : "unsubmitted";
+    let state = step.task ? states.get(step.task) ?? "expired" : step.reused ? "succeeded" : "unsubmitted";
     if (state === "failed" && after.some((each) => ["failed", "cancelled", "skipped"].includes(each.state))) state = "skipped";
     rows[column] = (rows[column] ?? -1) + 1;
     boxes.push({ ...step, after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });

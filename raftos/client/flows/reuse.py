@@ -1,0 +1,42 @@
+"""Decides which tasks of an earlier run a step can use instead of submitting its own."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from raftos.client.flows.records import Manifest, PlannedStep, StepRecord
+from raftos.client.flows.status import StatusReader
+
+
+class EarlierRun:
+    def __init__(self, reader: StatusReader, manifest: Manifest) -> None:
+        self._reader = reader
+        self._steps = {
+            step.name: (step, planned)
+            for step, planned in zip(reader.record.steps, manifest.steps, strict=True)
+        }
+
+    async def reusable(
+        self, run: StatusReader, step: StepRecord, planned: PlannedStep, items: Sequence[str]
+    ) -> list[str | None]:
+        """For each task that a step of `run` needs, a successful one with the same inputs, or else None."""
+        old, old_plan = self._steps.get(step.name, (None, None))
+        if not (old and old_plan and planned.digest and planned.digest == old_plan.digest):
+            return []
+        for before in (run.record.steps[at] for at in step.after):
+            if before.task or await run.tasks_of(before) != await self._tasks_of(before.name):
+                return []
+        tasks, accepted = await self._reader.tasks_of(old), await self._reader.accepted_attempts(old)
+        if not items or "together" in planned.arguments:  # Tasks that differ by their index belong together.
+            is_same = planned.item_digests == old_plan.item_digests and len(accepted) == len(tasks)
+            return [*tasks] if is_same else []
+        # Items from a result are the same in both runs, because the step that returned them was reused.
+        available = defaultdict[str, list[str]](list)
+        for digest, task in zip(old_plan.item_digests or items, tasks, strict=False):
+            if task in accepted:
+                available[digest].insert(0, task)
+        return [available[each].pop() if available[each] else None for each in planned.item_digests or items]
+
+    async def _tasks_of(self, name: str) -> Sequence[str]:
+        return await self._reader.tasks_of(self._steps[name][0])

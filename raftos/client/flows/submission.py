@@ -1,0 +1,48 @@
+"""The arguments with which a step is submitted, once its items and the tasks before it are known."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+import msgspec
+
+from raftos.client.flows.records import PlannedStep, Record, StepRecord
+from raftos.client.jobs.submission import with_group_secret
+from raftos.client.tasks.template import compile_command
+from raftos.errors import InvalidInput
+from raftos.launcher.layout import AFTER_VARIABLE, V2_LABEL
+from raftos.state.domains.tasks.spec import check_argument_size
+
+
+def items_from(result: object, planned: PlannedStep) -> list[str]:
+    """The items in the result of an earlier step. Raises InvalidInput."""
+    try:
+        items = [*map(str, msgspec.convert(result, list[str | int]))]
+        for item in items:
+            check_argument_size(item)
+        compile_command(planned.template, items, quote="always")
+    except (msgspec.ValidationError, InvalidInput) as error:
+        raise InvalidInput(
+            f"step {planned.name}: the result of {planned.source} must be a list of strings or whole numbers "
+            f"({error}); correct the step, and use `raftos flow run --reuse`"
+        ) from error
+    return items
+
+
+def step_arguments(
+    record: Record, step: StepRecord, planned: PlannedStep, items: Sequence[str], expired: Collection[str]
+) -> dict[str, Any]:
+    earlier, key = [record.steps[at] for at in step.after], record.key_of(step)
+    arguments = with_group_secret(planned.arguments)
+    sources = {each.name: [each.task, each.count, *filter(None, [each.reused])] for each in earlier}
+    arguments["env"] |= {
+        AFTER_VARIABLE: msgspec.json.encode(sources).decode(),
+        "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
+    }
+    if any(each.reused for each in earlier):
+        arguments["where"] = {**arguments["where"], V2_LABEL: "yes"}
+    if items:
+        arguments["items"] = items
+    after = [each.task for each in earlier if each.task and each.task not in expired]
+    return {**arguments, "key": key, "after": after}
