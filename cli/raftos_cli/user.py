@@ -114,17 +114,21 @@ def _belongings(client: Client, name: str) -> Belongings:
         return Belongings([], 0, is_removed=False)
 
 
-def _describe(run: Invocation, heading: str, items: list[Belonging]) -> None:
+def _listed(heading: str, items: list[Belonging]) -> str:
     lines = [f"  {each} ({each.count:,})" if each.is_prefix else f"  {each}" for each in items]
-    if lines:
-        run.output.remark("\n".join([heading, *lines]))
+    return "\n".join([heading, *lines])
+
+
+def _describe(run: Invocation, heading: str, items: list[Belonging]) -> None:
+    if items:
+        run.output.say(_listed(heading, items))
 
 
 def _confirm_purge(run: Invocation, items: list[Belonging], *, yes: bool) -> None:
     from raftos.client.belongings import is_purgeable
 
     if doomed := list(filter(is_purgeable, items)):
-        _describe(run, "This permanently deletes:", doomed)
+        run.output.warn(_listed("this permanently deletes:", doomed))
         confirm("Delete these?", yes=yes)
 
 
@@ -173,10 +177,10 @@ def ls(run: Invocation) -> None:
 def rm(
     run: Invocation, name: str, *, heir: str | None = None, purge: bool = False, yes: bool = False
 ) -> None:
-    """Remove the user NAME, revoke all its logins, and list what remains.
+    """Remove the user NAME, and list what remains.
 
-    The user's tasks are cancelled, and its data, services, triggers, volumes and accounts stay. Both options
-    also work for a user that is already removed.
+    Its logins are revoked and its tasks cancelled. Its data, services, triggers, volumes and accounts stay.
+    Both options also work for a user that is already removed.
     """
     if heir is not None and (purge or heir == name):
         raise click.UsageError("--transfer-to needs another user, and cannot be combined with --purge.")
