@@ -169,6 +169,9 @@ image; and records its ended instances and the age of their secrets.
 WILDCARD_ROUTES_SINCE = 5
 """The feature level from which a route's host can start with `*.`."""
 
+PUT_ATTRIBUTES_SINCE = 5
+"""The feature level from which every member stores the attributes that a plain upload carries."""
+
 TEAMS_SINCE = 5
 """The feature level from which a removed user's name is remembered, users manage their own passwords and
 tokens, the policy `personal` exists, and the `tasks` grant is checked at launch.

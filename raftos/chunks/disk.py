@@ -71,6 +71,7 @@ class Disk:
             _check(name, content)
         self._require_room(sum(len(content) for _, content in chunks))
         done: Future[None] = Future()
+        done.set_running_or_notify_cancel()  # The write cannot be cancelled.
 
         def end(written: Future[None]) -> None:
             try:

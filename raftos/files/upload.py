@@ -64,6 +64,7 @@ class UploadRequest(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int | None = None
     sha256: str | None = None
     expect_version: int | None = None
+    headers: dict[str, str] = {}
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -103,7 +104,9 @@ class Uploads:
             async with self.reading(request.size_bytes, fill) as content:
                 sha256 = hashlib.sha256(content).hexdigest()
                 _check_declared(request, len(content), sha256)
-                return await self.write_short(who, request.path, content, sha256, request.expect_version)
+                return await self.write_short(
+                    who, request.path, content, sha256, request.expect_version, request.headers
+                )
 
         async def end(stored: Stored) -> files.Written:
             return await self._commit(who, request, stored)
@@ -216,7 +219,12 @@ class Uploads:
     async def _commit(self, who: Identity, request: UploadRequest, stored: Stored) -> files.Written:
         _check_declared(request, stored.size_bytes, stored.sha256)
         command = files.Commit(
-            stored.upload, request.path, stored.size_bytes, stored.sha256, request.expect_version
+            stored.upload,
+            request.path,
+            stored.size_bytes,
+            stored.sha256,
+            request.expect_version,
+            headers=request.headers,
         )
         return await self.submit(who, command, files.Written)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Command, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.confirm import warn_before_deleting
@@ -29,6 +30,10 @@ Moved = TypeVar("Moved", bound="Uploaded | Downloaded")
 version_option = click.option(
     "--version", type=WholeNumber(1), metavar="N", help="Read this version instead of the newest."
 )
+links_option = click.option(
+    "-l", "--links", is_flag=True, help="Keep the symbolic links in folders as links."
+)
+MAX_PATTERNS_BYTES = 1 << 20
 
 
 @click.command(
@@ -46,21 +51,26 @@ version_option = click.option(
     "-r", "--recursive", is_flag=True, help="Include folders, and keep modes and modification times."
 )
 @click.option("--force", is_flag=True, help="Replace the file even if it changed during the upload.")
+@links_option
 @pass_invocation
-def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -> None:
+def put(
+    run: Invocation, local: tuple[str, ...], recursive: bool, force: bool, *, links: bool = False
+) -> None:
     """Upload LOCAL files to REMOTE, or into the folder REMOTE.
 
     A LOCAL of - is stdin. Data that the cluster already has is not sent. Exits 4 if another client changed a
-    file during the upload, unless --force is given. Links to folders, broken links and special files inside a
-    folder are skipped and reported, with exit code 1.
+    file during the upload, unless --force is given. Special files inside a folder, and without --links also
+    links to folders and broken links, are skipped and reported, with exit code 1.
     """
+    if links and not recursive:
+        raise click.UsageError("--links needs -r")
     *sources, target = local if len(local) > 1 else (*local, "/")
     with run.client() as client, progress_bar() as progress:
         path = remote(target)
         into = target.endswith("/") or len(sources) > 1 or is_folder(client, path)
         if len(sources) > 1 or (sources[0] != STDIO and Path(sources[0]).is_dir()):
             stored = None
-            outcomes = _put_all(client, sources, path, recursive, into, progress)
+            outcomes = _put_all(client, sources, path, recursive, into, progress, links=links)
         else:
             stored = _put_one(client, sources[0], path, into, force, recursive, progress)
     if stored is None:
@@ -84,7 +94,14 @@ def _put_one(
 
 
 def _put_all(
-    client: Client, sources: list[str], target: str, recursive: bool, into: bool, progress: Progress | None
+    client: Client,
+    sources: list[str],
+    target: str,
+    recursive: bool,
+    into: bool,
+    progress: Progress | None,
+    *,
+    links: bool,
 ) -> list[Uploaded | RaftosError]:
     from raftos.client.files.excludes import Excludes
     from raftos.client.files.trees import scan_local
@@ -101,12 +118,12 @@ def _put_all(
         inner = [
             root + name
             for root, source in folders
-            for name in scan_local(source, Excludes(), follow=True).files()
+            for name in scan_local(source, Excludes(), follow=True, links=links).files()
         ]
         _require_distinct([root for root, _ in files] + inner)
     outcomes = client.files.put_many(files, progress=progress, preserve=recursive)
     for root, source in folders:
-        outcomes += client.files.put_tree(root, source, progress=progress)
+        outcomes += client.files.put_tree(root, source, progress=progress, links=links)
     return outcomes
 
 
@@ -168,13 +185,18 @@ def _upload_summary(stored: Uploaded) -> str:
     "-r", "--recursive", is_flag=True, help="Include folders, and keep modes and modification times."
 )
 @version_option
+@links_option
 @pass_invocation
 @unwind_on_termination()
-def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int | None) -> None:
+def get(
+    run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int | None, *, links: bool = False
+) -> None:
     """Download REMOTE files to LOCAL, or into the directory LOCAL.
 
     A LOCAL of - is stdout. A local file is replaced only after its download completes.
     """
+    if links and not recursive:
+        raise click.UsageError("--links needs -r")
     *sources, target = remote_ if len(remote_) > 1 else (*remote_, ".")
     if target == STDIO:
         _print(run, tuple(sources), version)
@@ -192,7 +214,9 @@ def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int
         else:
             outcomes = client.files.get_many(files, version=version, progress=progress, preserve=recursive)
             for path, directory in folders:
-                outcomes += client.files.get_tree(path, directory, version=version, progress=progress)
+                outcomes += client.files.get_tree(
+                    path, directory, version=version, progress=progress, links=links
+                )
     if single is None:
         _report(run, [*outcomes, *skipped], _downloads_summary)
     else:
@@ -270,6 +294,16 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None
     metavar="PATTERN",
     help="Neither copy nor delete matches, as in rsync. Repeatable.",
 )
+@click.option("--include", multiple=True, metavar="PATTERN", help="Do not exclude matches. Repeatable.")
+@click.option(
+    "--exclude-from",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    multiple=True,
+    metavar="FILE",
+    help="Read exclude patterns from FILE, one per line; - is stdin.",
+)
+@click.option("-u", "--update", is_flag=True, help="Keep files that are newer in DESTINATION.")
+@links_option
 @click.option("-n", "--dry-run", is_flag=True, help="List the changes without making them.")
 @pass_invocation
 @unwind_on_termination()
@@ -281,12 +315,17 @@ def sync(
     delete: bool,
     exclude: tuple[str, ...],
     dry_run: bool,
+    *,
+    include: tuple[str, ...] = (),
+    exclude_from: tuple[str, ...] = (),
+    update: bool = False,
+    links: bool = False,
 ) -> None:
     """Upload changes in a directory, or download them with --down.
 
-    Modes, modification times and empty directories are kept. Links to folders, broken links, special files
-    and names that this system cannot store are skipped and reported, with exit code 1. Nothing at or beneath
-    their paths is deleted.
+    Modes, modification times and empty directories are kept. Special files, unreadable directories and
+    names that cannot be stored are skipped and reported, with exit code 1. Without --links, so are links to
+    folders and broken links. Nothing at or beneath their paths is deleted.
     """
     local, folder = (destination, source) if down else (source, destination)
     if not local or (down and not folder):
@@ -295,6 +334,7 @@ def sync(
         raise click.UsageError(f"{local} is not a local directory; to download, add --down")
     if delete and not folder and not dry_run:
         warn_before_deleting(run, "an empty destination means /, so every other file is deleted", yes=False)
+    lines = [line for file in exclude_from for line in read_text(file, MAX_PATTERNS_BYTES).split("\n")]
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(
             local,
@@ -302,10 +342,15 @@ def sync(
             delete=delete,
             progress=progress,
             down=down,
-            exclude=exclude,
+            exclude=(*exclude, *(line for line in lines if not line.startswith(("#", ";")))),
             dry_run=dry_run,
+            include=include,
+            links=links,
+            update=update,
         )
     run.output.data(done, lambda: _sync_summary(done, down, dry_run))
+    for path in done.vanished:
+        run.output.warn(f"{path!r} vanished during the sync")
     if not done.attributes_kept:
         run.output.warn("only the files sent keep their modes and times; upgrade all members to 0.3 or later")
     _fail(run, [_skip_error(each.path, each.reason) for each in done.skipped])
@@ -314,8 +359,9 @@ def sync(
 def _sync_summary(done: Synced, down: bool, dry_run: bool) -> str:
     size = "dry run" if dry_run else readable_size(done.sent_bytes)
     updated = f" ({done.updated} with a new mode or time)" if done.updated else ""
+    newer = f", {done.newer} newer and kept" if done.newer else ""
     summary = (
         f"{counted(done.sent, 'file')} {'received' if down else 'sent'} ({size}), "
-        f"{done.same} the same{updated}, {done.deleted} deleted"
+        f"{done.same} the same{updated}, {done.deleted} deleted{newer}"
     )
     return "\n".join([*(f"{each.action:<6} {each.path}" for each in done.changes), summary])

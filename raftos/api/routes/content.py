@@ -21,7 +21,7 @@ from base64 import b64decode
 from email.utils import formatdate
 from mimetypes import MimeTypes
 from typing import ClassVar
-from urllib.parse import unquote_to_bytes
+from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
 
@@ -129,7 +129,11 @@ class ContentRoutes:
         expected = await self._expected_version(request)
         files.check_path(path)
         upload = UploadRequest(
-            path=path, size_bytes=intake.size_bytes, sha256=_digest(request), expect_version=expected
+            path=path,
+            size_bytes=intake.size_bytes,
+            sha256=_digest(request),
+            expect_version=expected,
+            headers=_attributes(request),
         )
         try:
             written, sent_bytes = await self._files.uploads.receive(request.who, upload, intake.fill)
@@ -195,3 +199,12 @@ def _digest(request: Request) -> str | None:
         return b64decode(match[1], validate=True).hex() if match else None
     except ValueError:
         raise InvalidInput("Content-Digest must be `sha-256=:BASE64:`") from None
+
+
+def _attributes(request: Request) -> dict[str, str]:
+    """Return the file headers in `Raftos-Attributes`. Raises InvalidInput."""
+    given = dict(parse_qsl(request.header(b"raftos-attributes") or ""))
+    link = {files.LINK_HEADER: "1"} if files.LINK_HEADER in given else {}
+    if given != files.Attributes.from_headers(given).headers() | link:
+        raise InvalidInput("Raftos-Attributes must be like `mode=644&mtime_ns=1700000000000000000&symlink=1`")
+    return given

@@ -25,6 +25,7 @@ from raftos.client.files.excludes import Excludes
 from raftos.client.files.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
 from raftos.client.files.remote import Found as Found
 from raftos.client.files.salvage import drop_lost
+from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
 from raftos.client.files.tree_copy import TreeDownload, TreeUpload
 from raftos.client.files.upload import (
@@ -39,16 +40,12 @@ from raftos.client.files.upload import (
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import (
     CHECK,
-    MAX_LOST,
     REPLICAS,
-    VERIFY,
     WARM,
     Checked,
     CheckFiles,
-    DamagedReplica,
     FindReplicas,
     LostVersion,
-    VerifyFiles,
     WarmFile,
 )
 from raftos.state.domains.files import (
@@ -245,19 +242,30 @@ class AsyncFiles:
         return await _transfer_all(items, get, progress)
 
     async def put_tree(
-        self, path: str, directory: str | Path, *, progress: Progress | None = None
+        self, path: str, directory: str | Path, *, progress: Progress | None = None, links: bool = False
     ) -> list[Uploaded | RaftosError]:
-        """Upload a directory with its modes and times. Returns a result or an error for each file."""
-        return await TreeUpload(self, self._core, self._sender, Path(directory), path, progress).copy_all()
+        """Upload a directory with its modes and times. Returns a result or an error for each file.
+
+        `links` stores symbolic links as links.
+        """
+        copy = TreeUpload(self, self._core, self._sender, Path(directory), path, progress, links=links)
+        return await copy.copy_all()
 
     async def get_tree(
-        self, path: str, to: str | Path, *, version: int | None = None, progress: Progress | None = None
+        self,
+        path: str,
+        to: str | Path,
+        *,
+        version: int | None = None,
+        progress: Progress | None = None,
+        links: bool = False,
     ) -> list[Downloaded | RaftosError]:
         """Download a folder with its modes and times. Returns a result or an error for each file.
 
-        A name that this system cannot store gives an error. Raises NotFound, Conflict (a file).
+        `links` creates stored links, and never writes through a local one. A name that this system cannot
+        store gives an error. Raises NotFound, Conflict (a file).
         """
-        download = TreeDownload(self, self._core, self._sender, Path(to), path, progress)
+        download = TreeDownload(self, self._core, self._sender, Path(to), path, progress, links=links)
         download.version = version
         return await download.copy_all()
 
@@ -438,26 +446,7 @@ class AsyncFiles:
 
         The timeout applies to each of a deep check's many requests.
         """
-        if not deep:
-            return await self._core.ask(CHECK, CheckFiles())
-        affected: dict[DamagedReplica, None] = {}
-        after: str | None = ""
-        verified = damaged = 0
-        skipped: list[str] = []
-        while after is not None:
-            step = await self._core.ask(VERIFY, VerifyFiles(after))
-            verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
-            affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
-            skipped = sorted({*skipped, *step.skipped})
-        report = await self.fsck()
-        return msgspec.structs.replace(
-            report,
-            clean=report.clean and not damaged and not skipped,
-            down=tuple(sorted({*report.down, *skipped})),
-            damaged=max(report.damaged, damaged),
-            verified=verified,
-            damaged_replicas=tuple(affected),
-        )
+        return await (check_deeply(self._core) if deep else self._core.ask(CHECK, CheckFiles()))
 
     async def drop_lost(self) -> list[LostVersion]:
         """Permanently delete the versions that `fsck` lists as lost, and return them.
@@ -493,20 +482,26 @@ class AsyncFiles:
         down: bool = False,
         exclude: Sequence[str] = (),
         dry_run: bool = False,
+        include: Sequence[str] = (),
+        links: bool = False,
+        update: bool = False,
     ) -> Synced:
         """Sync a local directory to a remote folder, or with `down` the reverse, keeping modes and times.
 
-        `delete` removes entries that only the destination has. `exclude` takes rsync patterns, and `dry_run`
-        only lists the changes. Files of the same size are compared by their SHA-256, and contents that the
-        cluster has lost are sent again. Entries that cannot be stored are listed in `skipped`.
+        `delete` removes entries that only the destination has. `exclude` takes rsync patterns, and `include`
+        exceptions to them. `links` keeps symbolic links, `update` files that are newer in the destination,
+        and `dry_run` only lists the changes. Files of the same size are compared by their SHA-256, and
+        contents that the cluster has lost are sent again. Entries that cannot be copied are in `skipped`.
         Raises OSError, NotFound, Conflict, LimitReached.
         """
         if down and not (local and remote):
             raise InvalidInput("a path is empty; use . for the working directory, or / for the root folder")
         copy = (TreeDownload if down else TreeUpload)(
-            self, self._core, self._sender, Path(local), remote, progress
+            self, self._core, self._sender, Path(local), remote, progress, links=links
         )
-        return await synchronize(copy, Excludes(exclude), delete=delete, dry_run=dry_run)
+        return await synchronize(
+            copy, Excludes(exclude, include), delete=delete, dry_run=dry_run, update=update
+        )
 
 
 class BlockingFiles(Blocking):

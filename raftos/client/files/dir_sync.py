@@ -15,8 +15,9 @@ from typing import Literal
 
 import msgspec
 
-from raftos.client.files.attributes import is_outdated
+from raftos.client.files.attributes import RESOLUTION_NS, is_outdated
 from raftos.client.files.excludes import Excludes
+from raftos.client.files.hash_cache import HashCache
 from raftos.client.files.salvage import has_contents, resend
 from raftos.client.files.tree_copy import BATCH, TreeDownload, TreeUpload
 from raftos.client.files.trees import batches, is_within
@@ -48,7 +49,8 @@ class Synced(msgspec.Struct, frozen=True):
     """Counts of sent, unchanged and deleted files, the bytes transferred, and skipped entries.
 
     `updated` counts the unchanged files that got another mode or time. Only a dry run lists `changes`.
-    `attributes_kept` is false if the cluster needs an upgrade to store some modes or times.
+    `attributes_kept` is false if the cluster needs an upgrade to store some modes or times. `newer` counts
+    the files that `update` kept, and `vanished` lists those deleted from the source during the sync.
     """
 
     sent: int
@@ -59,25 +61,52 @@ class Synced(msgspec.Struct, frozen=True):
     updated: int = 0
     changes: tuple[Change, ...] = ()
     attributes_kept: bool = True
+    newer: int = 0
+    vanished: tuple[str, ...] = ()
 
 
 async def synchronize(
-    copy: TreeUpload | TreeDownload, excludes: Excludes, *, delete: bool, dry_run: bool
+    copy: TreeUpload | TreeDownload, excludes: Excludes, *, delete: bool, dry_run: bool, update: bool = False
 ) -> Synced:
     """Synchronize a local directory and a stored folder; implements `AsyncFiles.sync`."""
     await copy.scan_source(excludes)
     await copy.scan_target(excludes)
-    plan = _Plan(copy, await _equal_files(copy), delete=delete)
-    return plan.preview() if dry_run else await plan.apply()
+    cache = await asyncio.to_thread(HashCache, copy.local_path(""))
+    newer = _newer_files(copy) if update else set()
+    try:
+        plan = _Plan(copy, await _equal_files(copy, cache, newer), newer, cache, delete=delete)
+        return plan.preview() if dry_run else await plan.apply()
+    finally:
+        await asyncio.to_thread(cache.save)
+
+
+def _newer_files(copy: TreeUpload | TreeDownload) -> set[str]:
+    source, target = copy.source.nodes, copy.target.nodes
+    return {
+        name
+        for name in copy.source.files()
+        if copy.target.has(name, source[name])
+        and target[name].mtime_ns - source[name].mtime_ns >= RESOLUTION_NS
+    }
 
 
 class _Plan:
-    def __init__(self, copy: TreeUpload | TreeDownload, same: set[str], *, delete: bool) -> None:
+    def __init__(
+        self,
+        copy: TreeUpload | TreeDownload,
+        same: set[str],
+        newer: set[str],
+        cache: HashCache,
+        *,
+        delete: bool,
+    ) -> None:
         source, target = copy.source, copy.target
-        self._copy, self._same = copy, same
+        self._copy, self._same, self._cache = copy, same, cache
         self._missing: list[str] = []
         self._outdated: list[str] = []
         for name, node in source.nodes.items():
+            if name in newer:
+                continue
             if not (target.has(name, node) if node.is_folder else name in same):
                 self._missing.append(name)
             elif copy.can_update and is_outdated(target.nodes[name].attributes, node.attributes):
@@ -88,12 +117,19 @@ class _Plan:
             if delete
             and not (source.has(name, node) or name in target.protected or is_within(name, source.skipped))
         ]
+        skipped = [Skipped(copy.source_path(name), why) for name, why in source.skipped.items()]
+        skipped += [
+            Skipped(str(copy.local_path(name)), target.skipped[name])
+            for name in sorted(target.unreadable - source.skipped.keys())
+            if delete
+        ]
         self._result = Synced(
-            sent=len(source.files()) - len(same),
+            sent=len(source.files()) - len(same) - len(newer),
             same=len(same),
             deleted=sum(not target.nodes[name].is_folder for name in self._extra),
             sent_bytes=0,
-            skipped=tuple(Skipped(copy.source_path(name), why) for name, why in source.skipped.items()),
+            skipped=tuple(skipped),
+            newer=len(newer),
             updated=len(same.intersection(self._outdated)),
             attributes_kept=copy.can_update,
         )
@@ -129,13 +165,22 @@ class _Plan:
             message = "; ".join(each.message for each in errors[:SHOWN_ERRORS]) + more
             raise error_for(errors[0].code, message, errors[0].leader)
         return msgspec.structs.replace(
-            result, sent=result.sent + repaired, same=result.same - repaired, sent_bytes=sent_bytes
+            result,
+            sent=result.sent + repaired - len(copy.vanished),
+            same=result.same - repaired,
+            sent_bytes=sent_bytes,
+            vanished=tuple(map(copy.source_path, copy.vanished)),
         )
 
     async def _transfer(self, names: Sequence[str]) -> int:
-        if isinstance(self._copy, TreeUpload):
-            return sum(each.sent_bytes for each in await self._copy.copy(names))
-        return sum(each.size_bytes for each in await self._copy.copy(names))
+        copy = self._copy
+        if isinstance(copy, TreeDownload):
+            return sum(each.size_bytes for each in await copy.copy(names))
+        uploads = {each.path: each for each in await copy.copy(names)}
+        for name in names:
+            if uploaded := uploads.get(copy.remote_path(name)):
+                self._cache.put(name, copy.source.nodes[name].signature, uploaded.sha256)
+        return sum(each.sent_bytes for each in uploads.values())
 
     async def _prepare(self, copy: TreeUpload) -> tuple[int, int]:
         """Create the root, and resend the lost contents of equal files. Returns their count and bytes."""
@@ -143,28 +188,43 @@ class _Plan:
             await copy.mkdir("")
         repaired = sent_bytes = 0
         with suppress(Denied):  # A policy denies access to chunks.
-            for batch in batches(sorted(self._same), BATCH):
+            for batch in batches(
+                sorted(name for name in self._same if not copy.source.nodes[name].is_link), BATCH
+            ):
                 copies = {copy.remote_path(name): copy.local_path(name) for name in batch}
                 count, size_bytes = await resend(copy.core, copy.sender, copies)
                 repaired, sent_bytes = repaired + count, sent_bytes + size_bytes
         return repaired, sent_bytes
 
 
-async def _equal_files(copy: TreeUpload | TreeDownload) -> set[str]:
+async def _equal_files(copy: TreeUpload | TreeDownload, cache: HashCache, ignored: set[str]) -> set[str]:
     """The files with the same contents on both sides."""
     source, target = copy.source.nodes, copy.target.nodes
-    stored = target if isinstance(copy, TreeUpload) else source
+    stored, local = (target, source) if isinstance(copy, TreeUpload) else (source, target)
     equal, small, large = set[str](), list[str](), list[str]()
     for name in copy.source.files():
-        if not copy.target.has(name, source[name]) or source[name].size_bytes != target[name].size_bytes:
+        if name in ignored or not copy.target.has(name, source[name]):
             continue
-        if stored[name].sha256:
-            (small if stored[name].size_bytes < HASHED_AT_ONCE_BYTES else large).append(name)
+        theirs, ours = stored[name], local[name]
+        if (theirs.size_bytes, theirs.is_link) != (ours.size_bytes, ours.is_link):
+            continue
+        # A multipart upload has no SHA-256, so the cache names the version that was found equal.
+        digest = theirs.sha256 or f"{copy.remote_path(name)} {theirs.version} {theirs.modified_ms}"
+        if digest == (ours.sha256 or cache.get(name, ours.signature)):
+            equal.add(name)
+        elif ours.is_link:
+            continue
+        elif theirs.sha256:
+            (small if theirs.size_bytes < HASHED_AT_ONCE_BYTES else large).append(name)
         elif await has_contents(copy.core, copy.remote_path(name), copy.local_path(name)):
+            cache.put(name, ours.signature, digest)
             equal.add(name)
 
     def compare(names: Sequence[str]) -> list[str]:
-        return [name for name in names if _sha256_of(copy.local_path(name)) == stored[name].sha256]
+        digests = {name: _sha256_of(copy.local_path(name)) for name in names}
+        for name, digest in digests.items():
+            cache.put(name, local[name].signature, digest)
+        return [name for name in names if digests[name] == stored[name].sha256]
 
     for batch in batches(small, HASHED_AT_ONCE):
         equal.update(await asyncio.to_thread(compare, batch))

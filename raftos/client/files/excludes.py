@@ -1,4 +1,4 @@
-"""Exclude patterns with the syntax of rsync's `--exclude`."""
+"""Patterns with the syntax of rsync's `--exclude` and `--include`. The first that matches decides."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ _CLASSES = {
     "[:alpha:]": "A-Za-z",
     "[:digit:]": "0-9",
     "[:lower:]": "a-z",
+    "[:blank:]": r" \t",
+    "[:punct:]": r"!-/:-@\[-`{-~",
     "[:space:]": r"\s",
     "[:upper:]": "A-Z",
     "[:xdigit:]": "0-9A-Fa-f",
@@ -21,18 +23,24 @@ _CLASSES = {
 
 
 class Excludes:
-    """A list of patterns. Raises InvalidInput."""
+    """A list of patterns; one that starts with `+ ` includes, and with `- ` excludes. Raises InvalidInput."""
 
-    def __init__(self, patterns: Sequence[str] = ()) -> None:
-        if isinstance(patterns, str):
-            raise TypeError("exclude must be a list of patterns, not a string")
-        self._rules = [_compile(each) for each in patterns if each]
+    def __init__(self, patterns: Sequence[str] = (), include: Sequence[str] = ()) -> None:
+        if isinstance(patterns, str) or isinstance(include, str):
+            raise TypeError("exclude and include must be lists of patterns, not strings")
+        signed = [
+            each if each.startswith(("+ ", "- ")) else f"{sign} {each}"
+            for sign, listed in (("+", include), ("-", patterns))
+            for each in listed
+        ]
+        self._rules = [(each[0] == "-", *_compile(each[2:])) for each in signed if each[2:]]
 
     def match(self, name: str, *, is_folder: bool) -> bool:
         """`name` starts with a slash, at the synced directory. Its parents are not checked."""
-        return any(
-            (is_folder or not only_folders) and rule.search(name) for rule, only_folders in self._rules
-        )
+        for excludes, rule, only_folders in self._rules:
+            if (is_folder or not only_folders) and rule.search(name):
+                return excludes
+        return False
 
 
 def _compile(pattern: str) -> tuple[re.Pattern[str], bool]:

@@ -20,7 +20,8 @@ from raftos.client.files.bundler import Bundler, Chunk
 from raftos.client.files.whole_file import put_whole
 from raftos.client.http.bulk import Block
 from raftos.client.http.pool import Attempts
-from raftos.errors import Denied, RaftosError
+from raftos.errors import Denied, NotEnabled, RaftosError
+from raftos.levels import PUT_ATTRIBUTES_SINCE
 from raftos.rpc.chunks import (
     CHOOSE,
     LACKING,
@@ -33,6 +34,7 @@ from raftos.rpc.chunks import (
 )
 from raftos.state.command import Command
 from raftos.state.domains.files import (
+    LINK_HEADER,
     MAX_CHUNKS,
     Attributes,
     ClaimedMany,
@@ -68,6 +70,7 @@ class Sender:
         self._waiting: defaultdict[int, dict[int, _Waiting]] = defaultdict(dict)
         """Queued chunks by placement group, in arrival order."""
         self._number = 0
+        self._level = 0
         self._flights: set[asyncio.Task[None]] = set()
         self._puts = asyncio.Semaphore(FLIGHTS)
         self._cache: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
@@ -113,10 +116,15 @@ class Sender:
         self, path: str, content: Block, sha256: str, expect_version: int | None, attributes: Attributes
     ) -> Written:
         """Upload a file in one request, instead of chunk by chunk. Raises RaftosError."""
+        headers = attributes.headers()
+        if headers and self._level < PUT_ATTRIBUTES_SINCE:
+            self._level = await self.prepare(path)
+        if LINK_HEADER in headers and 0 < self._level < PUT_ATTRIBUTES_SINCE:
+            raise NotEnabled("with a policy, links can be stored once all members run 0.4")
         async with self._puts:
-            written = await put_whole(self._core, path, content, sha256, expect_version)
+            written = await put_whole(self._core, path, content, sha256, expect_version, headers)
         self.is_restricted = True
-        if attributes != Attributes():
+        if headers and self._level < PUT_ATTRIBUTES_SINCE:
             await self.set_attributes(path, written.version, attributes)
         return written
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import stat
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -14,14 +15,16 @@ from raftos.client.core import Core
 from raftos.client.files.attributes import is_outdated, restore
 from raftos.client.files.download import Downloaded
 from raftos.client.files.excludes import Excludes
+from raftos.client.files.links import create_link, put_link, read_link, set_link_time, target_of
 from raftos.client.files.local_names import LocalNames
 from raftos.client.files.remote import RemoteFiles
 from raftos.client.files.sender import Sender
 from raftos.client.files.trees import Tree, batches, is_within, lineage, scan_local, scan_remote
 from raftos.client.files.upload import Progress, Uploaded
-from raftos.errors import Conflict, NotFound, RaftosError, error_for
+from raftos.common.textinput import warn
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
 from raftos.levels import FILE_ATTRIBUTES_SINCE
-from raftos.state.domains.files import Attributes
+from raftos.state.domains.files import Attributes, check_path
 
 BATCH = 2_000
 """Entries in progress at a time, which bounds memory."""
@@ -40,13 +43,18 @@ class TreeCopy(ABC, Generic[Result]):
         local: Path,
         remote: str,
         progress: Progress | None,
+        *,
+        links: bool = False,
     ) -> None:
+        self._links = links
         self.core, self.sender, self._files = core, sender, files
         self._local, self._remote = local, remote.rstrip("/")
         self._progress = progress
         self._done_bytes = 0
         self.source, self.target = Tree(), Tree()
         self.errors: list[RaftosError] = []
+        self.vanished: list[str] = []
+        """Files that were deleted from the source after it was listed."""
         self.can_update = True
         """Whether attributes can be set without a transfer."""
 
@@ -63,7 +71,7 @@ class TreeCopy(ABC, Generic[Result]):
         await self.finish([])
         skipped = [
             RaftosError(f"skipped {self.source_path(name)!r}: {why}")
-            for name, why in self.source.skipped.items()
+            for name, why in (self.source.skipped | dict.fromkeys(self.vanished, "it has vanished")).items()
         ]
         return [*done, *self.errors, *skipped]
 
@@ -72,14 +80,31 @@ class TreeCopy(ABC, Generic[Result]):
         nodes = self.source.nodes
         await self._create([name for name in names if nodes[name].is_folder])
         done: list[Result] = []
-        for batch in batches([name for name in names if not nodes[name].is_folder], BATCH):
-            for outcome in await self._transfer(batch):
-                if isinstance(outcome, RaftosError):
-                    self.errors.append(outcome)
-                else:
-                    done.append(outcome)
-                    self._done_bytes += outcome.size_bytes
+        files = [name for name in names if not (nodes[name].is_folder or nodes[name].is_link)]
+        links = [name for name in names if nodes[name].is_link]
+        # Links come last, so that nothing is written through them.
+        for listed, transfer in ((files, self._transfer), (links, self._transfer_links)):
+            for batch in batches(listed, BATCH):
+                for name, outcome in zip(batch, await transfer(batch), strict=True):
+                    if not isinstance(outcome, RaftosError):
+                        done.append(outcome)
+                        self._done_bytes += outcome.size_bytes
+                    elif self._has_vanished(name, outcome):
+                        self.vanished.append(name)
+                    else:
+                        self.errors.append(outcome)
         return done
+
+    async def _transfer_links(self, names: Sequence[str]) -> list[Result | RaftosError]:
+        async def transfer(name: str) -> Result | RaftosError:
+            try:
+                return await self._transfer_link(name)
+            except RaftosError as error:
+                return error_for(error.code, f"{self.remote_path(name)!r}: {error.message}", error.leader)
+            except OSError as error:
+                return RaftosError(f"{error.strerror}: {self.local_path(name)}")
+
+        return await asyncio.gather(*map(transfer, names))
 
     def _report(self, batch_bytes: int, _total_bytes: int) -> None:
         if self._progress:
@@ -89,7 +114,7 @@ class TreeCopy(ABC, Generic[Result]):
         """Raises NotFound, Conflict."""
         if (await self._files.status(self.remote_path(""))).kind != "folder":
             raise Conflict(f"{self._remote!r} is a file; specify a folder")
-        tree = await scan_remote(self.core, self._remote, excludes)
+        tree = await scan_remote(self.core, self._remote, excludes, links=self._links)
         if not tree.nodes:
             raise NotFound(f"there is no folder {self._remote!r}")
         return tree
@@ -121,14 +146,46 @@ class TreeCopy(ABC, Generic[Result]):
     @abstractmethod
     async def _transfer(self, names: Sequence[str]) -> list[Result | RaftosError]: ...
 
+    @abstractmethod
+    async def _transfer_link(self, name: str) -> Result: ...
+
+    @abstractmethod
+    def _has_vanished(self, name: str, error: RaftosError) -> bool: ...
+
 
 class TreeUpload(TreeCopy[Uploaded]):
     def source_path(self, name: str) -> str:
-        return str(self.local_path(name))
+        return os.fsencode(self.local_path(name)).decode(errors="backslashreplace")
 
     async def scan_source(self, excludes: Excludes) -> None:
-        self.source = await asyncio.to_thread(scan_local, self._local, excludes, follow=True)
+        self.source = await asyncio.to_thread(
+            scan_local, self._local, excludes, follow=True, links=self._links
+        )
+        check_path(self.remote_path(""))
+        self.source.skip_all(self._name_problem)
+        root = self._local.resolve()
+        for name in self.source.followed:
+            if not self.local_path(name).resolve().is_relative_to(root):
+                warn(f"{self.source_path(name)!r} links outside the tree; uploading its target (see --links)")
         self.can_update = await self.sender.prepare(self.remote_path("")) >= FILE_ATTRIBUTES_SINCE
+
+    def _name_problem(self, name: str) -> str | None:
+        try:
+            check_path(self.remote_path(name))
+        except InvalidInput as error:
+            return error.message
+        return None
+
+    def _has_vanished(self, name: str, _error: RaftosError) -> bool:
+        try:
+            self.local_path(name).lstat()
+        except OSError as error:
+            return isinstance(error, FileNotFoundError) and self._local.is_dir()
+        return False
+
+    async def _transfer_link(self, name: str) -> Uploaded:
+        target, mtime_ns = target_of(self.local_path(name)), self.source.nodes[name].attributes.mtime_ns
+        return await put_link(self.core, self.sender, self.remote_path(name), target, mtime_ns)
 
     async def scan_target(self, excludes: Excludes) -> None:
         with suppress(NotFound):
@@ -221,7 +278,11 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     async def scan_target(self, excludes: Excludes) -> None:
         if self._local.exists():
-            self.target = await asyncio.to_thread(scan_local, self._local, excludes, follow=False)
+            self.target = await asyncio.to_thread(
+                scan_local, self._local, excludes, follow=False, links=self._links
+            )
+        unreadable = {self.key(name): self.target.skipped[name] for name in self.target.unreadable}
+        self.source.skip_all(lambda name: unreadable.get(self.key(name)))
         # On a system that ignores case, an excluded entry can also be in the way.
         blocked = set(map(self.key, self.target.protected - self.target.nodes.keys()))
         for name in [name for name in self.source.nodes if is_within(self.key(name), blocked)]:
@@ -229,10 +290,37 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     async def copy(self, names: Sequence[str]) -> list[Downloaded]:
         await self._each(_parents(names), self._make_writable)
+        if self._links:
+            names = await self._remove_links(names)
         return await super().copy(names)
+
+    async def _remove_links(self, names: Sequence[str]) -> list[str]:
+        """Delete the local links that these entries replace, and return those that are safe to write."""
+        kept: set[str] = set()
+
+        def remove(name: str) -> None:
+            if name and not self.source.nodes[name].is_link and not is_within(name, kept):
+                kept.add(name)
+                if self.local_path(name).is_symlink():
+                    self.local_path(name).unlink()
+                kept.remove(name)
+
+        await self._each(sorted(names), remove)
+        return [name for name in names if not is_within(name, kept)]
+
+    def _has_vanished(self, _name: str, error: RaftosError) -> bool:
+        return isinstance(error, NotFound) and self.version is None
+
+    async def _transfer_link(self, name: str) -> Downloaded:
+        node, path = self.source.nodes[name], self.remote_path(name)
+        target = await read_link(self.core, path, node.version)
+        await asyncio.to_thread(create_link, self.local_path(name), target, node.attributes.mtime_ns)
+        return Downloaded(path, node.version, node.size_bytes, node.sha256)
 
     def _is_linked(self, name: str) -> bool:
         """Whether the path leads through a link, so that its directory may be outside the destination."""
+        if self._links:
+            return any(self.local_path(each).is_symlink() for each in lineage(name))
         if self.target.nodes:  # A sync has skipped all links, and the user named its root.
             return False
         return any(self.local_path(each).is_symlink() for each in ("", *lineage(name)))
@@ -271,7 +359,9 @@ class TreeDownload(TreeCopy[Downloaded]):
     async def finish(self, files: Sequence[str]) -> None:
         def update(name: str) -> None:
             path, node = self.local_path(name), self.source.nodes[name]
-            if path.is_dir() == node.is_folder and not self._is_linked(name):
+            if node.is_link:
+                set_link_time(path, node.attributes.mtime_ns)
+            elif path.is_dir() == node.is_folder and not self._is_linked(name):
                 restore(path, node.attributes)
 
         await self._each([*files, *reversed(self.source.folders())], update)

@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import Container, Iterator, Sequence
+import time
+from collections.abc import Callable, Container, Iterator, Sequence
+from hashlib import sha256
 from pathlib import Path
 from typing import TypeVar
 
@@ -17,6 +19,8 @@ import msgspec
 from raftos.client.core import Core
 from raftos.client.files.attributes import attributes_of
 from raftos.client.files.excludes import Excludes
+from raftos.client.files.hash_cache import signature_of
+from raftos.client.files.links import is_link, target_of
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.domains.files import Attributes, FoundFiles, Walk, check_path
 
@@ -36,6 +40,14 @@ class Node(msgspec.Struct, frozen=True, gc=False):
     size_bytes: int = 0
     version: int = 0
     sha256: str = ""
+    is_link: bool = False
+    modified_ms: int = 0
+    signature: str = ""
+    """For a local file: its key in the hash cache."""
+
+    @property
+    def mtime_ns(self) -> int:
+        return self.modified_ms * 10**6 if self.attributes.mtime_ns is None else self.attributes.mtime_ns
 
 
 class Tree:
@@ -45,6 +57,9 @@ class Tree:
         """Entries that cannot be transferred, each with the reason."""
         self.protected: set[str] = set()
         """Excluded and skipped entries and their parents, which must not be deleted."""
+        self.unreadable: set[str] = set()
+        self.followed: list[str] = []
+        """Links that count as the files they point to."""
 
     def protect(self, name: str) -> None:
         self.protected.update(lineage(name))
@@ -53,6 +68,14 @@ class Tree:
         self.nodes.pop(name, None)
         self.skipped[name] = reason
         self.protect(name)
+
+    def skip_all(self, problem_of: Callable[[str], str | None]) -> None:
+        """Skip the entries that have a problem, and drop what is beneath them."""
+        for name in list(self.nodes):
+            if self.skipped and is_within(name, self.skipped):
+                del self.nodes[name]
+            elif problem := problem_of(name):
+                self.skip(name, problem)
 
     def files(self) -> list[str]:
         return [name for name, node in self.nodes.items() if not node.is_folder]
@@ -80,35 +103,58 @@ def batches(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
     return (items[at : at + size] for at in range(0, len(items), size))
 
 
-def scan_local(root: Path, excludes: Excludes, *, follow: bool) -> Tree:
-    """With `follow`, a symbolic link to a file counts as that file. Blocks; raises InvalidInput, OSError."""
+def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = False) -> Tree:
+    """List a directory. Blocks; raises InvalidInput, and OSError if the directory itself is unreadable.
+
+    With `links`, a symbolic link is an entry. Otherwise, with `follow`, a link to a file counts as that file.
+    """
     if not root.is_dir():
         raise InvalidInput(f"{root} is not a directory; `put` and `get` copy single files")
-    tree, pending = Tree(), [""]
+    tree, pending, now_ns = Tree(), [""], time.time_ns()
     tree.nodes[""] = Node(True, attributes_of(root.stat()))
+
+    def add(name: str, entry: os.DirEntry[str]) -> None:
+        status = entry.stat(follow_symlinks=False)
+        is_folder = stat.S_ISDIR(status.st_mode) and getattr(status, "st_reparse_tag", 0) != JUNCTION_TAG
+        is_followed = follow and entry.is_symlink() and os.path.isfile(entry)  # noqa: PTH113 - never raises
+        if excludes.match(name, is_folder=is_folder):
+            tree.protect(name)
+        elif links and entry.is_symlink():
+            target, attributes = target_of(Path(entry)), Attributes(None, attributes_of(status).mtime_ns)
+            tree.nodes[name] = Node(False, attributes, len(target), 0, sha256(target).hexdigest(), True)
+        elif is_folder or is_followed or stat.S_ISREG(status.st_mode):
+            status = entry.stat() if is_followed else status
+            signature = signature_of(status, now_ns)
+            tree.nodes[name] = Node(is_folder, attributes_of(status), status.st_size, signature=signature)
+            tree.followed += [name] if is_followed else []
+            pending.extend([name] if is_folder else [])
+        else:
+            tree.skip(name, _reason(Path(entry)))
+
     while pending:
         parent = pending.pop()
-        with os.scandir(root / parent[1:]) as listing:
-            names = sorted(entry.name for entry in listing)
-        for name in (f"{parent}/{each}" for each in names):
-            path = root / name[1:]
+        try:
+            with os.scandir(root / parent[1:]) as listing:
+                entries = sorted(listing, key=lambda entry: entry.name)
+        except OSError as error:
+            if not parent:
+                raise
+            _skip_unreadable(tree, parent, error)
+            continue
+        for entry in entries:
             try:
-                status = path.lstat()
-            except FileNotFoundError:  # The entry was deleted after the listing.
-                continue
-            is_folder = stat.S_ISDIR(status.st_mode) and getattr(status, "st_reparse_tag", 0) != JUNCTION_TAG
-            if excludes.match(name, is_folder=is_folder):
-                tree.protect(name)
-                continue
-            if follow and stat.S_ISLNK(status.st_mode) and path.is_file():
-                status = path.stat()
-            if is_folder:
-                pending.append(name)
-            if is_folder or stat.S_ISREG(status.st_mode):
-                tree.nodes[name] = Node(is_folder, attributes_of(status), status.st_size)
-            else:
-                tree.skip(name, _reason(path))
+                add(name := f"{parent}/{entry.name}", entry)
+            except OSError as error:
+                _skip_unreadable(tree, name, error)
     return tree
+
+
+def _skip_unreadable(tree: Tree, name: str, error: OSError) -> None:
+    if isinstance(error, FileNotFoundError):  # It was deleted after the listing.
+        tree.nodes.pop(name, None)
+    else:
+        tree.skip(name, f"cannot read it: {error.strerror}")
+        tree.unreadable.add(name)
 
 
 def _reason(entry: Path) -> str:
@@ -117,7 +163,7 @@ def _reason(entry: Path) -> str:
     return "a broken symbolic link" if entry.is_symlink() and not entry.exists() else "not a regular file"
 
 
-async def scan_remote(core: Core, root: str, excludes: Excludes) -> Tree:
+async def scan_remote(core: Core, root: str, excludes: Excludes, *, links: bool = False) -> Tree:
     """`root` has no trailing slash. The tree is empty if there is no such folder."""
     tree, pending = Tree(), [""]
 
@@ -135,8 +181,15 @@ async def scan_remote(core: Core, root: str, excludes: Excludes) -> Tree:
                 if excludes.match(name, is_folder=not each.version):
                     tree.protect(name)
                 elif each.version:
-                    attributes = Attributes.from_headers(each.headers)
-                    tree.nodes[name] = Node(False, attributes, each.size_bytes, each.version, each.sha256)
+                    tree.nodes[name] = Node(
+                        False,
+                        Attributes.from_headers(each.headers),
+                        each.size_bytes,
+                        each.version,
+                        each.sha256,
+                        links and is_link(each.headers, each.size_bytes),
+                        each.modified_ms,
+                    )
                 else:
                     pending.append(name)
 

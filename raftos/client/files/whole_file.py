@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import time
 from base64 import b64encode
-from urllib.parse import quote
+from collections.abc import Mapping
+from urllib.parse import quote, urlencode
 
 import msgspec
 
@@ -21,11 +22,20 @@ _decode_opened = msgspec.msgpack.Decoder(Opened).decode
 
 
 async def put_whole(
-    core: Core, path: str, content: Block, sha256: str, expect_version: int | None
+    core: Core,
+    path: str,
+    content: Block,
+    sha256: str,
+    expect_version: int | None,
+    attributes: Mapping[str, str],
 ) -> Written:
-    """Write the next version of a file. Raises Conflict, Denied, and as every write."""
+    """Write the next version of a file. Raises Conflict, Denied, and as every write.
+
+    Members before 0.4 ignore `attributes`.
+    """
     headers = f"Content-Digest: sha-256=:{b64encode(bytes.fromhex(sha256)).decode()}:\r\n"
     headers += await _condition(core, path, expect_version)
+    headers += f"Raftos-Attributes: {urlencode(attributes)}\r\n" if attributes else ""
     pool, url = core.open_pool(), f"/v1/files/content{quote(path)}"
     attempts, failures = Attempts(deadline=time.monotonic() + core.timeout_s, may_write=True), 0
     while attempts.has_time_left() and not attempts.maybe_applied:

@@ -20,7 +20,7 @@ from raftos.client.files.bundler import Chunk
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload
 from raftos.consensus.memory import MemoryCluster
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
+from raftos.errors import Conflict, NotFound, RaftosError, Unavailable
 from raftos.security.keys import administrator
 from raftos.state.domains.files import CHUNK_BYTES, Abandon
 from tests.unit.client.conftest import SECRET
@@ -219,17 +219,15 @@ def test_sync_compares_contents(tmp_path: Path) -> None:
         (folder / "b").write_text("B")
         (folder / "empty").mkdir()
         (folder / "tab\t").write_text("no such name there")
-        with pytest.raises(InvalidInput, match="tab"):
-            client.files.sync(folder, "/f", delete=True)
-        (folder / "tab\t").unlink()
         done = client.files.sync(folder, "/f", delete=True)
-        assert (done.sent, done.same, done.deleted, done.sent_bytes) == (0, 3, 1, 0)
+        assert (done.sent, done.same, done.deleted, done.sent_bytes) == (1, 2, 1, 1)
+        assert [each.path for each in done.skipped] == [str(folder / "tab\t")]
         assert [found.path for found in client.files.tree("/f")] == [
             "/f/a", "/f/b", "/f/empty", "/f/x", "/f/x/c",
         ]  # fmt: skip
 
 
-def test_sync_fails_on_an_unreadable_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_skips_an_unreadable_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Treating it as empty would delete its files in the cluster."""
     (tmp_path / "mine" / "x").mkdir(parents=True)
     (tmp_path / "mine" / "x" / "only").write_text("copy")
@@ -243,8 +241,7 @@ def test_sync_fails_on_an_unreadable_directory(tmp_path: Path, monkeypatch: pyte
     with Client() as client:
         client.files.sync(tmp_path / "mine", "/f")
         monkeypatch.setattr(os, "scandir", fail)
-        with pytest.raises(PermissionError):
-            client.files.sync(tmp_path / "mine", "/f", delete=True)
+        assert len(client.files.sync(tmp_path / "mine", "/f", delete=True).skipped) == 1
         assert client.files.cat("/f/x/only") == b"copy"
 
 

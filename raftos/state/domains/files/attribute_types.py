@@ -20,6 +20,8 @@ from raftos.state.limits import check_number
 MODE_BITS = 0o1777
 """The permissions and the sticky bit, without setuid and setgid."""
 MAX_MTIME_NS = 2**63 - 1
+LINK_HEADER = "symlink"
+"""Marks a file as a symbolic link, whose target is its content. Only clients read it."""
 
 _MODE = re.compile("[0-7]{1,6}")
 _MTIME = re.compile("-?[0-9]{1,19}")

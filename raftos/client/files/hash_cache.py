@@ -1,0 +1,65 @@
+"""Remembers what local files contain, so that a sync does not read an unchanged tree again.
+
+An entry holds while the file's inode, size, mtime and ctime are unchanged. A program can set the mtime, but
+not the ctime. A missing or damaged cache only costs time.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+
+from raftos.client.files.change_guard import RECENT_NS
+from raftos.common.home import home
+from raftos.common.portable import IS_WINDOWS
+
+_decode = msgspec.msgpack.Decoder(dict[str, tuple[str, str]]).decode
+
+
+def signature_of(status: os.stat_result, now_ns: int) -> str:
+    """Empty if a change could go unnoticed: within the resolution of file times, or without a ctime."""
+    if IS_WINDOWS or now_ns - status.st_ctime_ns < 2 * RECENT_NS:
+        return ""
+    return f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
+
+
+class HashCache:
+    """The cache of one local directory. Signatures must be taken before the file is read."""
+
+    def __init__(self, directory: Path) -> None:
+        self._file = home() / "sync" / sha256(os.fsencode(directory.resolve())).hexdigest()[:32]
+        self._old: dict[str, tuple[str, str]] = {}
+        self._new: dict[str, tuple[str, str]] = {}
+        with suppress(OSError, ValueError):
+            self._old = _decode(self._file.read_bytes())
+
+    def get(self, name: str, signature: str) -> str:
+        """The content's digest; empty if it is unknown."""
+        known, digest = self._old.get(name, ("", ""))
+        if not signature or known != signature:
+            return ""
+        self._new[name] = (signature, digest)
+        return digest
+
+    def put(self, name: str, signature: str, digest: str) -> None:
+        if signature and digest:
+            self._new[name] = (signature, digest)
+
+    def save(self) -> None:
+        """Keep the entries that this run used."""
+        if self._new == self._old:
+            return
+        part = self._file.with_suffix(f".{os.getpid()}-{time.monotonic_ns()}")
+        with suppress(OSError):
+            home().mkdir(0o700, parents=True, exist_ok=True)
+            part.parent.mkdir(0o700, exist_ok=True)
+            try:
+                part.write_bytes(msgspec.msgpack.encode(self._new))
+                part.replace(self._file)
+            finally:
+                part.unlink(missing_ok=True)

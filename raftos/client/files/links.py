@@ -1,0 +1,77 @@
+"""Symbolic links. A link is stored as a file that contains its target, with the header `symlink`.
+
+Members never read that header, so they never follow a link. Clients that do not know it see a small file.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.client.core import Core
+from raftos.client.files.download import Download
+from raftos.client.files.sender import Sender
+from raftos.client.files.upload import Uploaded, bytes_source, upload
+from raftos.errors import InvalidInput
+from raftos.state.domains.files import LINK_HEADER, Attributes
+
+MAX_TARGET_BYTES = 4095
+
+
+class LinkAttributes(Attributes, frozen=True):
+    def headers(self) -> dict[str, str]:
+        return {**super().headers(), LINK_HEADER: "1"}
+
+
+def is_link(headers: Mapping[str, str], size_bytes: int) -> bool:
+    """Any client can write headers, so a file that cannot be a link counts as a regular one."""
+    return headers.get(LINK_HEADER) == "1" and 0 < size_bytes <= MAX_TARGET_BYTES
+
+
+def target_of(link: Path) -> bytes:
+    return os.fsencode(os.readlink(link))  # noqa: PTH115 - a Path would normalize the target
+
+
+async def put_link(
+    core: Core,
+    sender: Sender,
+    path: str,
+    target: bytes,
+    mtime_ns: int | None,
+    expect_version: int | None = None,
+) -> Uploaded:
+    source = bytes_source(target)
+    source.attributes = LinkAttributes(None, mtime_ns)
+    return await upload(core, sender, path, source, expect_version=expect_version)
+
+
+async def read_link(core: Core, path: str, version: int) -> bytes:
+    """Raises InvalidInput if the contents are no valid target, and as a download."""
+    target = bytearray()
+
+    def add(data: memoryview) -> None:
+        target.extend(data)
+        if len(target) > MAX_TARGET_BYTES or b"\0" in target:
+            raise InvalidInput(f"{path!r} is not a valid symbolic link")
+
+    await Download(core, path, version, add).run()
+    return bytes(target)
+
+
+def create_link(link: Path, target: bytes, mtime_ns: int | None) -> None:
+    """Create or atomically replace a local link. Raises OSError."""
+    part = link.with_name(f".raftos-{os.urandom(8).hex()}.part")
+    os.symlink(os.fsdecode(target), part)  # noqa: PTH211
+    try:
+        set_link_time(part, mtime_ns)
+        part.replace(link)
+    finally:
+        with suppress(FileNotFoundError):
+            part.unlink()
+
+
+def set_link_time(link: Path, mtime_ns: int | None) -> None:
+    if mtime_ns is not None and os.utime in os.supports_follow_symlinks:
+        os.utime(link, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
