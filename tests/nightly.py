@@ -65,7 +65,17 @@ PARTS = {
         "clusters of real daemons, and every nightly test that no other part names",
         # Only the s3 environment has s3fs, which needs its own version of botocore.
         modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "s3fs"),),
-        packages=("fuse3", "rclone", "restic", "s3cmd"),
+        packages=("rclone", "restic", "s3cmd"),
+    ),
+    "mount": Part(
+        "the mount under git, SQLite, vim, tar and random operations, while members are killed",
+        ("tests/cluster/files/test_mount.py", "tests/cluster/files/test_mount_workloads.py"),
+        packages=("fuse3", "git", "vim"),
+    ),
+    "team": Part(
+        "two users on the cluster of the team how-to",
+        ("tests/cluster/security/test_team.py",),
+        packages=("python3", "tmux"),
     ),
     "backup": Part(
         "backup and restore, and a job on Python's standard library from start to end",
@@ -98,7 +108,7 @@ PARTS = {
     "portable": Part(
         "the client under Wine, its types for macOS and Windows, and `fs sync` compared with rsync",
         ("tests/portable", "tests/cluster/files/test_rsync.py"),
-        packages=("binutils", "rsync", "wine", "wine64"),
+        packages=("binutils", "git", "rsync", "wine", "wine64"),
         workers=0,
     ),
     "compat": Part("released versions, built from git history, with this one", ("tests/compat",)),
@@ -225,7 +235,7 @@ PARTS = {
     "helm": Part(
         "one `helm install`, then the first example of each how-to, a backup to S3 and a restore",
         ("tests/deploy/test_helm.py",),
-        packages=(*KUBERNETES, "awscli", "bind9-dnsutils", "fuse3", "rclone"),
+        packages=(*KUBERNETES, "awscli", "bind9-dnsutils", "fuse3"),
         workers=0,
     ),
     "rollout": Part(

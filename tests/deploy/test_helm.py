@@ -256,7 +256,7 @@ def test_first_example_of_howto(cluster: Kubernetes, page: str) -> None:
     example = EXAMPLES[page]
     for name, package in {
         "discovery": [("dig", "bind9-dnsutils")],
-        "mount": [("rclone", "rclone fuse3")],
+        "mount": [("fusermount3", "fuse3")],
         "s3": [("aws", "awscli")],
     }.get(page, []):
         tools.program(name, package)

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import signal
+import shlex
 import sys
+from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 
 import click
 
-from raftos.errors import Conflict, InvalidInput
+from raftos.errors import Conflict, InvalidInput, RaftosError
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.fs.paths import remote, remote_paths
-
-CACHE_WARNING = (
-    "Warning: with --cache a file is uploaded after it is closed, even after fsync, and concurrent writers "
-    "can mix their versions."
-)
 
 
 @click.command(
@@ -27,34 +24,53 @@ CACHE_WARNING = (
     """,
 )
 @click.argument("path", shell_complete=remote_paths)
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path, readable=False))
 @click.option("--read-only", is_flag=True, help="Reject writes.")
-@click.option("--cache", is_flag=True, help="Allow appends and in-place edits; uploads happen after close.")
+@click.option("--cache", is_flag=True, help="Exit 1 if any write failed. Appends and edits work without it.")
 @pass_invocation
 def mount(run: Invocation, path: str, directory: Path, read_only: bool, cache: bool) -> None:
     """Mount a folder on an empty local directory.
 
-    Needs Linux, rclone and FUSE, and runs until Ctrl-C or SIGTERM. Without --cache, files are written from
-    start to end, and are durable when close returns.
+    Needs Linux and FUSE 3, and runs until Ctrl-C or SIGTERM. Writes are buffered in RAFTOS_HOME, and are
+    durable when close or fsync returns.
     """
     if sys.platform == "linux":
-        from raftos_cli.fs import rclone
+        from raftos.client import contexts
+        from raftos.client.mount.buffers import BufferDirectory, left_unsent
+        from raftos.client.mount.filesystem import FileSystem
+        from raftos.client.mount.metadata import Metadata
+        from raftos.client.mount.open_file import Mount
+        from raftos.client.mount.store import Store
+        from raftos.common.home import home
+        from raftos_cli.fs import fuse
 
-        rclone.check_mount_point(directory)
-        rclone.check_installation()
-        path = remote(path)
+        def warn(message: str) -> None:
+            with suppress(OSError):  # The terminal may be gone.
+                run.output.warn(message)
+
+        fuse.check_mount_point(directory)
+        fuse.check_installation()
+        path, directory = remote(path), directory.resolve()
         with run.client() as client:
             if client.files.status(path).kind != "folder":
                 raise Conflict(f"{path} is a file; only a folder can be mounted")
-            keys, authority = client.access.s3_keys(), client.access.authority()
-        if cache:
-            run.output.say(CACHE_WARNING)
-        if not read_only and not rclone.stores_empty_directories():
-            run.output.say("Warning: this rclone does not store empty directories; install a newer one.")
-        mounted = rclone.Mount(path, directory.resolve(), run.output.say)
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) != signal.SIG_IGN:  # As under nohup.
-                signal.signal(number, lambda *_: mounted.request_stop())
-        mounted.run(keys, authority, read_only=read_only, cache=cache)
+        _report_unsent(left_unsent(home()), warn)
+        with closing(Store(contexts.resolve(run.endpoints, run.context), run.timeout_s)) as store:
+            shared = Mount(store, Metadata(store, path), BufferDirectory(home()), warn)
+            files = FileSystem(shared, path, directory, fuse.caller, read_only=read_only)
+            mounted = f"Mounted {path} on {directory}. Ctrl-C unmounts it."
+            try:
+                fuse.serve(files, directory, lambda: run.output.say(mounted), warn)
+            finally:
+                files.close()
+                unsent = shared.buffers.close()
+        _report_unsent(unsent, warn)
+        if unsent and (files.lost or cache):
+            raise RaftosError(f"files not stored: {len(unsent)}; their contents are in {shared.buffers.path}")
     else:
         raise InvalidInput("`fs mount` needs Linux; here, use rclone with `raftos token show --s3`")
+
+
+def _report_unsent(unsent: dict[Path, str], warn: Callable[[str], None]) -> None:
+    for file, path in unsent.items():
+        warn(f"unsent data; store or delete it: {shlex.join(('raftos', 'fs', 'put', str(file), path))}")

@@ -136,7 +136,7 @@ def execute(ctx: click.Context, run: Invocation, /, session_id: str) -> int:
 @click.option("--stdio", is_flag=True, required=True, help="Speak the SSH protocol on stdin and stdout.")
 @pass_invocation
 def ssh(run: Invocation, session_id: str, stdio: bool) -> int:
-    """Connect ssh, scp, rsync or git to your session, as a ProxyCommand.
+    """Connect ssh to your session, as a ProxyCommand.
 
     ID may be written as the host name session-ID. The user name is `session`.
     """

@@ -3,14 +3,12 @@
 import pytest
 
 
-@pytest.mark.parametrize(("present", "package"), [("fusermount3", "rclone"), ("rclone", "fuse3")])
-def test_missing_program_is_named(raftos, tmp_path, monkeypatch, present, package):
+def test_missing_program_is_named(raftos, tmp_path, monkeypatch):
     (tmp_path / "mount").mkdir()
-    (tmp_path / present).touch(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))
     refused = raftos("fs", "mount", "/", str(tmp_path / "mount"))
     assert refused.exit_code == 1
-    assert f"apt install {package}" in refused.stderr
+    assert "apt install fuse3" in refused.stderr
 
 
 @pytest.mark.parametrize("name", ["missing", "file", "."])

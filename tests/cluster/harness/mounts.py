@@ -1,0 +1,38 @@
+"""Runs `raftos fs mount` beside a test cluster."""
+
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.gateway import RAFTOS, environment, needs
+
+needs_fuse = [
+    pytest.mark.root,
+    needs("fusermount3"),
+    pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="needs /dev/fuse"),
+]
+
+
+@contextmanager
+def mounted(cluster, path, directory, *options, code=0, **variables):
+    """Yields the process, whose `log` is the file with its stderr."""
+    log = directory.with_suffix(".log")
+    command = [RAFTOS, "fs", "mount", path, directory, *options]
+    if not log.exists():
+        directory.mkdir(exist_ok=True)
+    with log.open("w") as stderr:
+        process = subprocess.Popen(command, env=environment(cluster, **variables), stderr=stderr)
+    process.log = log
+    try:
+        wait_until("it is mounted", lambda: "Mounted" in log.read_text() or process.poll() is not None, 60)
+        assert directory.is_mount(), log.read_text()
+        yield process
+    finally:
+        process.terminate()
+        process.wait(60)
+    assert process.returncode == code, log.read_text()
+    assert "Traceback" not in log.read_text(), log.read_text()
+    assert code < 0 or f" {directory} " not in Path("/proc/mounts").read_text()
