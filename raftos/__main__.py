@@ -21,6 +21,8 @@ def main() -> int:
         # libuv resolves names on half of these threads, by default two. Then two names whose lookups hang
         # would block all others, even those in /etc/hosts.
         os.environ.setdefault("UV_THREADPOOL_SIZE", "32")
+        # structlog imports rich if it can, for tracebacks that the daemon never prints. That costs 5 MiB.
+        sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
         from raftos.node.main import main as run
 
         return run()

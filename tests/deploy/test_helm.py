@@ -183,6 +183,11 @@ EXAMPLES = {
         ),
     ),
     "tasks": Example("hello from a machine"),
+    "team": Example(
+        "ann",
+        after="raftos user ls; raftos user rm ann --yes",
+        changes=(("raftos init", "echo a-first-password | raftos user put ann --role user --policy personal"),),
+    ),
     "triggers": Example("report"),
     "usage": Example("CORE-H"),
     "volumes": Example("visits"),
