@@ -134,6 +134,7 @@ def serve(
             foreground=True,
             fsname="raftos",
             subtype="raftos",
+            max_idle_threads=10,  # libfuse 3.14 prints a warning about its own default.
         )
     except RuntimeError as error:
         if error.args not in {(7,), (8,)}:  # libfuse's codes, by version, for a loop that a signal ended.

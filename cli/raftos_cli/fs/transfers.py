@@ -334,7 +334,9 @@ def sync(
         raise click.UsageError(f"{local} is not a local directory; to download, add --down")
     if delete and not folder and not dry_run:
         warn_before_deleting(run, "an empty destination means /, so every other file is deleted", yes=False)
-    lines = [line for file in exclude_from for line in read_text(file, MAX_PATTERNS_BYTES).split("\n")]
+    texts = [read_text(file, MAX_PATTERNS_BYTES) for file in exclude_from]
+    # As in .gitignore, trailing spaces do not count: an invisible one would upload what should stay here.
+    lines = [line.rstrip(" \t") for text in texts for line in text.split("\n")]
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(
             local,

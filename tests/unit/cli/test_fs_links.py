@@ -167,7 +167,7 @@ def test_update_keeps_newer_files(raftos):
 
 def test_include_and_exclude_from(raftos):
     write({"tree/x.o": "", "tree/keep.o": "", "tree/also.o": "", "tree/#a": ""})
-    Path("patterns").write_bytes(b"\xef\xbb\xbfsub/\r\n\r\n#a\r\n+ also.o\r\n*.o")
+    Path("patterns").write_bytes(b"\xef\xbb\xbfsub/\r\n\r\n#a\r\n+ also.o\r\n*.o \t")
     sync(raftos, "tree", "/tree", "--exclude-from", "patterns", "--include", "keep.o")
     assert raftos("fs", "ls", "/tree", "-o", "name").stdout.split() == ["#a", "a", "also.o", "keep.o"]
 
