@@ -23,6 +23,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | service restarts, commands before a rollout, image digests                        |
 |       |         | removed user names, personal tokens, the policy `personal`, scoped secrets        |
 |       |         | limits in policies, fair share, charging used CPU, secrets and access in sessions |
+|       |         | the outcomes of trigger runs                                                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -185,6 +186,11 @@ USED_CPU_SINCE = 5
 
 SESSION_OPTIONS_SINCE = 5
 """The feature level from which a session can have secrets and a credential."""
+
+OUTCOMES_SINCE = 5
+"""The feature level from which a trigger stores the outcomes of its runs, and a new definition cancels the
+runs that never started.
+"""
 
 
 def unknown(level: int) -> str:

@@ -74,7 +74,7 @@ PARTS = {
     ),
     "team": Part(
         "two users on the cluster of the team how-to",
-        ("tests/cluster/security/test_team.py",),
+        ("tests/cluster/security/test_team.py", "tests/cluster/compute/test_trigger_reports.py"),
         packages=("python3", "tmux"),
     ),
     "backup": Part(

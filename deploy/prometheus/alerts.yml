@@ -175,6 +175,13 @@ groups:
         annotations:
           summary: "The service {{ $labels.service_name }} has no healthy instance"
           runbook: docs/operations/alarms.md#service_down
+      - alert: RaftosTriggerFailed
+        expr: max by (job, trigger) (raftos_trigger_failed) == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "The trigger {{ $labels.trigger }} has failed or cannot run"
+          runbook: docs/operations/alarms.md#trigger_failed
       - alert: RaftosAgentDown
         expr: min by (job, node) (raftos_agent_up) == 0
         for: 1m

@@ -37,6 +37,7 @@ class JobRuntime:
         self._directories = dict.fromkeys(":".join(filter(None, paths)).split(":"))
         self._python = self._find("python3", "-IS", "-c", _PROBE)
         self._uv = self._find("uv", "--version")
+        self._cli = self._find("raftos", "--version")
 
     def labels(self) -> dict[str, str]:
         problem = f"no: {self._user or 'the task user'} cannot run any python3 of version 3.11 or later"
@@ -44,6 +45,7 @@ class JobRuntime:
             layout.LAUNCHER_LABEL: "yes" if self._python else problem,
             layout.V2_LABEL: "yes",
             layout.UV_LABEL: "yes" if self._uv else "no",
+            layout.CLI_LABEL: "yes" if self._cli else "no",
             "arch": os.uname().machine,
         }
 
@@ -59,6 +61,8 @@ class JobRuntime:
         variables = {name: os.environ[name] for name in _CA_VARIABLES if name in os.environ}
         if self._uv:
             variables[layout.UV_VARIABLE] = self._uv
+        if self._cli:
+            variables[layout.CLI_VARIABLE] = self._cli
         return [self._python, "-IS", "-c", _MAIN, str(self._archive), *argv[1:]], variables
 
     def _find(self, name: str, *probe: str) -> str | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
@@ -22,6 +23,11 @@ async def staged(
     core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, upload: bool = True
 ) -> Put:
     """The command, changed to run with the script and inputs that the options name. Raises InvalidInput."""
+    if flow := options.get("flow"):
+        from raftos.client.flows.scheduled import stage_flow
+
+        replace(command, spec=replace(command.spec, argv=("flow",))).validate()  # Before uploading.
+        return replace(command, spec=await stage_flow(core, Path(flow), command.spec, upload=upload))
     names = ("inputs", "keep_logs", "project", "module", "exclude")
     script, given = options.get("script"), {name: options[name] for name in names if options.get(name)}
     if not (script or given):

@@ -6,7 +6,7 @@ client.tasks.wait(client.triggers.fire("report").id)
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from datetime import datetime
 from itertools import islice
 from pathlib import Path
@@ -14,13 +14,15 @@ from typing import Any, Unpack
 
 import msgspec
 
-from raftos.client.blocking import Blocking, blocking
+from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
 from raftos.client.options.spec import TaskOptions, build_spec, given_options
+from raftos.client.tasks import AsyncTasks
+from raftos.client.tasks.output import OutputEvent
 from raftos.common.cron import Schedule, normalize_expression, normalize_zone, step_warnings
 from raftos.common.textinput import warn
-from raftos.errors import InvalidInput
+from raftos.errors import InvalidInput, NotFound
 from raftos.rpc.definitions import Difference
 from raftos.state.domains import triggers
 from raftos.state.domains.tasks import Spec, Submitted
@@ -54,6 +56,7 @@ class TriggerOptions(TaskOptions, total=False):
     alarm: str
     overlap: Overlap
     script: str | Path
+    flow: str | Path
     inputs: Sequence[str | Path]
     keep_logs: bool
     project: str | Path
@@ -69,6 +72,23 @@ def _definition(
     name: str, argv: Sequence[str], options: TriggerOptions, if_revision: int | None
 ) -> PutTrigger:
     given = given_options(TriggerOptions, argv, options)
+    if "flow" in given:
+        other = (
+            "script",
+            "inputs",
+            "project",
+            "module",
+            "exclude",
+            "count",
+            "env",
+            "secrets",
+            "secret_files",
+        )
+        if (
+            clash := [name for name in (*other, "image", "cwd", "access", "keep_logs") if given.get(name)]
+            or argv
+        ):
+            raise InvalidInput(f"a flow's file defines its steps; omit {clash[0]!r}, or give it to a step")
     given.update(
         name=name,
         spec=msgspec.structs.asdict(build_spec("trigger", Spec(tuple(argv)), given)),
@@ -132,7 +152,7 @@ class AsyncTriggers:
     async def add(
         self, /, name: str, argv: Sequence[str] = (), **options: Unpack[TriggerOptions]
     ) -> TriggerChange:
-        """Create a trigger that runs `argv`, or a local `script` with `argv` as its arguments.
+        """Create a trigger that runs `argv`, a local `script` with `argv` as its arguments, or a `flow`.
 
         The options are those of `raftos trigger add`, named as in `TriggerOptions`. Raises InvalidInput, and
         Conflict if the trigger exists.
@@ -181,6 +201,30 @@ class AsyncTriggers:
         """Show a trigger with its command and recent runs. Raises NotFound."""
         return await self._core.query(triggers.ShowTrigger(name), _decode_detail, stale=stale)
 
+    async def logs(
+        self, name: str, *, failed: bool = False, follow: bool = False, tail: int | None = None
+    ) -> AsyncIterator[Sequence[OutputEvent]]:
+        """Read the output of the latest run, or the latest that failed, as `tasks.collect` does.
+
+        Raises NotFound if there is no such run, or its task has expired.
+        """
+        runs = [run for run in (await self.show(name)).runs if run.state == "failed" or not failed]
+        if not runs:
+            raise NotFound(f"the trigger {name} has no {'recent failed run' if failed else 'run yet'}")
+        run, tasks = runs[0], AsyncTasks(self._core)
+        outcome = ": ".join(filter(None, (run.state, run.reason)))
+        try:
+            await tasks.show(run.task)
+        except NotFound:
+            raise NotFound(
+                f"the output of run {run.task} ({outcome}) has expired or is another user's; `--keep-logs` "
+                "stores it for a week"
+            ) from None
+        if run.state == "pending":
+            warn(f"run {run.task} is {outcome}")
+        async for events in tasks.collect(run.task, follow=follow, tail=tail):
+            yield events
+
 
 class BlockingTriggers(Blocking):
     """`client.triggers`: tasks that start on a schedule, an event or an alarm."""
@@ -193,3 +237,4 @@ class BlockingTriggers(Blocking):
     remove = blocking(AsyncTriggers.remove)
     list = blocking(AsyncTriggers.list)
     show = blocking(AsyncTriggers.show)
+    logs = blocking_pages(AsyncTriggers.logs)

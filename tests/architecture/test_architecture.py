@@ -88,7 +88,7 @@ MAY_IMPORT = {
     "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.environment": {"launcher.layout", "scheduler", "member", "state", "errors"},
     "scheduler.services.controller": {"scheduler", "common.health", "member", "rpc", "state", "errors"},
-    "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "errors"},
+    "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "levels", "errors"},
     "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
@@ -162,8 +162,8 @@ DOMAIN_FILES = (
     "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types", "user_types",
     "principals", "records", "tree", "names", "policies", "limits", "users", "chunk_sizes", "contents",
     "history", "retention", "purge", "metering", "admission", "lifecycle", "owners", "groups", "losses",
-    "replication", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart", "apply_bundles",
-    "apply_placement", "queries", "walk", "summaries", "domain",
+    "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
+    "apply_bundles", "apply_placement", "queries", "walk", "summaries", "domain",
 )  # fmt: skip
 
 # The domains that each domain may use, where one command has to check or change both atomically.

@@ -49,30 +49,37 @@ def fired(alarm: str, members: dict[str, int]) -> dict[str, Any]:
     return {"interval": "30s", "input_series": series, "alert_rule_test": [expected]}
 
 
-def service_down() -> dict[str, Any]:
-    """This alarm has an alert for each service, which names it."""
+def named(alarm: str, label: str, severity: str, summary: str) -> dict[str, Any]:
+    """These alarms have an alert for each service or trigger, which names it."""
     series = [
-        {"series": f'raftos_service_down{{job="raftos", service_name="{name}"}}', "values": f"{value}x40"}
+        {"series": f'raftos_{alarm.lower()}{{job="raftos", {label}="{name}"}}', "values": f"{value}x40"}
         for name, value in (("web", 1), ("api", 0))
     ]
     alert = {
-        "exp_labels": {"job": "raftos", "service_name": "web", "severity": "critical"},
+        "exp_labels": {"job": "raftos", label: "web", "severity": severity},
         "exp_annotations": {
-            "summary": "The service web has no healthy instance",
-            "runbook": "docs/operations/alarms.md#service_down",
+            "summary": summary,
+            "runbook": f"docs/operations/alarms.md#{alarm.lower()}",
         },
     }
-    expected = {"eval_time": "1m", "alertname": "RaftosServiceDown", "exp_alerts": [alert]}
+    expected = {
+        "eval_time": "1m",
+        "alertname": f"Raftos{alarm.title().replace('_', '')}",
+        "exp_alerts": [alert],
+    }
     return {"interval": "30s", "input_series": series, "alert_rule_test": [expected]}
 
 
 @pytest.mark.nightly
 def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     """There is one alert per cluster, even if several members report the alarm."""
-    names = [alarm for alarm in alarms.NAMES if alarm != alarms.SERVICE_DOWN]
+    names = [alarm for alarm in alarms.NAMES if alarm not in {alarms.SERVICE_DOWN, alarms.TRIGGER_FAILED}]
     tests = [fired(alarm, {"a": 1, "b": 1}) for alarm in names]
     tests += [fired(alarm, {"a": 1, "b": 0}) for alarm in names if alarm != alarms.NO_QUORUM]
-    tests.append(service_down())
+    tests += [
+        named(alarms.SERVICE_DOWN, "service_name", "critical", "The service web has no healthy instance"),
+        named(alarms.TRIGGER_FAILED, "trigger", "warning", "The trigger web has failed or cannot run"),
+    ]
     file = tmp_path / "tests.yml"
     file.write_text(json.dumps({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
     output(program("promtool", "prometheus"), "test", "rules", file)

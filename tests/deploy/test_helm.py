@@ -186,7 +186,9 @@ EXAMPLES = {
     "team": Example(
         "ann",
         after="raftos user ls; raftos user rm ann --yes",
-        changes=(("raftos init", "echo a-first-password | raftos user put ann --role user --policy personal"),),
+        changes=(
+            ("raftos init", "echo a-first-password | raftos user put ann --role user --policy personal"),
+        ),
     ),
     "triggers": Example("report"),
     "usage": Example("CORE-H"),

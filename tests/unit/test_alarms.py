@@ -142,6 +142,14 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     (
         {
             "readings": m3_reports(
+                machines=Machines(alarms=(Alarm("TRIGGER_FAILED", "a run of a trigger has failed"),))
+            )
+        },
+        [("TRIGGER_FAILED", None)],
+    ),
+    (
+        {
+            "readings": m3_reports(
                 machines=Machines(alarms=(Alarm("SHARED_UID", "all tasks run under one uid", "n3"),))
             )
         },

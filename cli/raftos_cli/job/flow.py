@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -57,6 +58,24 @@ def run_file(run: Invocation, /, file: str, reuse: str | None, **options: Any) -
             return flows.submit(file, reuse=reuse, progress=progress)
 
     return _start(run, submit, **options)
+
+
+@flow.command("run-scheduled", hidden=True, examples="raftos flow run-scheduled")
+@click.option("--task", envvar="RAFTOS_TASK_ID", required=True, help="The task of the trigger.")
+@pass_invocation
+def run_scheduled(run: Invocation, task: str) -> int:
+    """The command of `trigger add --flow`. Stopping it cancels the flow."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with run.client() as client:
+        started = client.flows.submit_scheduled(task).id
+        run.output.say(f"Started run {started}; `raftos flow logs {started}` prints the output of its steps.")
+        try:
+            _follow(run, client.flows, started)
+        except KeyboardInterrupt:
+            client.flows.cancel(started)
+            raise
+        _report(run, client.flows, done := client.flows.show(started), None, None)
+    return 0 if done.state == "succeeded" else 1
 
 
 @flow.command(examples="raftos flow retry 5d41402abc4b2a76")
@@ -164,8 +183,7 @@ def _start(
             return 0
         run.output.say(f"Started run {started.id}.")
         try:
-            for step in client.flows.follow(started.id):
-                run.output.say(one_line(": ".join(filter(None, (step.name, step.state, step.reason)))))
+            _follow(run, client.flows, started.id)
         except KeyboardInterrupt:
             run.output.warn(
                 f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"
@@ -174,6 +192,11 @@ def _start(
         done = client.flows.show(started.id)
         _report(run, client.flows, done, output_dir, otlp)
     return 0 if done.state == "succeeded" else 1
+
+
+def _follow(run: Invocation, flows: BlockingFlows, id: str) -> None:
+    for step in flows.follow(id):
+        run.output.say(one_line(": ".join(filter(None, (step.name, step.state, step.reason)))))
 
 
 def _report(

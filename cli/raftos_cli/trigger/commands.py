@@ -42,7 +42,8 @@ name_argument = click.argument("name", type=Text(), shell_complete=trigger_names
     examples="""
         raftos trigger add report --cron @daily --zone Asia/Tokyo --script report.py
         raftos trigger add load --event files.written --prefix /inbox/ -- /opt/load
-        raftos trigger add page --alarm DOWN -- /opt/notify
+        raftos trigger add nightly --cron @daily --flow nightly.toml
+        raftos trigger add page --alarm TRIGGER_FAILED -- /opt/notify
     """,
 )
 @click.argument("name", type=Text())
@@ -54,8 +55,8 @@ def add(ctx: click.Context, run: Invocation, /, name: str, replace: bool, **opti
     """Create the trigger NAME, which submits CMD as a task. Exits 4 if it exists."""
     from raftos.common.cron import step_warnings
 
-    if not (words_of(ctx) or options["script"] or options["module"] or options["image"]):
-        raise click.UsageError("Write the command after --, or give --script.", ctx)
+    if not (words_of(ctx) or any(options[name] for name in ("script", "module", "image", "flow"))):
+        raise click.UsageError("Write the command after --, or give --script or --flow.", ctx)
     arguments = trigger_arguments(options)
     for warning in step_warnings(options["cron"] or ""):
         warn_and_confirm(run, warning, "Add the trigger anyway?")
@@ -82,6 +83,23 @@ def show(run: Invocation, name: str) -> None:
     with run.client() as client:
         found = client.triggers.show(name)
     run.output.record(found, name, lambda: display.print_trigger(found))
+
+
+@trigger.command("logs", examples="raftos trigger logs report --failed")
+@name_argument
+@click.option("--failed", is_flag=True, help="Choose the latest run that failed.")
+@click.option("-f", "--follow", is_flag=True, help="Follow the output until the run finishes.")
+@click.option("--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines of each task.")
+@pass_invocation
+def logs(run: Invocation, name: str, failed: bool, follow: bool, tail: int | None) -> int:
+    """Print the output of the latest run. Exits 3 if there is none or it has expired."""
+    from raftos_cli.task.printer import AttemptFilter, Printer
+
+    printer = Printer(run)
+    with run.client() as client, AttemptFilter.open(printer, hold=False) as attempts:
+        for event in client.triggers.logs(name, failed=failed, follow=follow, tail=tail):
+            attempts.feed(event)
+    return 0 if printer.is_complete else 1
 
 
 @trigger.command("fire", examples="raftos trigger fire report")

@@ -26,7 +26,8 @@ def print_triggers(triggers: Sequence[Trigger]) -> None:
     rows = []
     for each in triggers:
         last = [_time(each, each.last.time_ms), each.last.state] if each.last else [None, None]
-        rows.append([each.name, each.state, str(each.source), _time(each, each.next_ms), *last])
+        state = "failing" if each.failing and each.state == "active" else each.state
+        rows.append([each.name, state, str(each.source), _time(each, each.next_ms), *last])
     print_table([*map(Column, ("NAME", "STATE", "WHEN", "NEXT", "LAST", "RESULT"))], rows)
 
 
@@ -38,6 +39,7 @@ def print_trigger(trigger: TriggerDetail) -> None:
         "owner": trigger.owner,
         "when": str(trigger.source),
         "next": _time(trigger, trigger.next_ms),
+        "succeeded": _time(trigger, trigger.succeeded_ms),
         "overlap": trigger.overlap,
         "catch-up": trigger.source.cron and trigger.source.catch_up,
         "command": shlex.join(trigger.spec.argv),
@@ -50,5 +52,7 @@ def print_trigger(trigger: TriggerDetail) -> None:
             echo(f"{label:<10} {one_line(text)}")
     if trigger.runs:
         echo("")
-        rows = [[run.task, _time(trigger, run.time_ms), run.cause, run.state] for run in trigger.runs]
-        print_table([*map(Column, ("TASK", "DUE", "CAUSE", "STATE"))], rows)
+        rows = [
+            [run.task, _time(trigger, run.time_ms), run.cause, run.state, run.reason] for run in trigger.runs
+        ]
+        print_table([*map(Column, ("TASK", "DUE", "CAUSE", "STATE")), Column("REASON", wraps=True)], rows)

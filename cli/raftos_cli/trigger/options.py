@@ -31,6 +31,7 @@ _OPTIONS = (
     click.option(
         "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
     ),
+    click.option("--flow", type=click.Path(), metavar="FILE", help="Run this flow instead of CMD."),
     job_options,
     task_options("trigger"),
 )

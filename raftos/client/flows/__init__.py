@@ -26,6 +26,7 @@ from raftos.client.flows import trace
 from raftos.client.flows.definition import plan_flow
 from raftos.client.flows.records import (
     ACTIVE,
+    ID_LENGTH,
     UNSUCCESSFUL,
     FlowRun,
     FlowStep,
@@ -38,6 +39,7 @@ from raftos.client.flows.records import (
     step_records,
 )
 from raftos.client.flows.reuse import EarlierRun
+from raftos.client.flows.scheduled import PLAN_FILE, Plan
 from raftos.client.flows.status import StatusReader
 from raftos.client.flows.submission import items_from, step_arguments
 from raftos.client.jobs.outputs import download_outputs
@@ -79,7 +81,23 @@ class AsyncFlows:
         await self._require_permitted_node()
         if reuse is not None and not (await self._verify(reuse))[1].steps[0].digest:
             warn(f"run {reuse} was submitted by an earlier version, so all steps run again")
-        manifest = msgspec.structs.replace(manifest, reuse=reuse)
+        return await self._start(msgspec.structs.replace(manifest, reuse=reuse), contents, progress)
+
+    async def submit_scheduled(self, task: str) -> FlowRun:
+        """In the task of a trigger: submit its flow, or continue the run of an earlier attempt."""
+        plan = msgspec.json.decode(await asyncio.to_thread(Path(PLAN_FILE).read_bytes), type=Plan)
+        await self._store.copy((await self._tasks.show(task)).argv[1].rpartition("/")[0], plan.contents)
+        manifest = plan.run_of(task, await self._store.folder())
+        run = hashlib.sha256(msgspec.json.encode(manifest)).hexdigest()[:ID_LENGTH]
+        if await self._kv.get(await self._key(run), default=None) is None:
+            return await self._start(manifest, {}, None)
+        has_failed = any(step.state in UNSUCCESSFUL for step in (await self.show(run)).steps)
+        return await (self.retry if has_failed else self.resume)(run)
+
+    async def _start(
+        self, manifest: Manifest, contents: dict[str, bytes | Path], progress: Progress | None
+    ) -> FlowRun:
+        folder = await self._store.folder()
         encoded = msgspec.json.encode(manifest)
         sha256 = hashlib.sha256(encoded).hexdigest()
         await self._store.upload(folder, {**contents, sha256: encoded}, progress)
@@ -343,6 +361,7 @@ class BlockingFlows(Blocking):
     """`client.flows`: the caller's runs of jobs with dependencies."""
 
     submit = blocking(AsyncFlows.submit)
+    submit_scheduled = blocking(AsyncFlows.submit_scheduled)
     show = blocking(AsyncFlows.show)
     list = blocking(AsyncFlows.list)
     follow = blocking_pages(AsyncFlows.follow)

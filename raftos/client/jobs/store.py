@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -65,6 +65,17 @@ class JobStore:
                 if outcome.sha256 != sha256:
                     raise Conflict(f"{contents[sha256]!s} changed during the upload; nothing was submitted")
                 sent_bytes += outcome.size_bytes
+
+    async def copy(self, source: str, hashes: Sequence[str]) -> None:
+        """Copy the contents that are missing from the staging folder out of another folder."""
+        folder = await self.folder()
+
+        async def stage(sha256: str) -> None:
+            if not await self._reuse(f"{folder}/{sha256}", sha256):
+                await self._files.cp(f"{source}/{sha256}", f"{folder}/{sha256}")
+
+        for at in range(0, len(hashes), BATCH):
+            await gather(map(stage, hashes[at : at + BATCH]))
 
     async def _reuse(self, path: str, sha256: str) -> bool:
         with suppress(NotFound):

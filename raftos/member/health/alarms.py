@@ -23,6 +23,7 @@
 | `SHARED_UID` | a node runs the tasks of all principals under one uid, and one is not an admin       |
 
 The leader's service controller raises `SERVICE_DOWN` while a service has had no healthy instance for 30 s.
+Its trigger controller raises `TRIGGER_FAILED` while a trigger has failed, is stuck or is suspended.
 
 Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
 status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
@@ -61,11 +62,12 @@ STORE_FULL = "STORE_FULL"
 COLD_TIER = "COLD_TIER"
 SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 SERVICE_DOWN = "SERVICE_DOWN"
+TRIGGER_FAILED = "TRIGGER_FAILED"
 SHARED_UID = "SHARED_UID"
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
-    SHARED_UID,
+    SHARED_UID, TRIGGER_FAILED,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.

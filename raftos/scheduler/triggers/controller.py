@@ -13,7 +13,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from raftos.common.cron import time_text
 from raftos.errors import RaftosError
-from raftos.member.health.alarms import CLOCK_SKEW
+from raftos.member.health.alarms import CLOCK_SKEW, TRIGGER_FAILED
 from raftos.member.health.monitor import wall_ms
 from raftos.member.member import Member
 from raftos.rpc.cluster import Alarm
@@ -73,15 +73,21 @@ class TriggerController:
             return 0
         return QUEUE_POLL_S if any(each.queued and not each.paused for each in planner.triggers) else 1
 
-    def alarms(self) -> tuple[Alarm, ...]:
+    def alarms(self) -> Iterator[Alarm]:
+        if count := sum(map(bool, map(self._planner.problem_of, self._planner.triggers))):
+            yield Alarm(  # It names no trigger, because every user can read it.
+                TRIGGER_FAILED,
+                f"{count} trigger(s) have failed, are stuck or are suspended; find them with "
+                "`raftos trigger ls`, and the cause with `raftos trigger show NAME`",
+            )
         if not (ahead := self._planner.ahead_of(wall_ms())):
-            return ()
+            return
         first = ahead[0]
         message = (
             f"{len(ahead)} schedule(s) wait because a clock was ahead: {first.name} does not run until after "
             f"{time_text(first.cursor)}; correct the clock, then use `raftos trigger pause` and `resume`"
         )
-        return (Alarm(CLOCK_SKEW, message),)
+        yield Alarm(CLOCK_SKEW, message)
 
     def metrics(self) -> Iterator[Metric]:
         labels = ["trigger"]
@@ -90,8 +96,18 @@ class TriggerController:
             "raftos_trigger_skipped", "Occurrences skipped for overlap.", labels=labels
         )
         queued = GaugeMetricFamily("raftos_trigger_queued", "Occurrences waiting to run.", labels=labels)
+        failed = GaugeMetricFamily(
+            "raftos_trigger_failed", "1 while it counts for TRIGGER_FAILED.", labels=labels
+        )
+        succeeded = GaugeMetricFamily(
+            "raftos_trigger_last_success_timestamp_seconds",
+            "When a run last succeeded; 0 if none has.",
+            labels=labels,
+        )
         for record in self._planner.triggers:
+            failed.add_metric([record.name], bool(self._planner.problem_of(record)))
+            succeeded.add_metric([record.name], record.succeeded_ms / 1000)
             runs.add_metric([record.name], record.fired)
             skipped.add_metric([record.name], record.skipped)
             queued.add_metric([record.name], record.queued)
-        yield from (runs, skipped, queued)
+        yield from (runs, skipped, queued, failed, succeeded)

@@ -10,13 +10,17 @@ from msgspec.structs import replace
 
 from raftos.common.cron import Schedule, next_occurrence, time_text
 from raftos.errors import InvalidInput
+from raftos.levels import OUTCOMES_SINCE
+from raftos.member.health.alarms import TRIGGER_FAILED
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.events import EventWindow
 from raftos.state import events
 from raftos.state.command import Command
-from raftos.state.domains.triggers import MAX_QUEUED, queries, records
+from raftos.state.domains.access.policies import grants_of
+from raftos.state.domains.triggers import MAX_QUEUED, queries, records, runs
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
-from raftos.state.domains.triggers.steps import Advance, Checkpoint
+from raftos.state.domains.triggers.steps import Advance, Checkpoint, Review
+from raftos.state.tally import enabled_level
 
 GRACE_MS = 10_000
 """An occurrence that is later than this is missed, and subject to `catch_up`."""
@@ -27,6 +31,16 @@ MAX_AHEAD_MS = 60_000
 CHECKPOINT_REVISIONS = 10_000
 CHECKPOINT_MS = 3_600_000
 MAX_ALARMS = 20
+STUCK_MS = 600_000
+"""A run that waits for longer than this after it was submitted is stuck."""
+OVERTAKEN_MS = {"pending": 30_000, "running": 3_600_000}
+"""So is one that is in a state for longer than this, if it holds back two later occurrences."""
+
+
+class TriggerAlarm(Alarm, frozen=True):
+    """TRIGGER_FAILED for one trigger, as other triggers receive it."""
+
+    trigger: str = ""
 
 
 class TriggerPlanner:
@@ -38,6 +52,8 @@ class TriggerPlanner:
         self._decoded: dict[bytes, TriggerRecord] = {}
         self.unreadable: frozenset[str] = frozenset()
         """The triggers whose time zone this member does not know."""
+        self._suspended: frozenset[str] = frozenset()
+        """The triggers that were due while their owner could not run them."""
 
     @property
     def triggers(self) -> list[TriggerRecord]:
@@ -47,6 +63,16 @@ class TriggerPlanner:
         """The active schedules that a clock error has moved into the future."""
         schedules = (each for each in self.triggers if each.settings.source.cron and not each.paused)
         return [each for each in schedules if each.cursor > now_ms + MAX_AHEAD_MS]
+
+    def problem_of(self, record: TriggerRecord) -> str:
+        """Why the trigger raises TRIGGER_FAILED; empty if it does not."""
+        if record.paused:
+            return ""
+        return (
+            "it is suspended"
+            if record.name in self._suspended or record.name in self.unreadable
+            else record.problem
+        )
 
     def confirm(self) -> None:
         """All commands of the last plan succeeded, so its events need not be read again."""
@@ -62,6 +88,9 @@ class TriggerPlanner:
         active = [each for each in self.triggers if not each.paused and (is_tick or each.queued)]
         self._read_to = self._handled_to
         window, commands = self._read_events(db, active if is_tick else [])
+        if is_tick:
+            again = (each for each in active if each.name in self._suspended)
+            self._suspended = frozenset(each.name for each in again if records.suspension(db, each))
         for record in active:
             source = record.settings.source
             step = idle = Advance(record.name, self._term, record.modified, record.cursor, record.alarmed)
@@ -71,7 +100,7 @@ class TriggerPlanner:
                 except InvalidInput:
                     self.unreadable |= {record.name}
             elif is_tick and source.alarm:
-                step = _on_alarm(idle, [a for a in alarms if a.alarm == source.alarm], now_ms, leading_ms)
+                step = _on_alarm(idle, self._raised(db, record, alarms), now_ms, leading_ms)
             elif window and (data := window.data_for(record)):
                 gap = f"events expired unread before {time_text(now_ms)}" if window.has_gap(record) else ""
                 step = replace(
@@ -80,9 +109,34 @@ class TriggerPlanner:
             may_start = (
                 record.queued and (is_tick or not record.blocked) and not records.blocking_run(db, record)
             )
-            if (step != idle or may_start) and not records.suspension(db, record):
-                commands.append(step)
+            if step != idle or may_start:
+                if records.suspension(db, record):
+                    self._suspended |= {record.name}
+                else:
+                    commands.append(step)
+        if is_tick and enabled_level(db) >= OUTCOMES_SINCE:
+            commands += filter(None, (self._review(db, each, now_ms) for each in self.triggers))
         return commands
+
+    def _review(self, db: sqlite3.Connection, record: TriggerRecord, now_ms: int) -> Review | None:
+        states = runs.unrecorded(db, record)
+        unfinished = sorted(run for run, each in states.items() if not each.has_ended)
+        stuck = next((run for run in unfinished if _is_stuck(db, record, run, states[run].state, now_ms)), 0)
+        is_news = len(unfinished) < len(states) or stuck != record.stuck
+        return Review(record.name, self._term, stuck) if is_news else None
+
+    def _raised(self, db: sqlite3.Connection, record: TriggerRecord, alarms: Sequence[Alarm]) -> list[Alarm]:
+        """TRIGGER_FAILED counts once for each other trigger that the owner may read."""
+        if record.settings.source.alarm != TRIGGER_FAILED:
+            return [each for each in alarms if each.alarm == record.settings.source.alarm]
+        grants = grants_of(db, record.origin.principal)
+        return [
+            TriggerAlarm(TRIGGER_FAILED, f"the trigger {each.name}: {problem}", trigger=each.name)
+            for each in self.triggers
+            if (problem := self.problem_of(each))
+            and each is not record
+            and grants.allows("read", "trigger", each.name)
+        ]
 
     def _read_events(
         self, db: sqlite3.Connection, active: list[TriggerRecord]
@@ -94,6 +148,20 @@ class TriggerPlanner:
         self._read_to = window.end
         is_due = _needs_checkpoint(db, stored, self._handled_to)
         return window, [Checkpoint(self._term, self._handled_to)] if is_due else []
+
+
+def _is_stuck(db: sqlite3.Connection, record: TriggerRecord, run: int, state: str, now_ms: int) -> bool:
+    age_ms, source = now_ms - queries.submitted_ms(db, run), record.settings.source
+    if state == "pending" and age_ms > STUCK_MS:
+        return True
+    if age_ms <= OVERTAKEN_MS[state] or record.settings.overlap == "allow":
+        return False
+    if not source.cron or record.queued:
+        return record.queued >= 2
+    try:
+        return len(Schedule(source.cron, source.zone).latest(now_ms - age_ms, record.cursor, 2)) == 2
+    except InvalidInput:  # The unknown zone is reported already.
+        return False
 
 
 def _needs_checkpoint(db: sqlite3.Connection, stored: int, handled: int) -> bool:
@@ -124,9 +192,12 @@ def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
 
 
 def _on_alarm(idle: Advance, raised: list[Alarm], now_ms: int, leading_ms: int) -> Advance:
-    new = [each for each in raised if (each.node or "") not in idle.alarmed][:MAX_ALARMS]
-    active = {each.node or "" for each in raised}
+    def subject(alarm: Alarm) -> str:
+        return alarm.trigger if isinstance(alarm, TriggerAlarm) else alarm.node or ""
+
+    new = [each for each in raised if subject(each) not in idle.alarmed][:MAX_ALARMS]
+    active = set(map(subject, raised))
     kept = {node for node in idle.alarmed if node in active or leading_ms < ALARM_WARM_UP_MS}
     occurrence = Occurrence(now_ms, "alarm", msgspec.json.encode({"alarms": new}).decode())
-    alarmed = tuple(sorted(kept | {each.node or "" for each in new}))
+    alarmed = tuple(sorted(kept | set(map(subject, new))))
     return replace(idle, alarmed=alarmed, occurrences=(occurrence,) if new else ())

@@ -125,6 +125,8 @@ def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client,
     client.triggers.add("flow", command, cron="@yearly", inputs=["f"], env={"PATH": "/usr/bin:/bin"})
     task = client.tasks.wait(client.triggers.fire("flow").id)
     assert (task.exit_code, client.flows.list()) == (4, before)
+    refused = node.cli("trigger", "add", "other", "--cron", "@yearly", "--flow", "f/flow.toml")
+    assert (refused.exit_code, "isolated" in refused.stderr, len(client.triggers.list())) == (4, True, 1)
 
     write({"f/total.sh": "cp steps/parts.json $RAFTOS_RESULT"})
     command = ["raftos", "flow", "run", "f/flow.toml"]
@@ -133,4 +135,6 @@ def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client,
             pytest.skip("needs a python3 that other users can run")
         client.triggers.add("isolated", command, cron="@yearly", inputs=["f"], where={"node": "n1"})
         assert client.tasks.wait(client.triggers.fire("isolated").id).state == "succeeded"
+        client.triggers.add("planned", flow="f/flow.toml", cron="@yearly", where={"node": "n1"})
+        assert client.tasks.wait(client.triggers.fire("planned").id).state == "succeeded"
     assert client.flows.show(client.flows.list()[0].id).steps[-1].result == [2, 3]

@@ -10,7 +10,7 @@ from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers import planner
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.state import events
-from raftos.state.domains import access, kv, tasks, triggers
+from raftos.state.domains import access, agents, kv, tasks, triggers
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks.lifecycle import decode_kept
 from tests.unit.enabling import enabled
@@ -176,3 +176,84 @@ def test_schedule_that_a_clock_error_moved_ahead_is_reported_until_resumed(world
     world.ok(triggers.ResumeTrigger("job", origin=ADMIN))
     world.wait(leader=leader)
     assert not leader.ahead_of(world.now_ms)
+
+
+def start(world, run):
+    world.do(agents.Register(1, "id1", "n1"))
+    world.ok(tasks.Assign(1, (tasks.Assignment("n1", (tasks.task_of(run),), start=True),)))
+
+
+def finish(world, run, code, attempt=1):
+    start(world, run)
+    world.ok(tasks.Finish((tasks.Ending("n1", tasks.task_of(run), attempt, code),)))
+
+
+def fire(world, name="job"):
+    world.ok(triggers.FireTrigger(name, ADMIN))
+    return world.ask(triggers.ShowTrigger(name)).last.task
+
+
+def test_outcomes_outlast_their_tasks_and_a_success_clears_the_failure(world):
+    world.add(cron="@yearly")
+    for code in (0, 3):
+        finish(world, fire(world), code)
+        assert world.wait().failing == bool(code)
+    ended = world.reader.at_once(lambda db: db.execute("SELECT id, ended_ms FROM submissions").fetchall())[1]
+    world.ok(tasks.Trim(tuple(ended)))
+    found = world.wait()
+    assert [(run.state, run.reason) for run in found.runs] == [("failed", "exit code 3"), ("succeeded", "")]
+    assert (world.data(), found.failing, bool(found.succeeded_ms)) == ([], True, True)
+    finish(world, run := fire(world), 1)
+    world.wait()
+    world.ok(tasks.Retry(run))
+    assert world.wait().failing
+    finish(world, run, 0, attempt=2)
+    assert not world.wait().failing
+
+
+def test_failure_is_noticed_after_more_overlapping_runs_than_are_listed(world):
+    world.add(cron="@yearly")
+    first, *_ = (fire(world) for _ in range(2 * triggers.KEPT_RUNS))
+    finish(world, first, 1)
+    assert world.wait().failing
+
+
+@pytest.mark.parametrize(
+    ("cron", "is_running", "limit_s"),
+    [("@yearly", False, 600), (EVERY_SECOND, False, 30), ("* * * * *", True, 3600)],
+)
+def test_stuck_run_is_reported_until_it_ends(world, cron, is_running, limit_s):
+    world.add(cron=cron, overlap="skip")
+    run = fire(world)
+    if is_running:
+        start(world, run)
+    assert [world.wait(seconds).failing for seconds in (limit_s - 1, 2)] == [False, True]
+    finish(world, run, 0)
+    assert not world.wait().failing
+
+
+def test_replace_cancels_unstarted_runs_and_keeps_their_events(world):
+    world.add(event="kv")
+    for key in "abc":
+        world.ok(kv.Put(key, b""))
+        world.wait()
+    start(world, world.wait().runs[-1].task)
+    source = triggers.TriggerSource(event="kv")
+    world.ok(triggers.PutTrigger("job", tasks.Spec(("other",)), source, "allow", origin=ADMIN))
+    assert [run.state for run in world.wait().runs] == ["pending"] * 2 + ["cancelled"] * 2 + ["running"]
+    assert [each["events"][0]["key"] for each in world.data()] == [*"abcbc"]
+
+
+def test_each_failing_or_suspended_trigger_fires_the_alarm_once(world):
+    leader = TriggerPlanner(1)
+    world.add(alarm="TRIGGER_FAILED")
+    world.add("bad", cron="@yearly")
+    world.add("anns", cron="@daily", origin=ANN)
+    finish(world, fire(world, "bad"), 1)
+    world.ok(access.RemoveUser("ann"))
+    for seconds in (1, 1, 86_400, 1, 1):
+        world.wait(seconds, leader)
+    assert [each["trigger"] for data in world.data() for each in data.get("alarms", ())] == ["bad", "anns"]
+    world.ok(triggers.PauseTrigger("bad", ADMIN))
+    world.wait(1, leader)
+    assert {each.name for each in leader.triggers if leader.problem_of(each)} == {"anns", "job"}

@@ -25,7 +25,7 @@ UNRESTRICTED = "unrestricted"
 """The built-in policy: everything that the role allows, except secrets."""
 PERSONAL = "personal"
 PERSONAL_GRANTS = (
-    "kv:{user}/", "kv:lock/{user}/", "kv:.flows/{user}/", "etcd:/{user}/",
+    "kv:{user}/", "kv:lock/{user}/", "kv:.flows/{user}/", "kv:.jobs/{user}/", "etcd:/{user}/",
     "files:/home/{user}", "files:/.jobs/{user}", "secret:{user}/", "ledger:{user}/",
     "service:{user}--", "trigger:{user}--", "tasks",
 )  # fmt: skip

@@ -8,13 +8,15 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.common.cron import time_text
+from raftos.levels import OUTCOMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
-from raftos.state.domains.tasks import Submit
+from raftos.state.domains.tasks import MAX_BULK, Submit
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
-from raftos.state.domains.triggers import records
+from raftos.state.domains.tasks.lifecycle import cancel_submission, decode_kept
+from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
 from raftos.state.domains.triggers.types import (
     KEPT_RUNS,
@@ -34,6 +36,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _DROP_SPEC = "DELETE FROM trigger_specs WHERE name = ? RETURNING length(spec)"
 _DROP_QUEUE = "DELETE FROM trigger_queue WHERE name = ? RETURNING length(occurrence)"
+_PUSH_FIRST = (
+    "INSERT INTO trigger_queue SELECT ?1, ifnull(min(number), 0) - 1, ?2 FROM trigger_queue WHERE name = ?1"
+)
 
 
 def _caller(origin: OriginField) -> Origin:
@@ -79,6 +84,28 @@ def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Trigg
     return TriggerRecord(command.name, command.owner, _caller(command.origin), settings_of(command))
 
 
+def _cancel_unstarted(
+    db: sqlite3.Connection, record: TriggerRecord, context: Context, *, requeue: bool
+) -> None:
+    """Cancel the runs that still wait with the old definition. Their events and alarms are queued again."""
+    budget = MAX_BULK
+    for run, time_ms, cause in record.runs:
+        if not runs.never_started(db, record, run):
+            continue
+        [(open_tasks, kept)] = db.execute("SELECT open, kept FROM submissions WHERE id = ?", (run,))
+        if open_tasks > budget and budget < MAX_BULK:
+            return
+        budget -= open_tasks
+        cancel_submission(db, run, open_tasks, "its trigger was replaced", context)
+        if requeue and cause in {"event", "alarm"}:
+            blob = records.encode(
+                Occurrence(time_ms, cause, decode_kept(kept).spec.env[f"{VARIABLE_PREFIX}DATA"])
+            )
+            db.execute(_PUSH_FIRST, (record.name, blob))
+            context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
+            record.queued += 1
+
+
 def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Result:
     is_new = records.load(db, command.name) is None
     record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
@@ -94,6 +121,8 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"
         return Rejected("conflict", f"the trigger {command.name} {why}")
+    if context.level >= OUTCOMES_SINCE and not is_new and records.spec_of(db, record.name) != command.spec:
+        _cancel_unstarted(db, record, context, requeue=record.settings.source == command.source)
     former, record.settings = record.settings.source, settings_of(command)
     if is_new or former != command.source:
         _start_from_now(record, context)
@@ -166,6 +195,10 @@ def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, c
         spec, settings.count, priority=settings.priority, owner=record.owner, origin=record.origin
     )
     if isinstance(result := apply_submit(db, submit, context), Ok):
-        record.runs = ((context.revision, due.time_ms, due.cause), *record.runs)[:KEPT_RUNS]
+        record.runs = ((context.revision, due.time_ms, due.cause), *record.runs)
+        if context.level >= OUTCOMES_SINCE:
+            runs.record_outcomes(db, record, context)
+        else:
+            record.runs = record.runs[:KEPT_RUNS]
         record.fired += 1
     return result

@@ -9,11 +9,12 @@ from msgspec.structs import asdict, replace
 
 from raftos.common.cron import next_occurrence
 from raftos.errors import InvalidInput, NotFound
-from raftos.state.domains.tasks import NUMBER_BITS, RUNNING
+from raftos.state.clock import wall_of
 from raftos.state.domains.tasks.spec import Spec
-from raftos.state.domains.triggers import records
+from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import TriggerRecord
 from raftos.state.domains.triggers.types import (
+    KEPT_RUNS,
     ListTriggers,
     ShowTrigger,
     Trigger,
@@ -22,19 +23,14 @@ from raftos.state.domains.triggers.types import (
     Triggers,
 )
 
-_STATE = """
-SELECT CASE
-    WHEN ended_ms IS NOT NULL THEN iif(failed, 'failed', iif(cancelled, 'cancelled', 'succeeded'))
-    WHEN EXISTS (SELECT 1 FROM tasks WHERE id >= ?1 << ?2 AND id < (?1 + 1) << ?2 AND state >= ?3)
-    THEN 'running' ELSE 'pending' END
-FROM submissions WHERE id = ?1
-"""
-_BLOCKED = "runs stay queued because the quota `tasks.kept` or a limit of its owner's policy is reached"
+_SUBMITTED = f"SELECT {wall_of('created_ms')} FROM submissions WHERE id = ?"  # noqa: S608 - a constant
 
 
-def _run(db: sqlite3.Connection, submission: int, time_ms: int, cause: str) -> TriggerRun:
-    row = db.execute(_STATE, (submission, NUMBER_BITS, RUNNING)).fetchone()
-    return TriggerRun(str(submission), time_ms, cause, row[0] if row else "expired")
+def _run(
+    db: sqlite3.Connection, record: TriggerRecord, submission: int, time_ms: int, cause: str
+) -> TriggerRun:
+    found = runs.state_of(db, record, submission)
+    return TriggerRun(str(submission), time_ms, cause, found.state, found.reason)
 
 
 def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
@@ -52,11 +48,13 @@ def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
         source=source,
         overlap=record.settings.overlap,
         next_ms=next_ms,
-        last=_run(db, *record.runs[0]) if record.runs else None,
+        last=_run(db, record, *record.runs[0]) if record.runs else None,
         fired=record.fired,
         skipped=record.skipped,
         queued=record.queued,
-        warning=suspension or (_BLOCKED if record.blocked else record.gap),
+        warning=suspension or "; ".join(filter(None, (record.problem, record.gap))),
+        failing=not record.paused and bool(suspension or record.problem),
+        succeeded_ms=record.succeeded_ms or None,
     )
 
 
@@ -78,13 +76,18 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
         env=sorted(spec.env),
         count=record.settings.count,
         priority=record.settings.priority,
-        runs=[_run(db, *each) for each in record.runs],
+        runs=[_run(db, record, *each) for each in record.runs[:KEPT_RUNS]],
     )
 
 
 def encoded_records(db: sqlite3.Connection) -> Iterator[bytes]:
     """All triggers, undecoded, for a caller that caches `decode_record`."""
     return (blob for (blob,) in db.execute("SELECT record FROM triggers"))
+
+
+def submitted_ms(db: sqlite3.Connection, run: int) -> int:
+    """The wall-clock time at which a stored run was submitted."""
+    return int(db.execute(_SUBMITTED, (run,)).fetchone()[0])
 
 
 def checkpoint(db: sqlite3.Connection) -> int:

@@ -21,6 +21,17 @@ class Occurrence(msgspec.Struct, frozen=True):
     data: str = "{}"
 
 
+class Outcome(msgspec.Struct, frozen=True, array_like=True):
+    state: str
+    reason: str = ""
+    ended_ms: int = 0
+    """In cluster time."""
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state not in {"pending", "running"}
+
+
 class Settings(msgspec.Struct, frozen=True):
     source: TriggerSource
     overlap: Overlap
@@ -51,6 +62,25 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """Describes the last occurrences that were lost."""
     blocked: bool = False
     """Whether the last submission was rejected."""
+    outcomes: dict[int, Outcome] = {}
+    """Those of `runs` that have ended, by submission."""
+    failed: int = 0
+    """The last run that failed, unless one has succeeded since."""
+    stuck: int = 0
+    """A run that the leader has found to be stuck."""
+    succeeded_ms: int = 0
+    """The wall-clock time of the last success."""
+
+    @property
+    def problem(self) -> str:
+        """Why the record raises TRIGGER_FAILED; empty if it does not."""
+        if self.stuck:
+            return f"run {self.stuck} is stuck"
+        if self.blocked:
+            return (
+                "runs stay queued because the quota `tasks.kept` or a limit of its owner's policy is reached"
+            )
+        return f"run {self.failed} failed" if self.failed else ""
 
 
 encode = encode_compact

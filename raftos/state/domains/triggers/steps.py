@@ -10,11 +10,11 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from raftos.levels import TRIGGERS_SINCE
+from raftos.levels import OUTCOMES_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Command, Ok, Rejected, Result, described
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.tasks import Term
-from raftos.state.domains.triggers import records
+from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.apply import submit_run
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
 from raftos.state.domains.triggers.types import MAX_QUEUED, TriggerCommand
@@ -39,6 +39,16 @@ class Advance(TriggerCommand, frozen=True, tag="triggers.advance"):
     gap: Annotated[str, described("Describes the occurrences that were lost, if any.")] = ""
 
 
+class Review(TriggerCommand, frozen=True, tag="triggers.review"):
+    """Store the outcomes of the runs that have ended, and which run is stuck."""
+
+    since: ClassVar[int] = OUTCOMES_SINCE
+    internal: ClassVar[bool] = True
+
+    term: Term
+    stuck: Annotated[int, described("The stuck run's submission; 0 if there is none.", minimum=0)] = 0
+
+
 class Checkpoint(Command, frozen=True, tag="triggers.checkpoint"):
     """Record how far all triggers have read the events, so that idle ones need no entries of their own."""
 
@@ -58,6 +68,16 @@ def apply_checkpoint(db: sqlite3.Connection, command: Checkpoint, context: Conte
         return refusal
     db.execute("REPLACE INTO trigger_checkpoint VALUES (0, ?)", (command.revision,))
     return Ok(Checkpointed(command.revision))
+
+
+def apply_review(db: sqlite3.Connection, command: Review, context: Context) -> Result:
+    if refusal := deposed(command.term, context):
+        return refusal
+    if (record := records.load(db, command.name)) is None:
+        return records.missing(command.name)
+    runs.record_outcomes(db, record, context)
+    record.stuck = command.stuck
+    return records.save(db, record, context)
 
 
 def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) -> Result:
@@ -88,7 +108,7 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
 
 def _room(record: TriggerRecord, *, is_running: bool) -> int:
     if record.settings.overlap != "skip":
-        return MAX_QUEUED - record.queued
+        return max(MAX_QUEUED - record.queued, 0)
     if is_running or record.queued:
         return 0
     return MAX_QUEUED if record.settings.source.catch_up == "all" else 1

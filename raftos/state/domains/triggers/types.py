@@ -147,16 +147,20 @@ class ShowTrigger(Query, frozen=True, tag="triggers.show"):
 
 
 class TriggerRun(msgspec.Struct, frozen=True):
-    """One submission. `time_ms` is when it was due; `state` is `expired` once its task is no longer kept."""
+    """One submission. `time_ms` is when it was due; `reason` says why it waits or has failed."""
 
     task: str
     time_ms: int
     cause: str
     state: str
+    reason: str = ""
 
 
 class Trigger(msgspec.Struct, frozen=True, kw_only=True):
-    """`state` is `active`, `paused` or `suspended`. `warning` explains a suspension, delay or gap."""
+    """`state` is `active`, `paused` or `suspended`. `warning` explains a suspension, failure, delay or gap.
+
+    `failing` is true while the trigger raises TRIGGER_FAILED. `succeeded_ms` is when a run last succeeded.
+    """
 
     name: str
     state: str
@@ -170,6 +174,8 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
     skipped: int
     queued: int
     warning: str
+    failing: bool = False
+    succeeded_ms: int | None = None
 
 
 class TriggerDetail(Trigger, frozen=True, kw_only=True):

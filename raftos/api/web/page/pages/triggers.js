@@ -7,7 +7,7 @@ const TOPICS = ["triggers.", "tasks.started", "tasks.ended"];
 
 const date = (ms) => (ms == null ? "–" : new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" }));
 const when = ({ cron, zone = "UTC", event, prefix = "", alarm }) => (cron ? `${cron} (${zone})` : alarm ? `alarm ${alarm}` : `event ${event} ${prefix}`);
-const Result = ({ run }) => html`<a class="count" href=${to("tasks", run.task)}><i class=${`state ${run.state}`}></i>${run.state}</a>`;
+const Result = ({ run }) => html`<a class="count" href=${to("tasks", run.task)} title=${run.reason}><i class=${`state ${run.state}`}></i>${run.state}</a>`;
 const Table = ({ titles, children }) => html`
   <div class="scroll"><table><thead><tr>${titles.map((title) => html`<th>${title}</th>`)}</tr></thead><tbody>${children}</tbody></table></div>`;
 
@@ -22,7 +22,7 @@ function List() {
       ${answer?.items.length === 0 && html`<${Empty} title="No triggers yet"><${Command}>raftos trigger add hello --cron @hourly -- date<//><//>`}
       ${answer?.items.length > 0 && html`<${Table} titles=${["Name", "State", "When", "Next run", "Last run", "Result"]}>${answer.items.map((each) => html`
         <tr key=${each.name}>
-          <td><a href=${to("triggers", each.name)}><b>${each.name}</b></a></td><td title=${each.warning}>${each.state}</td><td><code>${when(each.source)}</code></td>
+          <td><a href=${to("triggers", each.name)}><b>${each.name}</b></a></td><td title=${each.warning}>${each.state}${each.failing && each.state === "active" && ", failing"}</td><td><code>${when(each.source)}</code></td>
           <td>${date(each.next_ms)}</td><td>${date(each.last?.time_ms)}</td><td>${each.last ? html`<${Result} run=${each.last} />` : "–"}</td>
         </tr>`)}<//>`}
     </section>`;

@@ -1,0 +1,91 @@
+"""Flows that a trigger runs.
+
+`trigger add` plans the flow once, and pins the plan and its contents. Each run of the trigger is a job that
+submits the plan with its own credential and follows it, so the trigger's outcome is that of the flow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import tempfile
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.client.core import Core
+from raftos.client.files import AsyncFiles
+from raftos.client.flows.definition import plan_flow
+from raftos.client.flows.records import Manifest
+from raftos.client.jobs.package import Package
+from raftos.client.jobs.store import JobStore
+from raftos.client.machines import AsyncMachines
+from raftos.client.secrets import secret_variables
+from raftos.errors import Conflict
+from raftos.launcher import layout
+from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.triggers import VARIABLE_PREFIX
+
+PLAN_FILE = "flow.json"
+_COMMAND = ("sh", "-c", f'exec "${layout.CLI_VARIABLE}" flow run-scheduled')
+
+
+class Plan(msgspec.Struct, frozen=True):
+    manifest: Manifest
+    contents: list[str]
+    """The hashes of the steps' files, which are pinned beside the plan."""
+
+    def run_of(self, task: str, folder: str) -> Manifest:
+        """The manifest of a task's run, staged in `folder`. All attempts of the task get the same run."""
+        variables = {name: value for name, value in os.environ.items() if name.startswith(VARIABLE_PREFIX)}
+        steps = []
+        for step in self.manifest.steps:
+            program, path, *command = step.arguments["argv"]
+            argv = [program, f"{folder}/{path.rpartition('/')[2]}", *command]
+            env = {**step.arguments.get("env", {}), **dict(sorted(variables.items()))}
+            steps.append(replace(step, arguments={**step.arguments, "argv": argv, "env": env}))
+        return replace(self.manifest, nonce=hashlib.sha256(task.encode()).hexdigest()[:32], steps=steps)
+
+
+async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spec:
+    """The spec of a trigger that runs a flow. Raises InvalidInput, and Conflict if no node could run it."""
+    store = JobStore(core, AsyncFiles(core))
+    manifest, contents = await asyncio.to_thread(plan_flow, file, await store.folder())
+    await _require_nodes(core)
+    with tempfile.TemporaryDirectory() as directory:
+        plan = Plan(replace(manifest, nonce=""), sorted(contents))
+        await asyncio.to_thread(
+            Path(directory, PLAN_FILE).write_bytes, msgspec.json.encode(plan, order="sorted")
+        )
+        package = Package(None, _COMMAND, [PLAN_FILE], directory=Path(directory))
+        folder = layout.pinned_folder(await store.root(), package.sha256)
+        # With scoped secrets, a task can pass on only those that it names.
+        named = (secret_variables(step.arguments.get("secrets", ())).values() for step in manifest.steps)
+        secrets = {f"FLOW_SECRET_{at}": name for at, name in enumerate(sorted(set().union(*named)))}
+        where = {**base.where, layout.CLI_LABEL: "yes"}
+        spec = package.spec(
+            folder, replace(base, needs={"cpu": 0, **base.needs}, where=where, secrets=secrets)
+        )
+        if upload:
+            await store.upload(folder, {**contents, **package.contents})
+    return spec
+
+
+async def _require_nodes(core: Core) -> None:
+    nodes = await AsyncMachines(core).list()
+    if not any(node.labels.get(ISOLATED) == "yes" for node in nodes):
+        raise Conflict(
+            "the steps of a scheduled flow need an isolated node, and the cluster has none; add one by "
+            "running `raftos start --agent --join URL` as root"
+        )
+    is_admin = (await core.ask(WHOAMI, WhoAmI())).role == "admin"
+    usable = (node for node in nodes if is_admin or node.labels.get(ISOLATED) == "yes")
+    if not any(node.labels.get(layout.CLI_LABEL) == "yes" for node in usable):
+        raise Conflict(
+            "a scheduled flow needs a node on which your tasks can run `raftos`; install it and its Python "
+            "outside private home directories, and restart the node"
+        )

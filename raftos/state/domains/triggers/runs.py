@@ -1,0 +1,67 @@
+"""The states of a trigger's runs. The outcome of a finished run is stored, because its task expires."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.state.domain import Context
+from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING
+from raftos.state.domains.triggers.records import Outcome, TriggerRecord
+from raftos.state.domains.triggers.types import KEPT_RUNS
+
+MAX_REASON_CHARACTERS = 200
+EXPIRED = Outcome("expired")
+
+_SUBMISSION = "SELECT ended_ms, failed, cancelled, ifnull(explained, '') FROM submissions WHERE id = ?"
+_TASKS = f"tasks WHERE id BETWEEN ?1 << {NUMBER_BITS} AND ?1 << {NUMBER_BITS} | {MAX_ARRAY}"
+_STARTED = f"SELECT 1 FROM {_TASKS} AND state >= {RUNNING} LIMIT 1"  # noqa: S608 - constants
+_ATTEMPTED = f"SELECT 1 FROM {_TASKS} AND (state >= {RUNNING} OR failures OR losses) LIMIT 1"  # noqa: S608
+_FAILURE = f"SELECT exit_code, reason FROM {_TASKS} AND state = {FAILED} ORDER BY id LIMIT 1"  # noqa: S608
+
+
+def state_of(db: sqlite3.Connection, record: TriggerRecord, run: int) -> Outcome:
+    """The state of a run's submission, or else its stored outcome."""
+    if (row := db.execute(_SUBMISSION, (run,)).fetchone()) is None:
+        return record.outcomes.get(run, EXPIRED)
+    ended_ms, failed, cancelled, waits_for = row
+    if ended_ms is None:
+        if db.execute(_STARTED, (run,)).fetchone():
+            return Outcome("running")
+        return Outcome("pending", waits_for and f"waits for {waits_for}")
+    if not failed:
+        return Outcome("cancelled" if cancelled else "succeeded", ended_ms=ended_ms)
+    code, reason = db.execute(_FAILURE, (run,)).fetchone() or (None, "")
+    # With a code, the reason is the task's last line of output, which is for its owner only.
+    cause = f"exit code {code}" if code else reason or ""
+    return Outcome("failed", cause[:MAX_REASON_CHARACTERS], ended_ms)
+
+
+def never_started(db: sqlite3.Connection, record: TriggerRecord, run: int) -> bool:
+    return state_of(db, record, run).state == "pending" and not db.execute(_ATTEMPTED, (run,)).fetchone()
+
+
+def unrecorded(db: sqlite3.Connection, record: TriggerRecord) -> dict[int, Outcome]:
+    """The current states of runs without an outcome, and of the failed run if `task retry` has changed it."""
+    found = {
+        run: state_of(db, record, run)
+        for run, _, _ in record.runs
+        if run not in record.outcomes or run == record.failed
+    }
+    return {run: each for run, each in found.items() if each != record.outcomes.get(run)}
+
+
+def record_outcomes(db: sqlite3.Connection, record: TriggerRecord, context: Context) -> None:
+    """Store new outcomes in the record, and drop its oldest runs.
+
+    The oldest unfinished run is kept beyond the limit, so that frequent, overlapping runs report too.
+    """
+    ended = [(run, each) for run, each in unrecorded(db, record).items() if each.has_ended]
+    for run, outcome in sorted(ended, key=lambda pair: (pair[1].ended_ms, pair[0])):
+        record.outcomes[run] = outcome
+        if outcome.state == "succeeded":
+            record.failed, record.succeeded_ms = 0, context.wall_of(outcome.ended_ms)
+        elif outcome.state == "failed":
+            record.failed = run
+    older = [each for each in record.runs[KEPT_RUNS:] if each[0] not in record.outcomes]
+    record.runs = (*record.runs[:KEPT_RUNS], *older[-1:])
+    record.outcomes = {run: record.outcomes[run] for run, _, _ in record.runs if run in record.outcomes}
