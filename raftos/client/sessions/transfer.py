@@ -29,6 +29,7 @@ MISSING = 3
 
 # tar accepts an archive that ends between two members, so the last member is a marker. A disconnect ends
 # the input, so the script can ignore signals and clean up. An existing destination keeps its mode.
+# Read-only directories from an earlier copy are made writable, and cp restores their modes.
 _RECEIVE = f"""
 to=$1
 [ ! -d "$to" ] || to=$to/$2
@@ -42,6 +43,7 @@ rm "$part/complete"
 [ ! -d "$part/item" ] || chmod u+w "$part/item"
 [ -d "$to" ] || {{ mv -fT "$part/item" "$to"; exit; }}
 chmod --reference="$to" "$part/item"
+find "$part/item" -type d ! -perm -200 -printf './%P\\0' | (cd "$to"; xargs -0r chmod -f u+w || true)
 cp -alfT "$part/item" "$to"
 """
 _SEND = f"""

@@ -224,6 +224,16 @@ def test_cp_copies_files_and_trees_in_both_directions(owner, session, local, tre
     assert listing(tmp_path / "back")[Path("data")] == (stat.S_IFREG | 0o750, (b"#!/bin/sh\r\n", 10**9))
 
 
+def test_cp_updates_a_read_only_directory(owner, session, tree):
+    (tree / "-a b").chmod(0o555)
+    owner.sessions.upload(session, tree, "")
+    (tree / "-a b").chmod(0o755)
+    (tree / "-a b/new").write_text("new")
+    (tree / "-a b").chmod(0o555)
+    owner.sessions.upload(session, tree, "")
+    assert shell(owner, session, "stat -c %a 'tree/-a b'; cat 'tree/-a b/new'") == "555\nnew"
+
+
 def test_failed_cp_changes_nothing(owner, session, local, tree, tmp_path):
     shell(owner, session, "mkdir bad; echo a >bad/a; mkfifo bad/z; echo a >file")
     os.mkfifo(tree / "z")
