@@ -169,4 +169,5 @@ def secret_scope(run: Invocation, scope: str | None) -> None:
         current = scope or ("named" if client.access.policies().named_secrets else "all")
     run.output.data({"scope": current}, lambda: current if scope is None else None)
     if scope is not None:
-        run.output.say(f"JWTs and task credentials can now use {scope} secrets.")
+        which = "only the secrets that they name" if scope == "named" else "all of their owner's secrets"
+        run.output.say(f"JWTs and task credentials can now use {which}.")

@@ -91,10 +91,15 @@ def put(
         run.output.warn(
             f"Logins and tokens of {name} that stay valid: {found.logins}. --logout revokes them."
         )
-    if left := [each for each in found.items if each.is_left]:
+    if shared := [each for each in found.items if each.is_left and each.is_shared]:
+        run.output.warn(
+            f"{name} has no access to {', '.join(map(str, shared))}, which another user's grant covers, as "
+            "after --transfer-to. Detach that policy, and repeat this with --keep and --inherit or --purge."
+        )
+    if left := [each for each in found.items if each.is_left and not each.is_shared]:
         run.output.warn(
             f"A removed user of this name left {', '.join(map(str, left))}. {name} has no access to these "
-            "until you repeat this command with --keep and --inherit or --purge."
+            f"until you repeat this command with --keep and --inherit{'' if purge else ' or --purge'}."
         )
 
 
@@ -114,21 +119,21 @@ def _belongings(client: Client, name: str) -> Belongings:
         return Belongings([], 0, is_removed=False)
 
 
-def _listed(heading: str, items: list[Belonging]) -> str:
-    lines = [f"  {each} ({each.count:,})" if each.is_prefix else f"  {each}" for each in items]
-    return "\n".join([heading, *lines])
+def _counted(item: Belonging) -> str:
+    return f"{item} ({item.count:,})" if item.is_prefix else str(item)
 
 
 def _describe(run: Invocation, heading: str, items: list[Belonging]) -> None:
     if items:
-        run.output.say(_listed(heading, items))
+        run.output.say("\n".join([heading, *(f"  {_counted(each)}" for each in items)]))
 
 
 def _confirm_purge(run: Invocation, items: list[Belonging], *, yes: bool) -> None:
     from raftos.client.belongings import is_purgeable
 
     if doomed := list(filter(is_purgeable, items)):
-        run.output.warn(_listed("this permanently deletes:", doomed))
+        for each in doomed:
+            run.output.warn(f"this permanently deletes {_counted(each)}")
         confirm("Delete these?", yes=yes)
 
 
@@ -200,7 +205,7 @@ def rm(
         _describe(run, f"{heir} now has:", [each for each in found.items if not each.is_shared])
         _describe(
             run,
-            "Not transferred, since another user's grant overlaps:",
+            "Skipped, since a grant of another user or an earlier transfer covers them:",
             [each for each in found.items if each.is_shared],
         )
     else:

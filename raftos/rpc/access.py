@@ -15,7 +15,7 @@ from typing import Annotated
 
 import msgspec
 
-from raftos.errors import Denied, LimitReached, NoQuorum, OutcomeUnknown, Unauthorized
+from raftos.errors import Conflict, Denied, LimitReached, NoQuorum, OutcomeUnknown, Unauthorized
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Role
@@ -128,10 +128,14 @@ class Myself(msgspec.Struct, frozen=True):
     expires_ms: int | None
 
 
+PASSWORD_CHECK_S = 5.0
+"""How long a client waits for a password check. On a busy member, an earlier retry would only add another."""
+
 LOGIN = Verb(
     name="login",
     request=LogIn,
     answer=LoggedIn,
+    patience_s=PASSWORD_CHECK_S,
     raises=(Unauthorized, LimitReached, NoQuorum, OutcomeUnknown),
     is_open=True,
 )
@@ -143,7 +147,7 @@ ENTER = Verb(
     raises=(Unauthorized, LimitReached, NoQuorum, OutcomeUnknown),
     is_open=True,
 )
-JWT = Verb(name="login.jwt", request=GetJwt, answer=Jwt, raises=(Denied,))
+JWT = Verb(name="login.jwt", request=GetJwt, answer=Jwt, raises=(Denied, Conflict))
 S3_KEYS = Verb(name="login.s3", request=GetS3Keys, answer=S3Keys, raises=(Denied,))
 LOGOUT = Verb(name="logout", request=LogOut, answer=LoggedOut, raises=(Denied, NoQuorum, OutcomeUnknown))
 WHOAMI = Verb(name="whoami", request=WhoAmI, answer=Myself, method="GET")

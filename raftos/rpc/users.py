@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from raftos.errors import Denied, NoQuorum, NotEnabled, NotFound, OutcomeUnknown
-from raftos.rpc.access import MAX_PASSWORD_LENGTH
+from raftos.rpc.access import MAX_PASSWORD_LENGTH, PASSWORD_CHECK_S
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Name, Revoked, Tokens
@@ -38,7 +38,9 @@ class ChangePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Change the caller's password, and revoke the caller's other logins. Personal tokens stay valid."""
 
     current: Annotated[str, described("The current password.", minLength=1, maxLength=MAX_PASSWORD_LENGTH)]
-    new_hash: Annotated[str, described("The Argon2id hash of the new password (`$argon2id$...`).")]
+    new_hash: Annotated[
+        str, described("The new password's Argon2id hash, with at most m=65536, t=3 and p=4.")
+    ]
 
 
 class GetBelongings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -75,6 +77,7 @@ PASSWORD = Verb(
     name="login.password",
     request=ChangePassword,
     answer=Revoked,
+    patience_s=PASSWORD_CHECK_S,
     raises=(Denied, NotEnabled, NoQuorum, OutcomeUnknown),
 )
 BELONGINGS = Verb(

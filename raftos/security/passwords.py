@@ -5,23 +5,35 @@ The client that sets a password sends only its hash; a member verifies logins ag
 
 from __future__ import annotations
 
+import re
 from functools import cache
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher
 
+MAX_COST = {"m": 64 * 1024, "t": 3, "p": 4}
+_HASH = re.compile(
+    r"\$argon2id\$v=19\$m=(?P<m>\d{1,9}),t=(?P<t>\d{1,9}),p=(?P<p>\d{1,9})(\$[\w+/]+){2}", re.ASCII
+)
+
 
 @cache
 def _hasher() -> PasswordHasher:
     from argon2 import PasswordHasher  # Imported lazily: few commands and members need it.
 
-    return PasswordHasher(time_cost=3, memory_cost=64 * 1024, parallelism=1)
+    return PasswordHasher(time_cost=MAX_COST["t"], memory_cost=MAX_COST["m"], parallelism=1)
 
 
 def hashed(password: str) -> str:
     """Hash a password with a new salt. The result includes the salt and the parameters."""
     return _hasher().hash(password)
+
+
+def is_within_max_cost(hash_: str) -> bool:
+    """Whether a hash is well-formed and cheap enough: verifying a costlier one would delay all logins."""
+    found = _HASH.fullmatch(hash_)
+    return found is not None and all(int(found[name]) <= most for name, most in MAX_COST.items())
 
 
 def verify(password: str, hash_: str | None) -> bool:

@@ -106,6 +106,8 @@ class AccessService:
     async def change_password(self, request: ChangePassword, who: Identity, deadline: float) -> Revoked:
         """Raises Denied, InvalidInput, NotEnabled, Unavailable."""
         user = user_of(who)
+        if not passwords.is_within_max_cost(request.new_hash):
+            raise InvalidInput(f"`new_hash` must be an Argon2id hash with at most {passwords.MAX_COST}")
         await self._member.consensus.read_barrier(deadline)
         if self._member.read_now(lambda db: password_of(db, user)) == request.new_hash:
             return Revoked(0)  # A retry: the hash has a random salt.
@@ -153,7 +155,7 @@ class AccessService:
         self._member.writes.done(msgspec.structs.replace(who, name=response.name), LOGIN.name, request, None)
         return response
 
-    async def jwt(self, request: GetJwt, who: Identity, _deadline: float) -> Jwt:
+    async def jwt(self, request: GetJwt, who: Identity, deadline: float) -> Jwt:
         """Issue a JWT that expires no later than the caller's login. Raises Denied, InvalidInput."""
         from raftos.security.jwt import Claims
 
@@ -164,6 +166,13 @@ class AccessService:
             if (level := self._member.machine.level) < TEAMS_SINCE:  # An older member would ignore the claim.
                 raise not_enabled(
                     "a JWT's secrets", TEAMS_SINCE, level, self._member.roster.records().values()
+                )
+            if not self._member.credentials.has_named_scope():
+                await self._member.consensus.read_barrier(deadline)  # The scope may have just been set.
+            if not self._member.credentials.has_named_scope():
+                raise Conflict(
+                    "a JWT's tasks could still read all your secrets; ask an admin to run "
+                    "`raftos secret scope named`, or name no secret"
                 )
             check_count("secrets", len(request.secrets), 1, MAX_JWT_SECRETS)
             for name in request.secrets:

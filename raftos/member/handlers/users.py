@@ -82,10 +82,12 @@ def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
         if origin.principal == principal
     ]
     others = [prefix for user in users - {name} for prefix in policies.name_prefixes(db, user, attached)]
+    others += policies.transferred(db, name)
     for prefix in policies.name_prefixes(db, name, attached, writable=True):
-        if count := names.count_under(db, prefix, rpc.MAX_COUNTED):
+        is_withheld = name in users and earlier is not None and prefix.startswith(earlier.withheld)
+        if (count := names.count_under(db, prefix, rpc.MAX_COUNTED)) or is_withheld:
             kind, _, pattern = as_grant(prefix).partition(":")
-            is_left = name not in users or (earlier is not None and prefix.startswith(earlier.withheld))
+            is_left = name not in users or is_withheld
             items.append(rpc.Belonging(kind, pattern, count, True, is_left, names.overlaps(prefix, others)))
     return rpc.Belongings(items, len(tokens_of(db, name)), name not in users)
 

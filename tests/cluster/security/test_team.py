@@ -306,7 +306,9 @@ def test_sharing_and_leaving(team):
     assert all(
         each in listed for each in ("service ann--db", "volume data", "secret:ann/", "files:/home/ann")
     )
-    assert team.admin.run("raftos user rm ann --purge", "n\n").returncode == 1
+    declined = team.admin.run("raftos user rm ann --purge", "n\n")
+    assert declined.returncode == 1
+    assert "Warning: this permanently deletes service ann--db" in declined.stderr.splitlines()
     team.admin.ok(transfer)
     assert team.bob.ok("raftos fs cat /home/ann/notes.txt") == "notes"
     wait_until(

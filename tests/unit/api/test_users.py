@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from raftos.agent.accounts import Accounts
-from raftos.errors import Conflict, Denied, LimitReached, NotFound, Unauthorized
+from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
+from raftos.rpc.users import PASSWORD, ChangePassword
 from raftos.security import keys
 from raftos.state.domains import etcd
 from raftos.state.domains.access import MAX_PERSONAL_TOKENS, CreateToken, Origin
@@ -164,6 +165,68 @@ def test_transfer_gives_everything_to_another_user_who_keeps_the_default_policy(
     run(tmp_path, scenario)
 
 
+def test_transferred_grants_stay_with_the_heir_when_the_name_is_reused(tmp_path):
+    async def scenario(api, admin):
+        async with user(api, admin, "ann") as first:
+            await first.kv.put("ann/key", "value")
+            await first.secrets.set("ann/secret", "value")
+        await admin.access.remove_user("ann")
+        async with user(api, admin, "bob") as heir:
+            await admin.access.transfer_removed("ann", "bob")
+            await heir.secrets.remove("ann/secret")
+            await admin.access.purge_removed("ann")
+            async with user(api, admin, "ann") as second:
+                writes = [lambda: second.secrets.set("ann/new", "x"), lambda: second.kv.put("ann/new", "x")]
+                await assert_denied(writes)
+                await admin.access.purge_removed("ann")
+                await admin.access.transfer_removed("ann", "ann")
+                await assert_denied(writes)
+                await heir.kv.get("ann/key")
+                await admin.access.detach_policy("from-ann", "user:bob")
+                await admin.access.purge_removed("ann")
+                for write in writes:
+                    await write()
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("name", ["ann--x", "ann-"])
+def test_personal_grants_no_services_that_another_name_covers(tmp_path, name):
+    async def scenario(api, admin):
+        async with user(api, admin, "ann") as ann, user(api, admin, name) as other:
+            await ann.triggers.add(f"{name}--daily", ["true"], cron="0 0 1 1 *")
+            await assert_denied(
+                [
+                    lambda: other.triggers.show(f"{name}--daily"),
+                    lambda: other.services.run(f"{name}--db", ["true"]),
+                ]
+            )
+            await other.kv.put(f"{name}/key", "value")
+
+    run(tmp_path, scenario)
+
+
+def test_stored_policy_named_personal_applies_to_every_name(tmp_path):
+    async def scenario(api, admin):
+        await admin.access.set_policy("personal", write=["kv:users/{user}/"])
+        async with user(api, admin, "lock") as client:
+            await client.kv.put("users/lock/key", "value")
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("cost", ["m=4194304,t=3,p=1", "m=65536,t=100000,p=1", "m=65536,t=3,p=999", "m=x"])
+def test_own_password_hash_must_be_cheap_to_verify(tmp_path, cost):
+    async def scenario(api, admin):
+        await admin.access.put_user("ann", "viewer", password="old")
+        new_hash = f"$argon2id$v=19${cost}${'A' * 22}${'A' * 43}"
+        async with client_of(api, await login_token(api, "ann")) as client:
+            with pytest.raises(InvalidInput):
+                await client.access._core.ask(PASSWORD, ChangePassword("old", new_hash))
+
+    run(tmp_path, scenario)
+
+
 def test_contracts_tell_the_holders_of_a_name_apart(tmp_path):
     async def scenario(api, admin):
         async def caller(name):
@@ -196,6 +259,17 @@ def test_changed_password_ends_the_other_logins(tmp_path):
             assert personal.id in [each.id for each in await own.access.personal_tokens()]
             await admin.access.put_user("ann", "viewer", logout=True)
             assert (await admin.access.belongings("ann")).logins == 0
+
+    run(tmp_path, scenario)
+
+
+def test_password_check_may_outlast_the_clients_attempt_timeout(tmp_path):
+    async def scenario(api, admin):
+        await admin.access.put_user("ann", "viewer", password="old")
+        async with client_of(api, await login_token(api, "ann")) as client:
+            client.access._core.attempt_timeout_s = 0.02  # As on a member that has little CPU.
+            await client.access.change_password("old", "new")
+            await client.access.login("ann", "new")
 
     run(tmp_path, scenario)
 
@@ -253,12 +327,16 @@ def test_jwt_reads_only_named_secrets_once_they_are_scoped(tmp_path):
                 await ann.secrets.set(name, "value")
             for owner in (ann, admin):
                 await admin.access.set_secret_scope("all")
+                with pytest.raises(Conflict):  # The credential of its task would read every secret.
+                    await owner.access.jwt(secrets=["ann/a"])
+                plain = client_of(api, (await owner.access.jwt()).jwt)
+                async with plain:
+                    await plain.secrets.get("ann/ab")
+                await admin.access.set_secret_scope("named")
                 plain, named = [
                     client_of(api, (await owner.access.jwt(secrets=each)).jwt) for each in ([], ["ann/a"])
                 ]
                 async with plain, named:
-                    assert await plain.secrets.get("ann/ab") == await named.secrets.get("ann/a")
-                    await admin.access.set_secret_scope("named")
                     await named.secrets.get("ann/a")
                     await assert_denied(
                         [

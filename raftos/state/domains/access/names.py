@@ -1,7 +1,8 @@
 """The names of removed users, and the data that a name's `{user}` grants reach.
 
-A new user must not inherit what an earlier holder of the name left. The prefixes that hold such data are
-**withheld**: no `{user}` grant that overlaps one applies, until an admin releases the name.
+A new user must not inherit what an earlier holder of the name left. The prefixes that hold such data, or that
+were transferred to another user, are **withheld**: no `{user}` grant that overlaps one applies, until an
+admin releases the name.
 """
 
 from __future__ import annotations

@@ -30,7 +30,6 @@ from raftos.state.domains.access.grants import (
 from raftos.state.domains.access.policy_types import (
     MAX_ATTACHED,
     PERSONAL,
-    PERSONAL_GRANTS,
     POLICIES,
     UNRESTRICTED,
     AccessPolicies,
@@ -44,6 +43,8 @@ from raftos.state.domains.access.policy_types import (
     RemovePolicy,
     SetDefaultPolicy,
     SetPolicy,
+    heir_policy,
+    personal_grants,
 )
 from raftos.state.domains.access.types import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
 from raftos.state.domains.access.user_types import NAMED_SECRETS, ScopeOfSecrets, SetSecretScope
@@ -69,8 +70,6 @@ SELECT 'token:' || id FROM tokens WHERE user IS NULL AND source IS NULL
     AND role IN ('viewer', 'user', 'operator')
 EXCEPT SELECT principal FROM policy_attachments
 """
-_KEY_FOLDERS = frozenset({"lock", ".flows"})
-"""With such a name, `personal` would grant the locks or flows of all users."""
 _decode = msgspec.msgpack.Decoder(AccessPolicy).decode
 
 
@@ -108,19 +107,26 @@ def name_prefixes(
     db: sqlite3.Connection, user: str, names: list[str], *, writable: bool = False
 ) -> tuple[str, ...]:
     """What the `{user}` grants of these policies compile to for a user."""
-    policies = [policy for name in names if (policy := _policy(db, name))]
+    policies = [policy for name in names if (policy := _policy(db, name, user))]
     grants = (grant for each in policies for grant in each.write + (() if writable else each.read))
-    return compile_grants((grant for grant in grants if USER_VARIABLE in grant), _variable(user, names))
+    return compile_grants((grant for grant in grants if USER_VARIABLE in grant), _variable(user))
 
 
-def _variable(name: str | None, policies: list[str]) -> str | None:
+def transferred(db: sqlite3.Connection, user: str) -> tuple[str, ...]:
+    """The prefixes of a removed user of this name that another principal has received."""
+    name = heir_policy(user)
+    policy, used = _stored(db, name), db.execute(_USED_BY, (f" {name} ",)).fetchone()
+    return compile_grants(policy.read + policy.write, None) if policy and used else ()
+
+
+def _variable(name: str | None) -> str | None:
     # The name `ann/x` would reach into the folder or prefix of `ann`.
-    return None if "/" in (name or "") or (name in _KEY_FOLDERS and PERSONAL in policies) else name
+    return None if "/" in (name or "") else name
 
 
 def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Grants:
-    policies = [policy for name in names if (policy := _policy(db, name))]
-    user = _variable(subject.name, names)
+    policies = [policy for name in names if (policy := _policy(db, name, subject.name or ""))]
+    user = _variable(subject.name)
 
     def is_withheld(grant: str) -> bool:
         prefixes = compile_grants([grant], user) if subject.withheld and USER_VARIABLE in grant else ()
@@ -154,12 +160,12 @@ def _stored(db: sqlite3.Connection, name: str) -> AccessPolicy | None:
     return _decode(row[0]) if row else None
 
 
-def _policy(db: sqlite3.Connection, name: str) -> AccessPolicy | None:
+def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy | None:
     if name == UNRESTRICTED:
         return AccessPolicy(name)
     stored = _stored(db, name)
     if stored is None and name == PERSONAL and enabled_level(db) >= TEAMS_SINCE:
-        return AccessPolicy(name, write=PERSONAL_GRANTS)
+        return AccessPolicy(name, write=personal_grants(user))
     return stored
 
 

@@ -37,6 +37,23 @@ PrincipalName = Annotated[str, described("`user:NAME` or `token:ID`.", examples=
 Grant = Annotated[str, described("`KIND:PATTERN`, or `tasks`.", examples=["kv:team-a/"])]
 
 
+def personal_grants(user: str) -> tuple[str, ...]:
+    """The grants of the built-in `personal`, without those that would reach other users with this name."""
+    unsafe: tuple[str, ...] = ()
+    if user in {"lock", ".flows"}:
+        unsafe = ("kv:{user}/",)
+    elif user in {".", ".."}:
+        unsafe = ("files:",)
+    elif "--" in f"{user}-":  # `ann--` also covers `ann--x--` and `ann---`.
+        unsafe = ("service:", "trigger:")
+    return tuple(each for each in PERSONAL_GRANTS if not each.startswith(unsafe))
+
+
+def heir_policy(user: str) -> str:
+    """The name of the policy that grants a removed user's data to another user."""
+    return re.sub("[^A-Za-z0-9._-]", "_", f"from-{user}")[:64]
+
+
 def check_policy_name(name: str) -> None:
     if not _NAME.fullmatch(name):
         raise InvalidInput(

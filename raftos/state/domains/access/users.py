@@ -55,8 +55,16 @@ def _delete_tokens(db: sqlite3.Connection, name: str, context: Context) -> None:
     context.counts[TOKENS] -= db.execute("DELETE FROM tokens WHERE user = ?", (name,)).rowcount
 
 
-def _with_data(db: sqlite3.Connection, prefixes: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(each for each in prefixes if names.count_under(db, each, 1))
+def _withheld(
+    db: sqlite3.Connection, name: str, prefixes: tuple[str, ...], *, inherit: bool = False
+) -> tuple[str, ...]:
+    """Those of a reused name's prefixes that an heir can access or, unless inherited, that hold data."""
+    given = policies.transferred(db, name)
+    return tuple(
+        each
+        for each in prefixes
+        if names.overlaps(each, given) or (not inherit and names.count_under(db, each, 1))
+    )
 
 
 def _reject_new(db: sqlite3.Connection, name: str, context: Context) -> Rejected | None:
@@ -91,7 +99,7 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
         context.counts[USERS] += 1
         if earlier := names.removed(db, name):
             prefixes = policies.name_prefixes(db, name, policies.all_names(db))
-            names.save(db, name, earlier._replace(withheld=_with_data(db, prefixes)))
+            names.save(db, name, earlier._replace(withheld=_withheld(db, name, prefixes)))
     if command.logout:
         _delete_tokens(db, name, context)
     _, old_password = known or (None, None)
@@ -135,9 +143,9 @@ def apply_release_name(db: sqlite3.Connection, command: ReleaseName, context: Co
     if (known := db.execute(_USER, (command.name,)).fetchone()) is None:
         return missing(command.name)
     if earlier := names.removed(db, command.name):
-        if command.inherit:
-            earlier = earlier._replace(holder=earlier.former, withheld=())
-        names.save(db, command.name, earlier._replace(withheld=_with_data(db, earlier.withheld)))
+        withheld = _withheld(db, command.name, earlier.withheld, inherit=command.inherit)
+        holder = earlier.former if command.inherit else earlier.holder
+        names.save(db, command.name, earlier._replace(holder=holder, withheld=withheld))
         context.counts[CHANGES] += 1
     role, password = known
     return Ok(User(command.name, role, password is not None))
