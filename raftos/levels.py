@@ -24,6 +24,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | removed user names, personal tokens, the policy `personal`, scoped secrets        |
 |       |         | limits in policies, fair share, charging used CPU, secrets and access in sessions |
 |       |         | the outcomes of trigger runs                                                      |
+|       |         | S3 object tags, CORS and lifecycle rules                                          |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -169,6 +170,9 @@ image; and records its ended instances and the age of their secrets.
 
 WILDCARD_ROUTES_SINCE = 5
 """The feature level from which a route's host can start with `*.`."""
+
+BUCKET_RULES_SINCE = 5
+"""The feature level from which a file's tags can change, and a bucket can have CORS and lifecycle rules."""
 
 PUT_ATTRIBUTES_SINCE = 5
 """The feature level from which every member stores the attributes that a plain upload carries."""

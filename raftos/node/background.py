@@ -32,7 +32,7 @@ import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
-from raftos.control import job_expiry
+from raftos.control import job_expiry, lifecycle
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
 from raftos.errors import Conflict, Expired, RaftosError, Unavailable
@@ -46,6 +46,7 @@ from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
 from raftos.state.command import Command, Query
+from raftos.state.domains.files.buckets import all_rules
 from raftos.state.machine import CannotApply
 
 CHECKPOINT_INTERVAL_S = 2.0
@@ -103,6 +104,7 @@ class Background:
             asyncio.create_task(_every(STEP_MS / 1000, self._member.load_history.note), name="history"),
             asyncio.create_task(_every(VERDICT_RETRY_S, self._keep_verdict), name="verdict"),
             asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
+            asyncio.create_task(_every(lifecycle.INTERVAL_S, self.expire_objects), name="lifecycle"),
         ]
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
         self._tasks.append(
@@ -183,6 +185,16 @@ class Background:
                     self._query, consensus.cluster_time_ms() + machine.ahead_ms, in_use
                 ):
                     await self._submit(batch)
+
+    async def expire_objects(self) -> None:
+        consensus, machine = self._member.consensus, self._member.machine
+        if consensus.status().role == Role.LEADER:
+            with suppress(Unavailable):  # If the cluster is unavailable, the next run of this job retries.
+                _, buckets = await self._member.read_at_once(all_rules)
+                wall_ms = consensus.cluster_time_ms() + machine.ahead_ms
+                async for batch in lifecycle.plan(self._query, wall_ms, buckets):
+                    if batch:
+                        await self._submit(batch)
 
     async def _hear(self) -> None:
         if self._member.consensus.status().role == Role.LEADER:

@@ -33,7 +33,7 @@ _ADDED: dict[Role, str] = {
         volumes.list
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
-        files.begun files.uploads files.parts files.walk files.retained
+        files.begun files.uploads files.parts files.walk files.retained files.rules
         files.needed files.chunks files.groups files.stores files.check files.verify chunks.replicas
     """,
     "user": """
@@ -50,7 +50,7 @@ _ADDED: dict[Role, str] = {
         chunks.group chunks.lacking chunks.store files.warm
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
-        files.begin files.part files.join files.loosen files.set_attributes
+        files.begin files.part files.join files.loosen files.set_attributes files.set_tags files.set_rules
     """,
     "operator": """
         services.register services.deregister
@@ -118,7 +118,7 @@ AUDITED = frozenset(
 
 LASTING = {
     "sessions.open", "sessions.extend",
-    "triggers.put",
+    "triggers.put", "files.set_rules",
     "services.put", "services.chown", "services.register", "services.deregister", "services.sign_client",
     "ledger.open", "ledger.chown", "ledger.transfer", "ledger.hold", "ledger.settle", "ledger.release",
     "contracts.deploy", "contracts.call", "usage.set_prices", "usage.set_budget",

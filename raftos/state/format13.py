@@ -10,6 +10,8 @@ ACTIONS = (
     # Users
     "CREATE TABLE removed_users (name TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT, WITHOUT ROWID",
     "ALTER TABLE tokens ADD COLUMN label TEXT",
+    # The CORS and lifecycle rules of S3 buckets
+    "CREATE TABLE file_rules (folder INTEGER PRIMARY KEY, body BLOB NOT NULL) STRICT",
     # Volumes
     """CREATE TABLE volumes (
         name TEXT PRIMARY KEY, state TEXT NOT NULL, node TEXT NOT NULL, service TEXT NOT NULL,

@@ -158,12 +158,13 @@ MAY_IMPORT = {
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
-    "blocks", "spec", "instance", "settings", "attribute_types", "chunk_types", "bundle_types",
-    "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types", "user_types",
+    "blocks", "spec", "instance", "settings", "attribute_types", "bucket_types", "chunk_types",
+    "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
+    "user_types",
     "principals", "records", "tree", "names", "policies", "limits", "users", "chunk_sizes", "contents",
     "history", "retention", "purge", "metering", "admission", "lifecycle", "owners", "groups", "losses",
     "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
-    "apply_bundles", "apply_placement", "queries", "walk", "summaries", "domain",
+    "apply_bundles", "apply_placement", "queries", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 
 # The domains that each domain may use, where one command has to check or change both atomically.
@@ -366,6 +367,7 @@ def test_clients_load_only_type_definitions() -> None:
     assert {names[0] for names in state} <= LOADED_BY_CLIENTS
     assert {names[2] for names in state if len(names) > 2} <= {
         "blocks",
+        "bucket_types",
         "instance",
         "settings",
         "grants",

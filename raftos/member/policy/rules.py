@@ -71,7 +71,9 @@ _TABLE: dict[str, Rule] = {
     "files.open files.log files.policy files.warm chunks.replicas": needs("read", "files", "path"),
     "files.commit files.begin files.mkdir files.loosen files.remove": needs("write", "files", "path"),
     "chunks.group files.set_attributes files.purge": needs("write", "files", "path"),
-    "files.retained": needs("read", "files", "path"),
+    "files.retained files.rules": needs("read", "files", "path"),
+    # Rules affect every file of a bucket, so they need a grant for all of it.
+    "files.set_tags files.set_rules": needs("write", "files", "path"),
     "files.commit_many": Rule(files.check_bundle),
     "files.move files.copy files.restore": Rule(files.check_both_paths),
     "files.begun files.part files.join files.abandon": Rule(lookup=files.check_upload),

@@ -1,6 +1,7 @@
 """The file namespace: directories, versions and chunk references."""
 
 from raftos.state.domains.files.attribute_types import *
+from raftos.state.domains.files.bucket_types import *
 from raftos.state.domains.files.bundle_types import *
 from raftos.state.domains.files.chunk_types import *
 from raftos.state.domains.files.multipart_types import *

@@ -22,6 +22,14 @@ from raftos.state.domains.files.apply_multipart import apply_begin, apply_join, 
 from raftos.state.domains.files.apply_placement import apply_enroll, apply_place, apply_withdraw, list_stores
 from raftos.state.domains.files.attribute_types import SetAttributes
 from raftos.state.domains.files.attributes import apply_set_attributes
+from raftos.state.domains.files.bucket_types import ExpireFile, GetRules, SetRules, SetTags
+from raftos.state.domains.files.buckets import (
+    apply_expire_file,
+    apply_set_rules,
+    apply_set_tags,
+    get_rules,
+    rules_bytes,
+)
 from raftos.state.domains.files.bundle_types import ClaimMany, CommitMany
 from raftos.state.domains.files.chunk_sizes import sizes_bytes
 from raftos.state.domains.files.chunk_types import (
@@ -205,7 +213,7 @@ SELECT (SELECT ifnull(sum(?1 + length(CAST(name AS BLOB))), 0) FROM file_entries
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
-    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + sizes_bytes(db)
+    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + sizes_bytes(db) + rules_bytes(db)
 
 
 # Consistency checks: stored folder sizes and reference counts must match the rows that they summarize
@@ -287,6 +295,9 @@ DOMAIN = Domain(
         Replicate: apply_replicate,
         Drop: apply_drop,
         Purge: apply_purge,
+        SetTags: apply_set_tags,
+        SetRules: apply_set_rules,
+        ExpireFile: apply_expire_file,
     },
     queries={
         Stat: stat,
@@ -300,6 +311,7 @@ DOMAIN = Domain(
         Parts: parts,
         Walk: walk,
         Retained: in_one_transaction(retained),
+        GetRules: get_rules,
         Needed: needed,
         Chunks: chunks,
         Groups: groups,
@@ -321,7 +333,8 @@ DOMAIN = Domain(
     grows={
         each: lambda _: True
         for each in (Claim, ClaimMany, Commit, CommitMany, Mkdir, Copy, Begin, Part, Join, SetAttributes)
-    },
+    }
+    | {SetTags: lambda command: bool(command.tags), SetRules: lambda command: bool(command.cors)},
     due=due,
     check=check,
 )

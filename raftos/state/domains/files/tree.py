@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftos.levels import BUCKET_RULES_SINCE
 from raftos.state.command import Rejected
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -46,6 +47,7 @@ _NEW_FOLDER = """
 INSERT INTO file_folders (id, parent, name, files, bytes, lasting, made_ms) VALUES (?, ?, ?, 0, 0, ?, ?)
 """
 _DROP_FOLDER = "DELETE FROM file_folders WHERE id = ?"
+_RULES_BYTES = "SELECT length(body) FROM file_rules WHERE folder = ?"
 _ANY_ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? LIMIT 1"
 _UP = "SELECT parent, name FROM file_folders WHERE id = ?"
 
@@ -239,6 +241,14 @@ def drop_folder(db: sqlite3.Connection, folder: int, context: Context) -> None:
     """Delete the row of a folder that is empty and already unlinked."""
     db.execute(_DROP_FOLDER, (folder,))
     context.counts[STATE_BYTES] -= ROW_BYTES
+    drop_rules(db, folder, context)
+
+
+def drop_rules(db: sqlite3.Connection, folder: int, context: Context) -> None:
+    """Delete a folder's CORS and lifecycle rules, if it has any."""
+    if context.level >= BUCKET_RULES_SINCE and (row := db.execute(_RULES_BYTES, (folder,)).fetchone()):
+        db.execute("DELETE FROM file_rules WHERE folder = ?", (folder,))
+        context.counts[STATE_BYTES] -= row[0]
 
 
 def prune(db: sqlite3.Connection, chain: list[Folder], context: Context) -> None:

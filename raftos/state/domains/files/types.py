@@ -19,6 +19,8 @@ import msgspec
 from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE, S3_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.files.attribute_types import Attributes, SetAttributes
+from raftos.state.domains.files.bucket_types import ANSWERS as BUCKET_ANSWERS
+from raftos.state.domains.files.bucket_types import ExpireFile
 from raftos.state.domains.files.bundle_types import ANSWERS as BUNDLE_ANSWERS
 from raftos.state.domains.files.chunk_types import ANSWERS as HOLDING_ANSWERS
 from raftos.state.domains.files.chunk_types import Upload, check_upload
@@ -512,6 +514,8 @@ ANSWERS: Answers = {
     **PART_ANSWERS,
     **BUNDLE_ANSWERS,
     **PURGE_ANSWERS,
+    **BUCKET_ANSWERS,
+    ExpireFile: Removed,
     Commit: Written,
     Mkdir: Status,
     Loosen: Loosened,
