@@ -2,8 +2,8 @@
 
 llhttp (through httptools, as in uvicorn) does the parsing. Each request is buffered in full, within the
 limits below, and one task serves the requests in arrival order. A malformed or oversized request gets the
-usual JSON error, and then the connection closes. The body of a PUT is not buffered: its handler streams it
-(`request_body.py`). "Head" means the request line and headers.
+usual JSON error, and then the connection closes. The body of a PUT or of an S3 form is not buffered: its
+handler streams it (`request_body.py`). "Head" means the request line and headers.
 
 This uses under a third of the CPU time of aiohttp's server; see docs/decisions/http.md.
 """
@@ -11,6 +11,7 @@ This uses under a third of the CPU time of aiohttp's server; see docs/decisions/
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -67,7 +68,7 @@ class Request(msgspec.Struct):
     remote: str = ""
     """The client's address."""
     intake: BodyStream | None = None
-    """The streamed body of a PUT."""
+    """The streamed body of a PUT or of an S3 form."""
 
     def header(self, name: bytes) -> str | None:
         value = self.headers.get(name)
@@ -249,7 +250,10 @@ class Connection(asyncio.Protocol):
         self._in_body = True
         self._steps += 1
         expects_continue = self._headers.get(b"expect", b"").lower() == b"100-continue"
-        if self._parser.get_method() == b"PUT":
+        method = self._parser.get_method()
+        if method == b"PUT" or (
+            method == b"POST" and _BUCKET_URL.fullmatch(self._url) and is_form(self._headers)
+        ):
             self._start_body_stream(self._send_continue if expects_continue else None)
         elif int(self._headers.get(b"content-length", 0)) > MAX_BODY_BYTES:
             self._reject(_BODY_TOO_LARGE)
@@ -468,6 +472,10 @@ class Connection(asyncio.Protocol):
         self._transport.abort()
 
 
+def is_form(headers: dict[bytes, bytes]) -> bool:
+    return headers.get(b"content-type", b"").lower().startswith(b"multipart/form-data")
+
+
 def chunk(data: bytes) -> bytes:
     """Frame `data` as one chunk of chunked transfer encoding (RFC 9112, 7.1)."""
     return b"%x\r\n%b\r\n" % (len(data), data)
@@ -502,6 +510,7 @@ class _Body(Outlet):
 
 _log = structlog.get_logger(__name__)
 _BODY_TOO_LARGE = TooLarge(f"the request body exceeds the limit of {MAX_BODY_BYTES} bytes")
+_BUCKET_URL = re.compile(rb"/[^/?]+/?")
 _REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 

@@ -6,17 +6,24 @@ under the identity that owns the access key.
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections.abc import Mapping
+from email.utils import formatdate
 from typing import Any, TypeVar
+from urllib.parse import quote
+from xml.etree.ElementTree import Element as Node
 
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, TooLarge
 from raftos.files.manager import Files
+from raftos.files.upload import Stored
+from raftos.gateways.s3 import tags
+from raftos.gateways.s3.bodies import Body
 from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.sigv4 import Claim
-from raftos.gateways.s3.xml import XML, Element, render
+from raftos.gateways.s3.xml import XML, Element, Malformed, check_children, parse, render
 from raftos.member.member import Member
 from raftos.member.policy.files import require_visible
 from raftos.rpc.base import Identity
@@ -33,6 +40,7 @@ FOLDER_TYPE = "application/x-directory"
 EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 META = "x-amz-meta-"
 MAX_META_BYTES = 2 * 1024
+MAX_DOCUMENT_BYTES = files.MAX_RULES_BYTES
 
 
 class Space:
@@ -56,6 +64,8 @@ class Call:
         self.claim = claim
         self.signing_key = signing_key
         self.bucket = self.key = ""
+        self.rules = files.BucketRules()
+        """The bucket's rules in this member's state, which may lag."""
 
     @property
     def who(self) -> Identity:
@@ -78,7 +88,7 @@ class Call:
     def allow(self, name: str) -> None:
         """Authorize a write to this request's object, before its body is read. Raises Denied."""
         self.space.member.allow(self.who, name)
-        if self.key:
+        if self.key or name == "files.set_rules":
             self.who.grants.require("write", "files", self.path)
 
     async def query(self, query: Query) -> Any:
@@ -151,6 +161,47 @@ class Call:
             if len(page) < MAX_ROWS:
                 return found
 
+    async def read_document(self, root: str) -> Node:
+        """Read, verify and parse the XML body of a PUT. Raises Malformed, S3Error."""
+        body = Body(self.request, self.claim, self.signing_key, self.files.store.run)
+        buffer = memoryview(bytearray(MAX_DOCUMENT_BYTES + 1))
+        content = buffer[: await body.fill(buffer)]
+        if len(content) > MAX_DOCUMENT_BYTES:
+            raise S3Error("MaxMessageLengthExceeded", f"the document exceeds {MAX_DOCUMENT_BYTES} bytes")
+        body.update_hashes(content)
+        body.check(Stored(b"", len(content), hashlib.sha256(content).hexdigest(), 0))
+        return parse(bytes(content), root)
+
+    async def read_rules(self, root: str, rule: str) -> Node:
+        """Authorize a change of the bucket's rules, and read them. Raises Malformed, RaftosError."""
+        self.allow("files.set_rules")
+        await self.require_bucket()
+        rules = await self.read_document(root)
+        check_children(rules, many=(rule,))
+        if not len(rules):
+            raise Malformed(f"{root} has no {rule}")
+        return rules
+
+    async def current_rules(self) -> files.BucketRules:
+        await self.require_bucket()
+        found: files.BucketRules = await self.query(files.GetRules(self.path))
+        return found
+
+    def expiration(self, modified_ms: int | None = None) -> dict[str, str]:
+        """The `x-amz-expiration` header of the object, by default for one that was just written."""
+        if self.key.endswith("/") or (expiry := self.rules.expiry(self.key)) is None:
+            return {}
+        days, rule = expiry
+        date = formatdate(files.expires_ms(modified_ms or int(time.time() * 1000), days) // 1000, usegmt=True)
+        return {"x-amz-expiration": f'expiry-date="{date}", rule-id="{quote(rule)}"'}
+
+    def require_null_version(self) -> None:
+        if self.parameters.get("versionId", "null") != "null":
+            raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
+
+    def given_tags(self) -> dict[str, str]:
+        return tags.from_header(self.request.header(b"x-amz-tagging") or "")
+
     def stored_headers(self) -> dict[str, str]:
         """Return the request's headers that are stored with the object. Raises S3Error."""
         found = {name: value for name in STORED_HEADERS if (value := self.header(name)) is not None}
@@ -163,20 +214,24 @@ class Call:
         meta = {name: self.header(name) or "" for name in names if name.startswith(META)}
         if sum(len(name) - len(META) + len(value.encode()) for name, value in meta.items()) > MAX_META_BYTES:
             raise S3Error("MetadataTooLarge", f"metadata is limited to {MAX_META_BYTES} bytes in total")
-        return found | meta
+        headers = files.with_tags(found | meta, self.given_tags())
+        try:
+            files.check_headers(headers)
+        except TooLarge as error:
+            raise S3Error("MetadataTooLarge", f"metadata and tags are too large: {error.message}") from None
+        return headers
 
     def reject_unsupported_headers(self) -> None:
         """Raise S3Error if a header requests an unsupported feature, rather than ignoring it silently."""
         for name in (header.decode("latin-1") for header in self.request.headers):
-            # `x-amz-tagging-directive` is allowed, because objects have no tags to copy.
-            if name.startswith(_UNSUPPORTED_HEADERS) and name != "x-amz-tagging-directive":
+            if name.startswith(_UNSUPPORTED_HEADERS):
                 raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
         if self.header("x-amz-storage-class") not in {None, "STANDARD"}:
             raise S3Error("InvalidStorageClass", "only the storage class STANDARD is supported")
 
 
 _UNSUPPORTED_HEADERS = (
-    "x-amz-server-side-encryption", "x-amz-object-lock", "x-amz-tagging", "x-amz-website", "x-amz-grant",
+    "x-amz-server-side-encryption", "x-amz-object-lock", "x-amz-website", "x-amz-grant",
     "x-amz-write-offset", "x-amz-copy-source-server-side", "x-amz-if-match",
 )  # fmt: skip
 

@@ -67,5 +67,5 @@ def s3_error(error: RaftosError) -> S3Error:
 def refusal(error: RaftosError, resource: str, request_id: str) -> Response:
     converted = s3_error(error)
     fields = ("Code", converted.s3_code), ("Message", converted.message), ("Resource", resource)
-    body = render("Error", [*fields, ("RequestId", request_id)], is_error=True)
+    body = render("Error", [*fields, ("RequestId", request_id)], has_namespace=False)
     return Response(converted.status, body, XML, retry_header(error))

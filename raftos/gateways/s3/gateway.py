@@ -1,6 +1,6 @@
 """The S3 gateway. It shares the API's port and reserves no paths: a signature marks a request as S3.
 
-    request -> signature (sigv4.py) -> identity -> operation -> the file store, through the member
+    request -> signature (sigv4.py, sigv2.py, form.py) -> identity -> operation -> the member's file store
 
 Any member serves any request. Unsupported features are rejected with status 501, never ignored silently.
 """
@@ -11,34 +11,37 @@ import hashlib
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
 import msgspec
 import structlog
 
-from raftos.api.http.connection import Request
+from raftos.api.http.connection import Request, is_form
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
-from raftos.gateways.s3 import get, listing, multipart, sigv4, write
-from raftos.gateways.s3.call import Call, Space, document, header_lines
+from raftos.gateways.s3 import cors, form, get, lifecycle, listing, multipart, sigv2, sigv4, write
+from raftos.gateways.s3.call import MAX_DOCUMENT_BYTES, Call, Space, document, header_lines
 from raftos.gateways.s3.errors import S3Error, not_implemented, refusal
+from raftos.gateways.s3.form_body import Form
 from raftos.gateways.s3.upload_listing import list_uploads, uploads_in
-from raftos.gateways.s3.xml import XML
+from raftos.gateways.s3.xml import XML, Malformed
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import files
+from raftos.state.domains.files.buckets import bucket_rules
 
 IDENTIFY_S = 1.0
 REGION = "us-east-1"
-MAX_DOCUMENT_BYTES = 64 * 1024
 
 Handler = Callable[[Call], Awaitable[Response]]
 
 _BUCKET = re.compile(r"(?!.*\.\.)(?!\d+\.\d+\.\d+\.\d+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
+_UNSIGNED_BODY = sigv4.Claim("", "", (), "", "", sigv4.UNSIGNED)
+"""The claim of a request whose signature is not version 4, and so does not cover its body."""
 _log = structlog.get_logger(__name__)
 
 
@@ -104,6 +107,12 @@ BUCKET: Final[Mapping[tuple[str, str], Handler]] = {
     ("GET", "uploads"): list_uploads,
     ("GET", "location"): locate,
     ("GET", "versioning"): show_versioning,
+    ("GET", "cors"): cors.get,
+    ("PUT", "cors"): cors.put,
+    ("DELETE", "cors"): cors.delete,
+    ("GET", "lifecycle"): lifecycle.get,
+    ("PUT", "lifecycle"): lifecycle.put,
+    ("DELETE", "lifecycle"): lifecycle.delete,
     ("POST", "delete"): write.delete_many,
 }
 OBJECT: Final[Mapping[tuple[str, str], Handler]] = {
@@ -114,6 +123,8 @@ OBJECT: Final[Mapping[tuple[str, str], Handler]] = {
     ("DELETE", ""): write.delete,
     ("GET", "attributes"): get.attributes,
     ("GET", "tagging"): get.tags,
+    ("PUT", "tagging"): write.set_tags,
+    ("DELETE", "tagging"): write.set_tags,
     ("POST", "uploads"): multipart.create,
     ("PUT", "uploadId"): multipart.upload_part,
     ("PUT", "uploadId copy"): multipart.copy_part,
@@ -135,9 +146,7 @@ PARTS: Final = frozenset({
 """Every S3 subresource, so that an unsupported request is never mistaken for a plain one."""
 
 UNSET: Final = {
-    "cors": "NoSuchCORSConfiguration",
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",
-    "lifecycle": "NoSuchLifecycleConfiguration",
     "object-lock": "ObjectLockConfigurationNotFoundError",
     "policy": "NoSuchBucketPolicy",
     "tagging": "NoSuchTagSet",
@@ -155,13 +164,28 @@ class Gateway:
         self._refusals = refusals
 
     def takes(self, request: Request) -> bool:
-        return sigv4.is_signed(request)
+        """Whether a request is signed, or is a preflight, a form or an AWS SDK's request outside the API."""
+        if sigv4.is_signed(request):
+            return True
+        if request.path.startswith("/v1/") or b"authorization" in request.headers:
+            return False
+        return (
+            (request.method == "OPTIONS" and request.path != "/")
+            or (request.method == "POST" and is_form(request.headers))
+            or b"amz-sdk-invocation-id" in request.headers
+        )
 
     async def answer(self, request: Request) -> Response:
         """Serve one S3 request. Never raises."""
         request_id = secrets.token_hex(8).upper()
+        more = f"x-amz-request-id: {request_id}\r\n"
         try:
-            response = await self._answer(request)
+            bucket, _, key = sigv4.decoded(request.path).removeprefix("/").partition("/")
+            rules = self._member.read_now(lambda db: bucket_rules(db, bucket))
+            more += cors.response_headers(request, rules.cors)
+            response = await self._answer(request, bucket, key, rules)
+        except Malformed as error:
+            response = refusal(S3Error("MalformedXML", f"invalid XML: {error}"), request.path, request_id)
         except RaftosError as error:
             if isinstance(error, Denied):
                 self._refusals.note("permission", request.remote, error.message)
@@ -169,30 +193,63 @@ class Gateway:
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
             _log.exception("internal error while serving an S3 request", path=request.path)
             response = refusal(Fault(f"a bug in raftos: {type(error).__name__}"), request.path, request_id)
-        response.headers += f"x-amz-request-id: {request_id}\r\n"
+        response.headers += more
         return response
 
-    async def _answer(self, request: Request) -> Response:
+    async def _answer(self, request: Request, bucket: str, key: str, rules: files.BucketRules) -> Response:
         if request.method == "OPTIONS":
-            raise S3Error("BadRequest", "cross-origin reads of objects are not allowed")
+            return cors.preflight(request, rules.cors)
+        if request.method == "POST" and request.intake is not None:
+            return await self._upload_form(request, bucket, rules)
+        call = await self._authenticate(request)
+        call.bucket, call.key, call.rules = bucket, key, rules
+        return await _handler_of(call)(call)
+
+    async def _authenticate(self, request: Request) -> Call:
+        if not sigv4.is_signed(request):
+            if is_form(request.headers):
+                raise S3Error(
+                    "MethodNotAllowed", "send a form to the bucket's URL, without key or query", 405
+                )
+            raise S3Error("AccessDenied", "anonymous requests are not supported; sign the request", 403)
         pairs = sigv4.pairs_in(request.query)
         parameters = dict(pairs)
+        if sigv2.ACCESS_KEY in parameters and b"authorization" not in request.headers:
+            async with self._signer(request, parameters[sigv2.ACCESS_KEY]) as keys:
+                sigv2.check(request, parameters, PARTS, keys, time.time())
+            return Call(self._space, request, parameters, _UNSIGNED_BODY, b"")
         claim = sigv4.read(request, parameters)
-        try:
-            who, keys = await self._member.identify_signer(claim.access_key, time.monotonic() + IDENTIFY_S)
+        async with self._signer(request, claim.access_key) as keys:
             signing_key = sigv4.check(request, pairs, claim, keys)
+            sigv4.check_time(claim, time.time())
+        if request.intake is None and claim.payload not in {sigv4.UNSIGNED, _sha256(request.body)}:
+            raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
+        request.headers |= sigv4.headers_in(parameters)
+        return Call(self._space, request, parameters, claim, signing_key)
+
+    @asynccontextmanager
+    async def _signer(self, request: Request, access_key: str) -> AsyncIterator[Sequence[str]]:
+        """Yield an access key's secrets. If the block verifies a signature, the request gets its identity."""
+        try:
+            who, keys = await self._member.identify_signer(access_key, time.monotonic() + IDENTIFY_S)
+            yield keys
         except (Unauthorized, S3Error) as error:
             self._refusals.note("credential", request.remote, error.message)
             raise
-        sigv4.check_time(claim, time.time())
-        if request.intake is None and claim.payload not in {sigv4.UNSIGNED, _sha256(request.body)}:
-            raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
         self._member.rate_limiter.admit(who)
         request.who = msgspec.structs.replace(who, address=request.remote)
-        request.headers |= sigv4.headers_in(parameters)
-        call = Call(self._space, request, parameters, claim, signing_key)
-        call.bucket, _, call.key = sigv4.decoded(request.path).removeprefix("/").partition("/")
-        return await _handler_of(call)(call)
+
+    async def _upload_form(self, request: Request, bucket: str, rules: files.BucketRules) -> Response:
+        body = Form(request)
+        fields = await body.read_fields() | {"bucket": bucket}
+        async with self._signer(request, form.access_key(fields)) as keys:
+            form.check_signature(fields, keys)
+            body.sizes = form.check_policy(fields, time.time())
+        put = msgspec.structs.replace(request, headers=form.headers_of(fields), intake=body)
+        call = Call(self._space, put, {}, _UNSIGNED_BODY, b"")
+        call.bucket, call.key, call.rules = bucket, fields["key"], rules
+        scheme = self._member.endpoint.partition(":")[0]
+        return await form.upload(call, fields, f"{scheme}://{request.header(b'host')}")
 
 
 async def _report_unset(code: str, call: Call) -> Response:

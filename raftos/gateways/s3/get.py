@@ -34,8 +34,7 @@ OCTETS = "binary/octet-stream"
 
 async def read(call: Call) -> Response:
     """GetObject and HeadObject."""
-    if call.parameters.get("versionId", "null") != "null":
-        raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
+    call.require_null_version()
     opened = await call.open()
     etag = etag_of(opened.headers, opened.sha256)
     headers = {
@@ -52,7 +51,9 @@ async def read(call: Call) -> Response:
         for name, value in opened.headers.items()
         if name in STORED_HEADERS or name.startswith(META)
     }
-    stored |= _header_overrides(call)
+    stored |= _header_overrides(call) | call.expiration(opened.modified_ms)
+    if count := len(files.tags_in(opened.headers)):
+        stored["x-amz-tagging-count"] = str(count)
     kind = stored.pop("content-type", OCTETS)
     if (call.header("x-amz-checksum-mode") or "").upper() == "ENABLED" and (
         of_part or stop - start == opened.size_bytes
@@ -217,6 +218,9 @@ async def _part_page(call: Call, opened: files.Opened) -> list[Element]:
 
 
 async def tags(call: Call) -> Response:
-    """GetObjectTagging: tags are not supported, so the tag set is always empty."""
-    await call.open()
-    return document("Tagging", [("TagSet", [])])
+    """GetObjectTagging."""
+    call.require_null_version()
+    found = files.tags_in((await call.open()).headers)
+    return document(
+        "Tagging", [("TagSet", [("Tag", [("Key", key), ("Value", found[key])]) for key in found])]
+    )

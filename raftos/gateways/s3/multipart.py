@@ -229,7 +229,7 @@ def _completion_response(call: Call, headers: Mapping[str, str]) -> Response:
         ("ETag", f'"{headers["etag"]}"'),
     ]
     found += checksums.elements(headers)
-    return document("CompleteMultipartUploadResult", found)
+    return document("CompleteMultipartUploadResult", found, header_lines(call.expiration()))
 
 
 async def abort(call: Call) -> Response:

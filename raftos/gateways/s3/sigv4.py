@@ -58,7 +58,7 @@ class Claim(msgspec.Struct, frozen=True):
 def is_signed(request: Request) -> bool:
     """Whether the request has an AWS signature, which marks it as an S3 request."""
     return (
-        request.headers.get(b"authorization", b"").startswith(b"AWS4-")
+        request.headers.get(b"authorization", b"").startswith((b"AWS4-", b"AWS "))
         or "X-Amz-Signature=" in request.query
         or "AWSAccessKeyId=" in request.query
     )
@@ -103,7 +103,7 @@ def read(request: Request, parameters: dict[str, str]) -> Claim:
         raise S3Error(
             "AuthorizationHeaderMalformed", f"sign with {ALGORITHM}; other signatures are not supported"
         )
-    access_key, scope = _scope(found[1])
+    access_key, scope = split_credential(found[1])
     payload = request.header(b"x-amz-content-sha256")
     if payload is None:
         raise S3Error(
@@ -114,12 +114,8 @@ def read(request: Request, parameters: dict[str, str]) -> Claim:
 
 
 def _read_presigned(parameters: dict[str, str]) -> Claim:
-    if "AWSAccessKeyId" in parameters:  # Some clients still presign with version 2 by default.
-        raise S3Error(
-            "InvalidRequest", "the URL uses signature version 2; create it with `signature_version=s3v4`"
-        )
     try:
-        access_key, scope = _scope(parameters["X-Amz-Credential"])
+        access_key, scope = split_credential(parameters["X-Amz-Credential"])
         if parameters["X-Amz-Algorithm"] != ALGORITHM:
             raise S3Error("AuthorizationQueryParametersError", f"sign with {ALGORITHM}")
         return Claim(
@@ -138,7 +134,8 @@ def _read_presigned(parameters: dict[str, str]) -> Claim:
         ) from None
 
 
-def _scope(credential: str) -> tuple[str, str]:
+def split_credential(credential: str) -> tuple[str, str]:
+    """Return the access key and the scope. Raises S3Error."""
     access_key, _, scope = credential.partition("/")
     day, _, rest = scope.partition("/")
     if not rest.endswith("/s3/aws4_request") or len(day) != len("20270101"):

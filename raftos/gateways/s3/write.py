@@ -1,4 +1,4 @@
-"""S3 writes: put, copy and delete.
+"""S3 writes: put, copy, tag and delete.
 
 Preconditions are checked before the body is read, and again, authoritatively, when the write commits. So of
 all concurrent puts with `If-None-Match: *`, exactly one succeeds. The ETag is also compared again after the
@@ -14,7 +14,7 @@ import time
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.files.upload import Stored, is_short
-from raftos.gateways.s3 import checksums
+from raftos.gateways.s3 import checksums, tags
 from raftos.gateways.s3.bodies import Body
 from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of, header_lines, matches_etag, path_of
 from raftos.gateways.s3.errors import S3Error, not_implemented, precondition, s3_error
@@ -33,13 +33,18 @@ COPY_ATTEMPTS = 5
 
 async def put(call: Call) -> Response:
     """PutObject."""
+    return Response(200, b"", headers=header_lines(await store(call)))
+
+
+async def store(call: Call) -> dict[str, str]:
+    """Store the request's body as its object, and return the headers of the response."""
     call.allow("files.commit")
     call.reject_unsupported_headers()
     await call.require_bucket()
     if call.key.endswith("/"):
         body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
         await _make_folder(call, await body.fill(memoryview(bytearray(1))))
-        return Response(200, b"", headers=header_lines({"ETag": f'"{EMPTY_MD5}"'}))
+        return {"ETag": f'"{EMPTY_MD5}"'}
     files.check_path(call.path, "key")
     expected = await expected_version(call)
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
@@ -47,7 +52,7 @@ async def put(call: Call) -> Response:
         await (_put_small if is_short(body.size_bytes) else _put_large)(call, body, expected)
     except Conflict as error:
         raise conflict_error(error, with_condition=expected is not None) from None
-    return Response(200, b"", headers=header_lines({"ETag": f'"{body.etag}"', **body.checksum}))
+    return {"ETag": f'"{body.etag}"', **body.checksum, **call.expiration()}
 
 
 async def _put_small(call: Call, body: Body, expected: int | None) -> None:
@@ -150,6 +155,7 @@ async def copy(call: Call) -> Response:
     if algorithm and algorithm not in checksums.NAMES:
         raise S3Error("InvalidRequest", f"the supported checksums are {', '.join(checksums.NAMES)}")
     replaces = (call.header("x-amz-metadata-directive") or "COPY").upper() == "REPLACE"
+    replaces_tags = (call.header("x-amz-tagging-directive") or "COPY").upper() == "REPLACE"
     expected = await expected_version(call)
     for attempt in range(COPY_ATTEMPTS):
         source = await source_of(call)
@@ -157,6 +163,9 @@ async def copy(call: Call) -> Response:
             raise S3Error("InvalidRequest", "copying an object to itself requires new metadata")
         kept = {name: value for name, value in source.headers.items() if _is_derived(name)}
         headers = {**call.stored_headers(), **kept} if replaces else source.headers
+        headers = files.with_tags(
+            headers, call.given_tags() if replaces_tags else files.tags_in(source.headers)
+        )
         try:
             headers = await _copy(call, source, expected, headers, algorithm)
         except NotFound:
@@ -168,7 +177,9 @@ async def copy(call: Call) -> Response:
         break
     modified, etag = moment(int(time.time() * 1000)), etag_of(headers, source.sha256)
     return document(
-        "CopyObjectResult", [("LastModified", modified), ("ETag", f'"{etag}"'), *checksums.elements(headers)]
+        "CopyObjectResult",
+        [("LastModified", modified), ("ETag", f'"{etag}"'), *checksums.elements(headers)],
+        header_lines(call.expiration()),
     )
 
 
@@ -221,14 +232,29 @@ async def _rewrite(
     return await copy_range(call, source, 0, source.size_bytes, end, update_hashes)
 
 
+# Tagging objects.
+
+
+async def set_tags(call: Call) -> Response:
+    """PutObjectTagging and DeleteObjectTagging."""
+    call.allow("files.set_tags")
+    call.require_null_version()
+    await call.require_bucket()
+    if call.key.endswith("/"):
+        raise not_implemented("folders cannot have tags")
+    is_put = call.request.method == "PUT"
+    given = tags.from_document(await call.read_document("Tagging")) if is_put else {}
+    await call.commit(files.SetTags(call.path, given), files.Tags)
+    return Response(200 if is_put else 204, b"")
+
+
 # Deleting objects.
 
 
 async def delete(call: Call) -> Response:
     """DeleteObject: succeeds even if the object does not exist."""
     call.reject_unsupported_headers()
-    if call.parameters.get("versionId", "null") != "null":
-        raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
+    call.require_null_version()
     await call.require_bucket()
     expected = await expected_version(call)
     try:

@@ -1,6 +1,6 @@
 """Renders S3's XML responses, and parses the small XML documents that clients send.
 
-Expat parses them into text fields. Entity expansion is impossible, because a document is rejected as soon as
+Expat parses them into a tree. Entity expansion is impossible, because a document is rejected as soon as
 a DOCTYPE appears.
 """
 
@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import count
+from xml.etree.ElementTree import Element as Node
+from xml.etree.ElementTree import TreeBuilder
 from xml.parsers import expat
 from xml.sax.saxutils import escape
 
 XML = "application/xml"
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 MAX_DEPTH = 8
+MAX_ELEMENTS = 200_000
 
 Content = str | int | bool | Sequence["Element"]
 Element = tuple[str, Content]
@@ -24,9 +28,9 @@ _INVALID_CHARS = {*map(chr, range(32)), "\ufffe", "\uffff"} - {*"\t\n\r"}
 _ESCAPED = {'"': "&quot;", "\r": "&#13;", **dict.fromkeys(_INVALID_CHARS, "\ufffd")}
 
 
-def render(root: str, children: Sequence[Element], *, is_error: bool = False) -> bytes:
-    """Render a complete XML document. Only error documents have no namespace."""
-    namespace = "" if is_error else f' xmlns="{NAMESPACE}"'
+def render(root: str, children: Sequence[Element], *, has_namespace: bool = True) -> bytes:
+    """Render a complete XML document."""
+    namespace = f' xmlns="{NAMESPACE}"' if has_namespace else ""
     body = "".join(map(_element, children))
     return f'<?xml version="1.0" encoding="UTF-8"?>\n<{root}{namespace}>{body}</{root}>'.encode()
 
@@ -47,6 +51,52 @@ class Malformed(ValueError):
     """The body is not a valid XML document of the expected type."""
 
 
+def parse(body: bytes, root: str) -> Node:
+    """Parse a document whose root has the name `root`, without namespace prefixes. Raises Malformed."""
+    builder, levels, numbers = TreeBuilder(), list[str](), count(1)
+
+    def begin(name: str, _attributes: dict[str, str]) -> None:
+        name = name.rpartition(":")[2]
+        if not levels and name != root:
+            raise Malformed(f"the document is a {name}, not a {root}")
+        if len(levels) >= MAX_DEPTH:
+            raise Malformed("the document is nested too deeply")
+        if next(numbers) > MAX_ELEMENTS:
+            raise Malformed(f"the document has more than {MAX_ELEMENTS} elements")
+        levels.append(name)
+        builder.start(name, {})
+
+    def reject_doctype(*_: object) -> None:
+        raise Malformed("a document type is not allowed")
+
+    parser = expat.ParserCreate()
+    parser.StartElementHandler = begin
+    parser.EndElementHandler = lambda _name: builder.end(levels.pop())
+    parser.CharacterDataHandler = builder.data
+    parser.StartDoctypeDeclHandler = reject_doctype
+    try:
+        parser.Parse(body, True)
+    except expat.ExpatError as error:
+        raise Malformed(str(error)) from None
+    return builder.close()
+
+
+def check_children(node: Node, once: Sequence[str] = (), many: Sequence[str] = ()) -> None:
+    """Raise Malformed if a child has another name, or repeats a name from `once`."""
+    names = [child.tag for child in node if child.tag not in many]
+    for name in names:
+        if name not in once or names.count(name) > 1:
+            raise Malformed(f"{node.tag} has an unexpected {name}")
+
+
+def number_at(node: Node, path: str) -> int | None:
+    """The integer in a descendant; None if that is missing. Raises Malformed."""
+    text = node.findtext(path)
+    if text is not None and not re.fullmatch(r"\s*-?[0-9]{1,18}\s*", text, re.ASCII):
+        raise Malformed(f"{path} must be a whole number")
+    return None if text is None else int(text)
+
+
 class Document:
     """A parsed XML request.
 
@@ -54,42 +104,6 @@ class Document:
     """
 
     def __init__(self, body: bytes, root: str) -> None:
-        self.fields: dict[str, str] = {}
-        self.items: list[dict[str, str]] = []
-        self._root = root
-        self._levels: list[str] = []
-        self._text: list[str] = []
-        self._item: dict[str, str] = {}
-        parser = expat.ParserCreate()
-        parser.StartElementHandler = self._begin
-        parser.EndElementHandler = self._end
-        parser.CharacterDataHandler = self._text.append
-        parser.StartDoctypeDeclHandler = self._reject_doctype
-        try:
-            parser.Parse(body, True)
-        except expat.ExpatError as error:
-            raise Malformed(str(error)) from None
-
-    def _begin(self, name: str, _attributes: dict[str, str]) -> None:
-        name = name.rpartition(":")[2]
-        if not self._levels and name != self._root:
-            raise Malformed(f"the document is a {name}, not a {self._root}")
-        if len(self._levels) >= MAX_DEPTH:
-            raise Malformed("the document is nested too deeply")
-        self._levels.append(name)
-        self._text.clear()
-
-    def _end(self, _name: str) -> None:
-        name, text = self._levels.pop(), "".join(self._text)
-        self._text.clear()
-        if len(self._levels) == 2:
-            self._item[name] = text
-        elif len(self._levels) == 1:
-            if self._item:
-                self.items.append(self._item)
-                self._item = {}
-            else:
-                self.fields[name] = text
-
-    def _reject_doctype(self, *_: object) -> None:
-        raise Malformed("a document type is not allowed")
+        children = parse(body, root)
+        self.fields = {each.tag: each.text or "" for each in children if not len(each)}
+        self.items = [{leaf.tag: leaf.text or "" for leaf in each} for each in children if len(each)]

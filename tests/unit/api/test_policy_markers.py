@@ -165,7 +165,8 @@ async def sweep_s3(api, token):
         if part == "delete":
             assert b"<Code>AccessDenied</Code>" in response.body
         else:
-            check(response, 200 if method in {"GET", "HEAD"} else 403, (method, part))
+            is_visible = method in {"GET", "HEAD"} and part not in {"cors", "lifecycle"}
+            check(response, 200 if is_visible else 403, (method, part))
     for method, part in OBJECT:
         check(await send(method, FILE, part), 403, (method, part))
         if part.startswith(("uploadId", "copy")):

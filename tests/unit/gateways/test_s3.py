@@ -360,7 +360,7 @@ def test_invalid_request_gets_an_s3_code_and_changes_nothing(s3: Any) -> None:
         assert status == 400, key
     put = {"Bucket": "docs", "Key": "k", "Body": b"y"}
     assert code_of(s3.put_object, **put, ContentMD5="1B2M2Y8AsgTpgAmY7PhCfg==") == (400, "BadDigest")
-    assert code_of(s3.put_object, **put, Tagging="a=b") == (501, "NotImplemented")
+    assert code_of(s3.put_object, **put, ServerSideEncryption="AES256") == (501, "NotImplemented")
     assert code_of(s3.put_bucket_acl, Bucket="docs", ACL="public-read") == (501, "NotImplemented")
     assert [each["Key"] for each in s3.list_objects_v2(Bucket="docs")["Contents"]] == ["file"]
     assert code_of(s3.list_objects_v2, Bucket="docs", ContinuationToken="b3RoZXIvYQ==") == (
@@ -437,24 +437,6 @@ def test_s3_keys_have_the_role_and_lifetime_of_their_login(s3: Any, served: Serv
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_sigv2_presigned_url_error_suggests_s3v4(s3: Any, served: Served) -> None:
-    """For some regions, boto3 presigns with version 2 by default."""
-    s3.put_object(Bucket="docs", Key="a", Body=b"x")
-
-    def fetched(version: str) -> tuple[int, bytes]:
-        client = served.client(signature_version=version)
-        url = client.generate_presigned_url("get_object", {"Bucket": "docs", "Key": "a"})
-        with urllib3.PoolManager() as pool:
-            answer = pool.request("GET", url)
-            return answer.status, answer.data
-
-    status, params = fetched("s3")
-    assert status == 400
-    assert b"s3v4" in params
-    assert fetched("s3v4") == (200, b"x")
-    s3.delete_object(Bucket="docs", Key="a")
-
-
 def test_metadata_in_a_presigned_url_is_stored(s3: Any, served: Served) -> None:
     """Some clients sign metadata into the URL, so that a browser need not send it."""
     client = served.client(signature_version="s3v4")
@@ -469,7 +451,7 @@ def test_metadata_in_a_presigned_url_is_stored(s3: Any, served: Served) -> None:
     # The checksum is for an empty body, since there was none at signing time.
     assert put(**{"x-amz-meta-by": "me", "x-amz-checksum-crc32": "AAAAAA=="}) == 200
     assert s3.get_object(Bucket="docs", Key="a")["Metadata"] == {"by": "me"}
-    assert put(**{"x-amz-tagging": "a=b"}) == 501
+    assert put(**{"x-amz-server-side-encryption": "AES256"}) == 501
     s3.delete_object(Bucket="docs", Key="a")
 
 
