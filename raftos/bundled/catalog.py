@@ -11,6 +11,7 @@ _LIBRARIES = (
     "bundled/rows.py",
     "bundled/cells.py",
     "bundled/report.py",
+    "bundled/dask_tls.py",
     "launcher/api.py",
 )
 

@@ -13,6 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+MAX_NOTES, MAX_NOTE_CHARACTERS = 30, 300
+NOTES: list[str] = []
+
 
 class BadInput(Exception):
     """Ends a job with exit code 2."""
@@ -33,6 +36,9 @@ def run_job(main: Callable[[], dict[str, Any] | None]) -> None:
 
 
 def note(message: str) -> None:
+    """Print a message, and keep the first ones for the result."""
+    if len(NOTES) < MAX_NOTES:
+        NOTES.append(message[:MAX_NOTE_CHARACTERS])
     sys.stderr.write(f"{message}\n")
 
 

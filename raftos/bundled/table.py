@@ -4,23 +4,30 @@ from __future__ import annotations
 
 import argparse
 import math
+import re
 from array import array
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import datetime
-from itertools import islice, zip_longest
+from itertools import compress, islice, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
 from raftos.bundled import cells
-from raftos.bundled.report import BadInput, note
+from raftos.bundled.report import NOTES, BadInput, note
 from raftos.bundled.rows import MAX_FILE_BYTES, SAMPLE_ROWS, batches, read_rows
 
 MAX_CELLS = MAX_FILE_BYTES
 """Only rows that are shorter than the header can exceed this."""
 MAX_CATEGORIES = 100
 MIN_TRAINING_ROWS = 50
+MAX_MARKERS, MAX_TEXT_SHARE = 2, 0.05
+"""Text among numbers counts as missing if it has this few different words, or is this rare."""
 _SLICE_BYTES = 1 << 16
+_IDENTIFIER = re.compile(
+    r"(?i:column \d+|unnamed.*|index|row.?(names?|number)?|no\.?|#|(.*[ _.-])?id)|.*[a-z]I[dD]"
+)
 
 
 class Dataset(NamedTuple):
@@ -37,8 +44,10 @@ class Dataset(NamedTuple):
 class _Column:
     """Cells as UTF-8, each followed by NUL. A string per cell would take ten times the file's size."""
 
-    def __init__(self) -> None:
-        self.content = bytearray()
+    def __init__(self, texts: Iterable[str] = ()) -> None:
+        self.content, rest = bytearray(), iter(texts)
+        while batch := list(islice(rest, _SLICE_BYTES)):
+            self.extend(batch)
 
     def extend(self, texts: Iterable[str]) -> None:
         self.content += "\0".join([*texts, ""]).encode()
@@ -64,15 +73,16 @@ def table_parser(description: str | None) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("file", type=Path, help="a CSV file with a header row")
     parser.add_argument("--decimal", choices=[".", ","], help="the decimal mark, if it is ambiguous")
+    parser.add_argument("--ignore", nargs="+", default=[], metavar="COLUMN", help="columns to leave out")
     return parser
 
 
 class Table:
     """All methods raise BadInput with the file, line and column."""
 
-    def __init__(self, file: Path, decimal: str | None = None) -> None:
+    def __init__(self, file: Path, decimal: str | None = None, ignore: Sequence[str] = ()) -> None:
         self._file, self._decimal = file, decimal
-        self.lines = array("I")
+        self.lines, self.skipped = array("I"), 0
         self._columns: dict[str, _Column] = {}
         with self._located():
             self._delimiter, header, rows = read_rows(file)
@@ -93,6 +103,15 @@ class Table:
                 if name or any(column):
                     self._columns[name or f"column {at + 1}"] = column
         self.names = list(self._columns)
+        for name in set(map(self.find, ignore)):
+            del self._columns[name]
+            self.names.remove(name)
+        if not self.names:
+            raise BadInput("--ignore leaves no column")
+
+    def summary(self) -> dict[str, object]:
+        """The part of a result that says what was left out or changed."""
+        return {"skipped_rows": self.skipped, "notes": NOTES}
 
     @contextmanager
     def _located(self, column: str = "") -> Iterator[None]:
@@ -149,26 +168,99 @@ class Table:
                 )
         return values
 
-    def dataset(self, target: str | None, *, classify: bool = False) -> Dataset:
-        """Features and target (by default the last column). Text or two values make the target a class."""
-        target, numeric = self.find(target or self.names[-1]), self.mostly(cells.is_number)
+    def skip_rows(self, keep: Iterable[object], what: str) -> None:
+        """Remove the rows whose item in `keep` is false, with a note that says `what` they have."""
+        mask = bytes(map(bool, keep))
+        if not (count := mask.count(0)):
+            return
+        first = self.lines[mask.index(0)]
+        note(f"skipping {count:,} of {len(mask):,} rows with {what}, the first in line {first}")
+        self.lines, self.skipped = array("I", compress(self.lines, mask)), self.skipped + count
+        self._columns = {name: _Column(compress(column, mask)) for name, column in self._columns.items()}
+
+    def texts(self, name: str) -> Iterator[str]:
+        return iter(self._columns[name])
+
+    def join(self, names: Sequence[str], separator: str) -> str:
+        """Add a column made of several, and return its name. A cell is empty if any of its parts is."""
+        rows = zip(*map(self.texts, names), strict=True)
+        self._columns[separator.join(names)] = _Column(
+            separator.join(row) if all(row) else "" for row in rows
+        )
+        return separator.join(names)
+
+    def measurements(self, name: str) -> array[float] | None:
+        """Like `packed_numbers`, but occasional text such as `?` is missing. None if there is more text."""
+        with suppress(BadInput):
+            return self.packed_numbers(name)
+        column = self._columns[name]
+        is_text = bytes(each.lower() not in cells.MISSING and not cells.is_number(each) for each in column)
+        if words := _Column(compress(column, is_text)).labels():
+            if len(words) > MAX_MARKERS and sum(is_text) > MAX_TEXT_SHARE * len(is_text):
+                return None
+            note(f"reading {sum(is_text):,} cells of {name!r} as empty, such as {words[0][:40]!r}")
+            self._columns[name] = _Column(
+                "" if text else each for each, text in zip(column, is_text, strict=True)
+            )
+        return self.packed_numbers(name)
+
+    def without_identifiers(self, names: Sequence[str]) -> list[str]:
+        """Leave out columns that are named like an index or id, and have mostly distinct whole numbers."""
+
+        def is_identifier(name: str) -> bool:
+            sample = (
+                list(islice(self._columns[name], 50 * SAMPLE_ROWS)) if _IDENTIFIER.fullmatch(name) else []
+            )
+            return 2 * len(set(filter(str.isdecimal, sample))) > len(sample)
+
+        if not (kept := [name for name in names if not is_identifier(name)]):
+            return list(names)
+        for name in sorted({*names} - {*kept}):
+            note(f"ignoring the column {name!r}: an index or identifier")
+        return kept
+
+    def dataset(self, target: str | None, *, classify: bool = False, min_class_rows: int = 1) -> Dataset:
+        """Features and target (by default the last usable column). Text or two values make it a class.
+
+        Rows without a target are skipped, and so are classes with fewer than `min_class_rows`.
+        """
+        numeric = self.mostly(cells.is_number)
+        target = self.find(target) if target else self._default_target(numeric)
+        y = self.measurements(target) if target in numeric else None
+        self.skip_rows(self.texts(target) if y is None else map(math.isfinite, y), f"no {target!r}")
+        labels = self._columns[target].labels()
+        if has_classes := y is None or classify or len(labels) == 2:
+            counts = Counter(self.texts(target) if len(labels) <= MAX_CATEGORIES else ())
+            if sum(count >= min_class_rows for count in counts.values()) < 2:
+                raise BadInput(
+                    f"the target {target!r} needs numbers, or 2 to {MAX_CATEGORIES} classes of at least "
+                    f"{min_class_rows} row(s); choose another with --target"
+                )
+            for label in sorted(counts.keys() & {"NA", "N/A", "NaN"}):
+                note(f"{label!r} in {target!r} counts as a class; empty those cells to skip their rows")
+            is_common = (counts[each] >= min_class_rows for each in self.texts(target))
+            self.skip_rows(is_common, f"a class that has fewer than {min_class_rows} rows")
         columns, categories = {}, {}
-        for name, column in self._columns.items():
-            labels = column.labels()
-            if name in numeric:
-                columns[name] = self.packed_numbers(name, required=name == target)
-                if name != target or not (classify or len(labels) == 2):
-                    continue
-            if 2 <= len(labels) <= MAX_CATEGORIES:
+        for name in (*self.without_identifiers([each for each in self.names if each != target]), target):
+            is_numeric = not has_classes if name == target else name in numeric
+            if is_numeric and (values := self.measurements(name)) is not None:
+                columns[name] = values
+            elif 2 <= len(labels := self._columns[name].labels()) <= MAX_CATEGORIES:
                 codes = {label: float(code) for code, label in enumerate(labels)}
-                columns[name] = array("d", (codes.get(each, math.nan) for each in column))
+                columns[name] = array("d", (codes.get(each, math.nan) for each in self.texts(name)))
                 categories[name] = labels
-            elif name == target:
-                raise BadInput(f"the target {name!r} needs numbers, or 2 to {MAX_CATEGORIES} classes")
             else:
                 count = len(labels) if len(labels) < 2 else f"more than {MAX_CATEGORIES}"
                 note(f"ignoring the column {name!r}: text with {count} different values")
-        y = self._complete(target, columns.pop(target))
+        y = columns.pop(target)
         if not columns or len(y) < MIN_TRAINING_ROWS:
             raise BadInput(f"{self._file} needs {MIN_TRAINING_ROWS} rows, and a column besides the target")
         return Dataset(target, list(columns), list(columns.values()), y, categories)
+
+    def _default_target(self, numeric: Sequence[str]) -> str:
+        for name in reversed(self.names):
+            if name in numeric or 2 <= len(self._columns[name].labels()) <= MAX_CATEGORIES:
+                if name != self.names[-1]:
+                    note(f"predicting {name!r}, the last column of numbers or classes; see --target")
+                return name
+        return self.names[-1]

@@ -1,7 +1,9 @@
 """Every bundled job gives a correct answer on a real cluster."""
 
 import csv
+import math
 import random
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -117,3 +119,39 @@ def test_lightgbm_trains_on_dask(run, target, metric, workers):
     write_table("a;b;y;side", [(a, b, a + abs(b), "up" if a > b else "down") for a, b in points(1500)])
     result = run(f"analytics.train data.csv --together {workers} -- --target {target} --trees 30")
     assert (result[metric] > 0.9, result["workers"], is_png("importance.png")) == (True, workers, True)
+
+
+def test_mostly_zero_column_does_not_outrank_an_anomaly(run):
+    rows = [
+        (at, a, b if at % 100 != 7 else "", 5.76 * (at % 20 == 1)) for at, (a, b) in enumerate(points(1000))
+    ]
+    rows[500] = (500, 9, -9, 0)
+    write_table(";fare;tip;toll", rows)
+    result = run("analytics.anomalies data.csv")
+    assert (result["top"][0]["line"], result["skipped_rows"]) == (502, 10)
+    assert result["columns"] == ["fare", "tip", "toll"]
+
+
+@pytest.mark.parametrize(
+    ("step", "season", "following"),
+    [
+        (timedelta(minutes=5), 288, "2024-01-05 04:00:00"),
+        (timedelta(hours=4), 6, "2024-07-19 00:00:00"),
+    ],
+    ids=["minutes", "hours"],
+)
+def test_forecast_fills_gaps_and_merges_repeated_times(run, step, season, following):
+    def value(at):
+        return round(10 + math.sin(2 * math.pi * at / season), 4)
+
+    times = [at for at in [*range(1200), 3, 4] if at not in {50, 51, 52}]
+    write_table(
+        "time;load",
+        [(f"{datetime(2024, 1, 1, tzinfo=UTC) + at * step}", "" if at == 9 else value(at)) for at in times],
+    )
+    result = run("analytics.forecast data.csv")
+    assert (result["season"], result["merged_rows"], result["filled_steps"]) == (season, 2, 4)
+    assert Path("out/forecast.csv").read_text().splitlines()[1].startswith(following)
+    assert column("out/forecast.csv", "forecast") == pytest.approx(
+        [*map(value, range(1200, 1200 + season))], abs=0.1
+    )

@@ -15,44 +15,22 @@ import asyncio
 import json
 import logging
 import os
-import ssl
 import sys
 from contextlib import redirect_stdout
-from datetime import UTC, datetime
 from typing import Any
 
 import dask.array as da
 import lightgbm
 import numpy as np
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from distributed import Client, Scheduler, Security, Worker
+from distributed import Client, Scheduler, Worker
 from sklearn.metrics import accuracy_score, r2_score
 
-from raftos.bundled.report import BadInput, between, output, plot, run_job
+from raftos.bundled.dask_tls import security_of
+from raftos.bundled.report import between, output, plot, run_job
 from raftos.bundled.table import Dataset, Table, table_parser
 
 START_S = 900
 """Other ranks may still be installing their libraries."""
-
-
-def group_security() -> Security:
-    """Mutual TLS. Ed25519 is deterministic, so all ranks derive one certificate from the job's secret."""
-    key = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(os.environ["RAFTOS_JOB_SECRET"]))
-    name = x509.Name.from_rfc4514_string("CN=raftos-job")
-    builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
-    builder = builder.not_valid_before(datetime(2020, 1, 1, tzinfo=UTC)).not_valid_after(
-        datetime(2120, 1, 1, tzinfo=UTC)
-    )
-    pem = {
-        "cert": builder.serial_number(1).sign(key, None).public_bytes(Encoding.PEM).decode(),
-        "key": key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(),
-    }
-    roles = {f"tls_{role}_{part}": pem[part] for role in ("client", "scheduler", "worker") for part in pem}
-    return Security(
-        require_encryption=True, tls_ca_file=pem["cert"], tls_min_version=ssl.TLSVersion.TLSv1_3, **roles
-    )
 
 
 def spread(client: Client, array: np.ndarray, parts: dict[str, np.ndarray]) -> da.Array:
@@ -71,7 +49,7 @@ def train(address: str, data: Dataset, trees: int, size: int) -> dict[str, Any]:
         rows = rows[np.argsort(y[rows], kind="stable")]
     test, training = rows[::5], np.delete(rows, np.s_[::5])
     kind = lightgbm.DaskLGBMClassifier if has_classes else lightgbm.DaskLGBMRegressor
-    with Client(address, security=group_security()) as client:
+    with Client(address, security=security_of(os.environ["RAFTOS_JOB_SECRET"])) as client:
         client.wait_for_workers(size, timeout=START_S)
         parts = {worker: training[at::size] for at, worker in enumerate(client.nthreads())}
         model = kind(client=client, n_estimators=trees, tree_learner="data", random_state=0, verbose=-1)
@@ -94,19 +72,17 @@ async def run_rank(options: argparse.Namespace) -> dict[str, Any] | None:
     common = {
         "host": host,
         "protocol": "tls",
-        "security": group_security(),
+        "security": security_of(env["RAFTOS_JOB_SECRET"]),
         "dashboard_address": "127.0.0.1:0",
     }
     settings = {**common, "nthreads": options.threads, "death_timeout": START_S, "local_directory": "."}
     if env["RAFTOS_TASK_RANK"] != "0":
         async with Worker(address, **settings) as worker:
             return await worker.finished()
-    data = Table(options.file, options.decimal).dataset(options.target, classify=options.classify)
-    for code, label in enumerate(data.categories.get(data.target, ())):
-        if data.y.count(code) < 2 * size:
-            raise BadInput(f"the class {label!r} needs at least {2 * size} rows for {size} workers")
+    table = Table(options.file, options.decimal, options.ignore)
+    data = table.dataset(options.target, classify=options.classify, min_class_rows=2 * size)
     async with Scheduler(port=port, dashboard=False, **common), Worker(address, **settings):
-        return await asyncio.to_thread(train, address, data, options.trees, size)
+        return await asyncio.to_thread(train, address, data, options.trees, size) | table.summary()
 
 
 def main() -> dict[str, Any] | None:

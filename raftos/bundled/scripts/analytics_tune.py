@@ -62,7 +62,11 @@ def main() -> dict[str, Any] | None:
     parser.add_argument("--classify", action="store_true", help="treat a numeric target as classes")
     parser.add_argument("--trials", type=between(1, 10_000), default=30, help="of all tasks together")
     options, task = parser.parse_args(), os.environ["RAFTOS_TASK_ID"]
-    data = Table(options.file, options.decimal).dataset(options.target, classify=options.classify)
+    table = Table(options.file, options.decimal, options.ignore)
+    # Above this size, scikit-learn holds out some rows of each class for early stopping.
+    data = table.dataset(
+        options.target, classify=options.classify, min_class_rows=10 if len(table.lines) > 10_000 else 1
+    )
     x, y, has_classes = np.column_stack(data.columns), np.array(data.y), data.target in data.categories
     metric = "accuracy" if has_classes else "r2"
 
@@ -100,7 +104,13 @@ def main() -> dict[str, Any] | None:
     write_csv("trials.csv", ["task", metric, *best.params], rows)
     with plot("trials.png", xlabel="trial", ylabel=metric) as axes:
         axes.plot(scores, "o", np.maximum.accumulate(scores), "-")
-    return {"target": data.target, metric: best.value, "parameters": best.params, "trials": len(trials)}
+    return {
+        "target": data.target,
+        metric: best.value,
+        "parameters": best.params,
+        "trials": len(trials),
+        **table.summary(),
+    }
 
 
 if __name__ == "__main__":

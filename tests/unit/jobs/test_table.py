@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.bundled.report import BadInput
+from raftos.bundled.report import NOTES, BadInput
 from raftos.bundled.table import Table
 
 pytestmark = pytest.mark.usefixtures("project")
@@ -136,3 +136,27 @@ def test_columns_are_whole_across_batches():
     assert list(found.lines) == list(range(2, count + 2))
     assert (data.features, list(data.columns[0])) == (["n"], list(range(count)))
     assert (data.categories, list(data.y)) == ({"kind": ["a", "é"]}, [1, 0] * (count // 2))
+
+
+def test_real_table_is_cleaned_for_training_and_says_how():
+    header = ",PassengerId,ticket,power,kind,name\n"
+    kinds = ["", "rare", *"ab" * 99]
+    rows = (
+        f"{n},{3 * n},{'A/' * (n % 4 == 0)}{n},{n if n % 50 else '?'},{kind},x{n}\n"
+        for n, kind in enumerate(kinds)
+    )
+    NOTES.clear()
+    data = (found := table(header + "".join(rows))).dataset(None, min_class_rows=4)
+    assert (data.target, data.features, data.categories) == ("kind", ["power"], {"kind": ["a", "b"]})
+    assert (list(found.lines), list(data.y), found.skipped) == (list(range(4, 202)), [0, 1] * 99, 2)
+    assert [n for n, each in enumerate(data.columns[0], 2) if each != n] == [50, 100, 150]
+    for name in ("column 1", "PassengerId", "ticket", "power", "name", "line 2", "line 3"):
+        assert name in str(found.summary()["notes"])
+
+
+def test_ignored_columns_must_exist():
+    Path("t.csv").write_text("a,b\n1,2\n")
+    assert Table(Path("t.csv"), None, ["A"]).names == ["b"]
+    for ignored in (["c"], ["a", "b"]):
+        with pytest.raises(BadInput, match="no column"):
+            Table(Path("t.csv"), None, ignored)
