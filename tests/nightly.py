@@ -101,9 +101,13 @@ PARTS = {
         packages=("python3",),
     ),
     "bundled": Part(
-        "projects, the bundled jobs, Dask, torchrun and OTLP export, with their libraries",
-        modules=(("tox", "run", "-e", "jobs", "--"),),
+        "projects, the bundled jobs, torchrun and OTLP export, with their libraries",
+        modules=(("tox", "run", "-e", "jobs", "--", "-k", "not test_dask.py"),),
         packages=("libgomp1", "openssl", "python3"),
+    ),
+    "dask": Part(
+        "`client.dask` under scikit-learn and a dataframe while a node is killed, and its lease",
+        modules=(("tox", "run", "-e", "jobs", "--", "-k", "test_dask.py"),),
     ),
     "portable": Part(
         "the client under Wine, its types for macOS and Windows, and `fs sync` compared with rsync",

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from raftos.client.beacons import AsyncBeacons, BlockingBeacons
     from raftos.client.chat import AsyncChat, BlockingChat
     from raftos.client.core import Core
+    from raftos.client.dask import AsyncDask, BlockingDask
     from raftos.client.files import AsyncFiles, BlockingFiles
     from raftos.client.flows import AsyncFlows, BlockingFlows
     from raftos.client.jobs import AsyncJobs, BlockingJobs
@@ -146,6 +147,14 @@ class AsyncNouns:
         from raftos.client.flows import AsyncFlows
 
         return AsyncFlows(self._core, self.kv, self.files, self.tasks)
+
+    @cached_property
+    def dask(self) -> AsyncDask:
+        """A Dask cluster that lasts for a block: `async with client.dask(workers=8) as cluster:`."""
+        from raftos.client.dask import AsyncDask
+        from raftos.client.jobs.store import JobStore
+
+        return AsyncDask(JobStore(self._core, self.files), self.kv, self.jobs, self.tasks)
 
     @cached_property
     def services(self) -> AsyncServices:
@@ -306,6 +315,13 @@ class BlockingNouns(Blocking):
         from raftos.client.flows import BlockingFlows
 
         return BlockingFlows(self._background, self._verbs.flows)
+
+    @cached_property
+    def dask(self) -> BlockingDask:
+        """A Dask cluster that lasts for a block: `with client.dask(workers=8) as cluster:`."""
+        from raftos.client.dask import BlockingDask
+
+        return BlockingDask(self._background, self._verbs.dask)
 
     @cached_property
     def services(self) -> BlockingServices:

@@ -61,7 +61,7 @@ MAY_IMPORT = {
         "common.system", "errors",
     },
     "client": {
-        "bundled.catalog", "launcher.layout",
+        "bundled.catalog", "bundled.dask_tls", "launcher.layout",
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },

@@ -1,4 +1,4 @@
-"""The manual's examples that need libraries: dependencies, Dask, torchrun and tracing."""
+"""The manual's examples that need libraries: dependencies, torchrun and tracing."""
 
 import json
 import os
@@ -26,10 +26,6 @@ def run_example(cluster, script):
         done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, timeout=240, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
-
-
-def test_dask(cluster):
-    assert run_example(cluster, "dask_sum.py") == f"{sum(n * n for n in range(1000))} from 3 workers\n"
 
 
 def test_torchrun(cluster):

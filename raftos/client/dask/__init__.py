@@ -1,0 +1,206 @@
+"""A Dask cluster that lasts for a block: `with client.dask(workers=8) as cluster:`.
+
+The scheduler and the workers are two jobs. They share a random secret for TLS, and a lease: a key that this
+client renews, and without which they exit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+import tempfile
+import time
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from typing import Any, TypedDict, Unpack
+
+from raftos.bundled import catalog
+from raftos.bundled.dask_tls import security_of
+from raftos.client.blocking import Blocking
+from raftos.client.dask.environment import dependency_block
+from raftos.client.jobs import AsyncJobs
+from raftos.client.jobs.store import JobStore
+from raftos.client.kv import AsyncKv
+from raftos.client.options.spec import given_options
+from raftos.client.tasks import AsyncTasks
+from raftos.common.textinput import warn
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
+from raftos.state.domains.tasks.spec import CORE
+from raftos.state.limits import check_number
+
+POLL_S = 0.2
+PLACEMENT_S = 5
+"""A worker that has not started by then has no room."""
+MAX_WORKERS = 1_000
+_SCRIPT = "dask_node.py"
+_SHARED = ("env", "ports", "priority", "project", "exclude")
+"""Options of the workers that the scheduler gets too."""
+
+
+class DaskOptions(TypedDict, total=False):
+    """The options of a Dask cluster; docs/howto/dask.md gives their meanings and defaults."""
+
+    threads: int
+    packages: Sequence[str]
+    lease_s: float
+    timeout_s: float
+    scheduler_where: Mapping[str, str]
+    project: str | Path
+    exclude: Sequence[str]
+    inputs: Sequence[str | Path]
+    env: Mapping[str, str]
+    secrets: Sequence[str]
+    needs: Mapping[str, int]
+    where: Mapping[str, str]
+    priority: int
+
+
+class AsyncDask:
+    """`client.dask`: a Dask cluster that lasts for a block."""
+
+    def __init__(self, store: JobStore, kv: AsyncKv, jobs: AsyncJobs, tasks: AsyncTasks) -> None:
+        self._store, self._kv, self._jobs, self._tasks = store, kv, jobs, tasks
+
+    @asynccontextmanager
+    async def __call__(self, workers: int = 2, **options: Unpack[DaskOptions]) -> AsyncIterator[Any]:
+        """Start a Dask cluster, and yield an asynchronous `distributed.Client` for it; `Client` yields a
+        blocking one. Meanwhile it is Dask's default.
+
+        The nodes install this process's libraries in the same versions. The cluster ends with the block, or
+        `lease_s` after this process. docs/howto/dask.md describes the options. Raises InvalidInput, and
+        RaftosError if a process fails to start or the workers are not ready within `timeout_s`.
+        """
+        async with (
+            self._started(workers, options) as arguments,
+            _distributed().Client(**arguments, asynchronous=True) as client,
+        ):
+            yield client
+
+    @asynccontextmanager
+    async def _started(self, workers: int, options: DaskOptions) -> AsyncIterator[dict[str, Any]]:
+        """Yields the arguments of `distributed.Client`."""
+        given = given_options(DaskOptions, (), options)
+        threads, lease_s = given.pop("threads", 1), given.pop("lease_s", 60)
+        packages, timeout_s = given.pop("packages", None), given.pop("timeout_s", 900)
+        check_number("workers", workers, 1, MAX_WORKERS)
+        check_number("threads", threads, 1, MAX_WORKERS)
+        if isinstance(packages, str) or lease_s < 1:
+            raise InvalidInput("`packages` must be a list, and `lease_s` at least 1")
+        await asyncio.to_thread(_distributed)
+        secret, lease = os.urandom(32).hex(), f"{(await self._store.root())[1:]}/dask/{os.urandom(8).hex()}"
+        own = {"RAFTOS_JOB_SECRET": secret, "RAFTOS_DASK_LEASE_MS": str(round(lease_s * 1000))}
+        given |= {"env": {**given.get("env", {}), **own}, "ports": ["dask"]}
+        needs = {"cpu": threads * CORE, **given.get("needs", {})}
+        for_scheduler = {name: given[name] for name in _SHARED if name in given}
+        for_scheduler |= {"needs": {"cpu": 0}, "where": given.pop("scheduler_where", {}), "losses": 0}
+        given = {"retries": 3, "losses": 100, **given, "needs": needs, "ports": ["dask", "worker"]}
+        async with AsyncExitStack() as stack:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            script, helpers = await asyncio.to_thread(_write_script, directory, packages)
+            await self._kv.put(lease, b"", ttl_s=lease_s)
+            stack.push_async_callback(self._release, lease, jobs := list[str]())
+            stack.callback(asyncio.create_task(self._renew(lease, lease_s)).cancel)
+            inputs = [helpers, *given.pop("inputs", ())]
+            arguments = [lease, str(threads), str(needs.get("memory", "auto"))]
+            jobs.append((await self._jobs.submit(script, [lease], inputs=inputs, **for_scheduler)).id)
+            jobs.append(
+                (await self._jobs.submit(script, arguments, inputs=inputs, count=workers, **given)).id
+            )
+            security = security_of(secret)
+            yield {"address": await self._wait(lease, jobs, security, timeout_s), "security": security}
+
+    async def _wait(self, lease: str, jobs: list[str], security: object, timeout_s: float) -> str:
+        """Return the scheduler's address once all workers have joined, or all for which there is room."""
+        began_s, client, address, has_warned = time.monotonic(), None, "", False
+        async with AsyncExitStack() as stack:
+            while True:
+                scheduler, workers = [await self._tasks.show(job) for job in jobs]
+                for job in (scheduler, workers):
+                    async for task in self._tasks.list(submission=job.id, state="failed"):
+                        raise RaftosError(f"Dask did not start: task {task.id} failed: {task.reason}")
+                    if job.state in {"succeeded", "cancelled"}:
+                        raise RaftosError(f"Dask did not start: task {job.id} has ended ({job.state})")
+                if client is None and (address := (await self._kv.get(lease)).value.decode()):
+                    client = await stack.enter_async_context(await _connect(address, security))
+                joined = len(await client.nthreads()) if client else 0
+                is_placed = time.monotonic() - began_s > PLACEMENT_S
+                waiting = is_placed * sum(
+                    (workers.states or {}).get(each, 0) for each in ("pending", "assigned")
+                )
+                status = f"{joined} of {workers.count} Dask workers are ready"
+                if cause := scheduler.waits_for or workers.waits_for or (waiting and "a free node"):
+                    status += f"; the others wait for {cause}"
+                is_ready = joined >= max(1, workers.count - waiting)
+                if cause and joined < workers.count and (is_ready or not has_warned):
+                    has_warned = True
+                    warn(status)
+                if is_ready:
+                    return address
+                if time.monotonic() - began_s > timeout_s:
+                    raise Unavailable(f"after {timeout_s:g} s, {status}")
+                await asyncio.sleep(POLL_S)
+
+    async def _renew(self, lease: str, lease_s: float) -> None:
+        while True:
+            await asyncio.sleep(lease_s / 6)
+            try:
+                await self._kv.touch(lease, ttl_s=lease_s)
+            except NotFound:
+                return warn("the Dask cluster has ended, because its lease expired; raise `lease_s`")
+            except RaftosError as error:
+                warn(f"cannot renew the lease of the Dask cluster: {error.message}")
+
+    async def _release(self, lease: str, jobs: list[str]) -> None:
+        with suppress(Unavailable):  # The lease expires instead.
+            for job in reversed(jobs):
+                with suppress(Conflict):  # It has ended.
+                    await self._tasks.cancel(job)
+            with suppress(NotFound):
+                await self._kv.delete(lease)
+
+
+class BlockingDask(Blocking):
+    """`client.dask`: a Dask cluster that lasts for a block."""
+
+    _verbs: AsyncDask
+
+    @contextmanager
+    def __call__(self, workers: int = 2, **options: Unpack[DaskOptions]) -> Iterator[Any]:
+        """Start a Dask cluster, and yield a `distributed.Client` for it. See `AsyncDask`."""
+        stack = AsyncExitStack()
+        try:
+            started = self._verbs._started(workers, options)  # noqa: SLF001
+            with _distributed().Client(**self._background.run(stack.enter_async_context(started))) as client:
+                yield client
+        finally:
+            self._background.run(stack.aclose())
+
+
+def _distributed() -> Any:
+    try:
+        return importlib.import_module("distributed")
+    except ImportError:
+        raise InvalidInput("a Dask cluster needs Dask: pip install 'dask[distributed]'") from None
+
+
+async def _connect(address: str, security: object) -> Any:
+    try:
+        return await _distributed().Client(
+            address, security=security, asynchronous=True, set_as_default=False
+        )
+    except OSError as error:
+        raise Unavailable(
+            f"cannot reach the Dask scheduler at {address}; open the nodes' task ports"
+        ) from error
+
+
+def _write_script(directory: Path, packages: Sequence[str] | None) -> tuple[Path, Path]:
+    """Return the script of all processes, and the directory of the modules that it imports."""
+    source = (Path(catalog.__file__).parent / "scripts" / _SCRIPT).read_bytes()
+    files = {_SCRIPT: dependency_block(packages).encode() + source}
+    for name, content in (files | catalog.libraries()).items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content)
+    return directory / _SCRIPT, directory / "raftos"

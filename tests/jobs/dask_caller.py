@@ -1,0 +1,108 @@
+"""The programs that test_dask.py runs in an environment with Dask: `dask_caller.py NAME ARG...`."""
+
+import asyncio
+import os
+import signal
+import socket
+import ssl
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftos import AsyncClient, Client
+from raftos.errors import InvalidInput, RaftosError, Unavailable
+
+FEW = {"packages": ["six"], "needs": {"cpu": 100}}
+
+
+def kill_node(victim, member_pid):
+    import dask.dataframe as dd
+    import joblib
+    import pandas as pd
+    from distributed import wait
+    from sklearn.datasets import load_digits
+    from sklearn.ensemble import RandomForestClassifier
+    from sklearn.model_selection import GridSearchCV
+
+    def search():
+        grid = {"max_depth": [2, 4, 6, 8], "max_features": [2, 4, 8]}
+        found = GridSearchCV(
+            RandomForestClassifier(30, random_state=0), grid, cv=3, n_jobs=-1, error_score="raise"
+        )
+        return found.fit(*load_digits(return_X_y=True)).cv_results_["mean_test_score"].tolist()
+
+    def search_on_dask():
+        with joblib.parallel_config(backend="dask"):
+            return search()
+
+    frame = pd.DataFrame({"key": [n % 7 for n in range(60_000)], "value": range(60_000)})
+    with joblib.parallel_config(backend="sequential"):
+        scores = search()
+    with Client() as client, ThreadPoolExecutor(1) as pool:
+        for part in range(12):
+            client.files.put(f"/lake/{part}.csv", frame[part::12].to_csv(index=False).encode())
+        with client.dask(workers=3, scheduler_where={"node": "n1"}) as cluster:
+            places = cluster.run(lambda: (os.environ["RAFTOS_TASK_NODE"], os.getppid(), os.getpid()))
+            [(address, pids)] = [(at, pids) for at, (node, *pids) in places.items() if node == victim]
+            keys = client.access.s3_keys()
+            s3 = {"key": keys.access_key, "secret": keys.secret_key, "endpoint_url": keys.endpoint}
+            wait(stored := dd.read_csv("s3://lake/*.csv", storage_options=s3).persist())
+            assert cluster.has_what()[address]
+            scattered = cluster.scatter(list(range(9)))
+            searching = pool.submit(search_on_dask)
+            while not any("fit_and_score" in str(key) for key in cluster.processing()[address]):
+                assert not searching.done(), searching.result()
+            for pid in (int(member_pid), *pids):
+                os.kill(pid, signal.SIGKILL)
+            assert searching.result(240) == scores
+            assert (
+                stored.groupby("key").value.sum().compute().to_dict()
+                == frame.groupby("key").value.sum().to_dict()
+            )
+            assert (address in cluster.nthreads(), cluster.gather(scattered)) == (False, list(range(9)))
+
+
+def versions_and_tls():
+    async def main():
+        async with AsyncClient() as client, client.dask(1, threads=2, project="app", **FEW) as cluster:
+            found = await cluster.submit(lambda: (__import__("six").__version__, __import__("own").VALUE))
+            assert (found, [*(await cluster.nthreads()).values()]) == (("1.15.0", 7), [2])
+            for address in (cluster.scheduler.address, *await cluster.nthreads()):
+                with pytest.raises((ssl.SSLError, ConnectionError)):
+                    await asyncio.to_thread(read_without_certificate, address)
+
+    asyncio.run(main())
+
+
+def read_without_certificate(address):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    host, port = address.removeprefix("tls://").split(":")
+    with socket.create_connection((host, int(port)), 30) as plain, context.wrap_socket(plain) as connection:
+        if not connection.recv(1):
+            raise ConnectionError("closed")
+
+
+def hold():
+    with Client() as client, client.dask(5, packages=[], lease_s=10) as cluster:
+        time.sleep(12)
+        print(cluster.submit(sum, [1, 2]).result(), len(cluster.nthreads()), flush=True)
+        time.sleep(600)
+
+
+def errors():
+    with Client() as client:
+        for error, text, options in (
+            (InvalidInput, "workers", {"workers": 0}),
+            (InvalidInput, "six", {"packages": ["six>=1.16"]}),
+            (Unavailable, "disk=typo", {**FEW, "where": {"disk": "typo"}, "timeout_s": 10}),
+            (RaftosError, "broken", {**FEW, "project": "broken"}),
+        ):
+            with pytest.raises(error, match=text), client.dask(**options):
+                pass
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](*sys.argv[2:])
