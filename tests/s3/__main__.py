@@ -1,8 +1,8 @@
 """`python -m tests.s3 --suite FOLDER`: runs the ceph/s3-tests suite against a three-member cluster.
 
 FOLDER is a checkout of the suite, whose `requirements.txt` must be installed. `tests.txt` lists the relevant
-tests by group. It omits ACLs, policies, encryption, lifecycles, object locks, tags, logging, websites,
-multiple users, and tests that fail on AWS itself.
+tests by group. It omits ACLs, policies, encryption, object locks, logging, websites, multiple users, and
+the tests of tags, CORS, forms and lifecycle rules that need an unsupported feature.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ from raftos.state.tally import STATE_BYTES, enabled_level
 AUTHOR = "lifecycle"
 _NONE = BucketRules()
 _NEWEST = "SELECT version, headers, time_ms FROM file_versions WHERE file = ? ORDER BY version DESC LIMIT 1"
-_ALL = "SELECT name, body FROM file_rules CROSS JOIN file_entries ON id = folder WHERE parent = 0"
+_ALL = "SELECT name, body FROM file_entries JOIN file_rules ON folder = id WHERE parent = 0"
 _ONE = "SELECT body FROM file_entries JOIN file_rules ON folder = id WHERE parent = 0 AND name = ?"
 
 
