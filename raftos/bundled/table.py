@@ -173,6 +173,8 @@ class Table:
         mask = bytes(map(bool, keep))
         if not (count := mask.count(0)):
             return
+        if count == len(mask):
+            raise BadInput(f"{self._file}: every row has {what}")
         first = self.lines[mask.index(0)]
         note(f"skipping {count:,} of {len(mask):,} rows with {what}, the first in line {first}")
         self.lines, self.skipped = array("I", compress(self.lines, mask)), self.skipped + count

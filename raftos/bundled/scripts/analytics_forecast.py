@@ -60,7 +60,8 @@ def read_series(table: Table, options: argparse.Namespace) -> pd.Series:
         options.value or choose(table.without_identifiers(others), VALUES, "--value", "numbers")
     )
     table.skip_rows((each.lower() not in cells.MISSING for each in table.texts(time)), f"no {time!r}")
-    dates = pd.DatetimeIndex(table.dates(time, options.dates), name=time)
+    # Nanoseconds, the default, reach back only to 1677.
+    dates = pd.DatetimeIndex(table.dates(time, options.dates), dtype="M8[us]", name=time)
     values = table.measurements(value) or table.packed_numbers(value)  # The latter names the first text.
     series = pd.Series(np.asarray(values), dates, name=value).sort_index()
     if series.dropna().index.nunique() <= MIN_ROWS:
@@ -94,6 +95,10 @@ def steps_for(dates: pd.DatetimeIndex) -> Iterator[tuple[Any, np.ndarray]]:
         )
 
 
+def times_from(last: pd.Timestamp, step: Any, steps: range) -> pd.DatetimeIndex:
+    return pd.DatetimeIndex([last + step * at for at in steps], dtype="M8[us]")
+
+
 def evenly_spaced(series: pd.Series, repeated: str) -> tuple[pd.Series, Any, int, int]:
     """Returns the series, its step, and how many rows were merged and filled."""
     known = series.dropna()
@@ -102,7 +107,7 @@ def evenly_spaced(series: pd.Series, repeated: str) -> tuple[pd.Series, Any, int
     for step, before in steps_for(known.index):
         if (count := int(before[0]) + 1) <= 2 * len(np.unique(before)):
             values = known.groupby(-np.asarray(before)).agg(repeated)
-            dates = pd.DatetimeIndex([known.index[-1] + step * at for at in range(1 - count, 1)])
+            dates = times_from(known.index[-1], step, range(1 - count, 1))
             filled = np.interp(range(1 - count, 1), values.index, values)
             return (
                 pd.Series(filled, dates, name=series.name),
@@ -179,7 +184,7 @@ def main() -> dict[str, Any]:
     best = min(errors, key=errors.get)
     forecast = models[best].forecast(y, horizon, level=[90])
     mean, low, high = (forecast[key] for key in ("mean", "lo-90", "hi-90"))
-    future = pd.DatetimeIndex([series.index[-1] + step * at for at in range(1, horizon + 1)])
+    future = times_from(series.index[-1], step, range(1, horizon + 1))
     write_csv(
         "forecast.csv",
         ["time", "forecast", "low_90", "high_90"],

@@ -12,6 +12,8 @@ from raftos.common.textinput import warn
 
 _OWN = "raftos-cluster"
 _NEEDED = ("distributed", "cryptography")
+_COMPARED = {"lz4", "numpy", "pandas"}
+"""Dask warns if only the client has these."""
 
 
 def _name_of(requirement: str) -> str:
@@ -43,7 +45,7 @@ def dependency_block(packages: Sequence[str] | None) -> str:
     lines = (
         "/// script",
         f'requires-python = "=={version}.*"',
-        f"dependencies = {json.dumps([*_NEEDED, *packages])}",
+        f"dependencies = {json.dumps(sorted({*_NEEDED, *packages, *_COMPARED.intersection(versions)}))}",
         f"tool.uv.constraint-dependencies = {json.dumps(sorted(map('=='.join, versions.items())))}",
         "///",
     )

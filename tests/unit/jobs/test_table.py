@@ -160,3 +160,8 @@ def test_ignored_columns_must_exist():
     for ignored in (["c"], ["a", "b"]):
         with pytest.raises(BadInput, match="no column"):
             Table(Path("t.csv"), None, ignored)
+
+
+def test_skipping_every_row_is_an_error():
+    with pytest.raises(BadInput, match="every row has no 'b'"):
+        table("a,b\n1,\n2,\n").dataset("b")
