@@ -175,6 +175,14 @@ groups:
         annotations:
           summary: "The service {{ $labels.service_name }} has no healthy instance"
           runbook: docs/operations/alarms.md#service_down
+      - alert: RaftosSharedUid
+        expr: max by (job) (raftos_alarm{alarm="SHARED_UID"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node runs the tasks of all users under one uid"
+          runbook: docs/operations/alarms.md#shared_uid
       - alert: RaftosTriggerFailed
         expr: max by (job, trigger) (raftos_trigger_failed) == 1
         labels:
