@@ -124,6 +124,11 @@ def serve(
         def truncate_fuse_3(self, path: bytes | None, length: int, info: Any) -> Any:
             return self.ftruncate(path, length, info)  # The binding would drop the descriptor.
 
+        def rename_fuse_3(self, old: bytes, new: bytes, flags: int) -> Any:
+            # The binding would drop the flags, and so turn an exchange into a replacement.
+            names = (each.decode(self.encoding, self.errors) for each in (old, new))
+            return self.operations.rename(*names, flags)
+
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # libfuse handles only signals that have no handler.
             signal.signal(number, signal.SIG_DFL)

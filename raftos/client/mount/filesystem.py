@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from hashlib import blake2b
 from itertools import count
 from pathlib import Path
@@ -39,6 +39,7 @@ assert sys.platform == "linux"
 
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
 UTIME_NOW, UTIME_OMIT = 2**30 - 1, 2**30 - 2
+RENAME_NOREPLACE = 1
 MAX_KEPT_BYTES = 64 << 20
 """An open file up to this size is copied locally before it is deleted. A larger one relies on retention."""
 MAX_REPORTED = 100_000
@@ -244,7 +245,9 @@ class FileSystem:
                 self._inodes.rename(name, None)
         self._metadata.update(path, None)
 
-    def rename(self, name: str, to: str) -> None:
+    def rename(self, name: str, to: str, flags: int) -> None:
+        if flags & ~RENAME_NOREPLACE:
+            raise failure(errno.EINVAL)
         if self._inodes.is_detacher(self._caller(), to):
             self._inodes.rename(name, to)
             return
@@ -252,15 +255,16 @@ class FileSystem:
         if split(path)[0] != split(target)[0]:
             self._metadata.keep_parent(path)
         if self._entry(name).is_folder:
-            self._rename_folder(name, to)
+            self._rename_folder(name, to, replace=not flags)
             return
         with self._open_file(name) as file, self._open_file(to) as replaced:
             if replaced is not None:
                 _keep_readable(replaced)
-            if file is None:
-                self._store.submit(Move(path, target, replace=True))
-            else:
-                file.move(target)
+            with _conflict_as(errno.EEXIST) if flags else nullcontext():
+                if file is None:
+                    self._store.submit(Move(path, target, replace=not flags))
+                else:
+                    file.move(target, replace=not flags)
             if replaced is not None:
                 replaced.discard()
             self._inodes.rename(to, None)
@@ -268,14 +272,15 @@ class FileSystem:
         self._metadata.update(path, None)
         self._metadata.forget(split(target)[0])
 
-    def _rename_folder(self, name: str, to: str) -> None:
+    def _rename_folder(self, name: str, to: str, *, replace: bool) -> None:
         with ExitStack() as stack:
             inside = {
                 each: stack.enter_context(self._open_file(each)) for each in sorted(self._inodes.under(name))
             }
-            if self._store.find(self._path(to)) is not None:
+            if replace and self._store.find(self._path(to)) is not None:
                 self.rmdir(to)
-            self._store.submit(Move(self._path(name), self._path(to)))
+            with _conflict_as(errno.EEXIST):
+                self._store.submit(Move(self._path(name), self._path(to)))
             for old, file in inside.items():
                 self._inodes.rename(old, to + old.removeprefix(name))
                 if file is not None:

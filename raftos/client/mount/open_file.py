@@ -116,6 +116,7 @@ class OpenFile:
         store, self.has_failed = self._mount.store, True
         try:
             if self._conflict is None:
+                self._require_same_file()
                 self.entry = store.commit(self.path, self._buffer.file, self.entry)
                 self._mount.metadata.update(self.path, self.entry)
         except Conflict:
@@ -133,15 +134,22 @@ class OpenFile:
             raise OSError(errno.ESTALE, os.strerror(errno.ESTALE))
         self.has_failed = False
 
+    def _require_same_file(self) -> None:
+        """Raises Conflict. A version number is not enough: after a move, a new file starts at 1 again."""
+        if self.entry.version:
+            current = self._mount.store.find(self.path)
+            if current is None or current.sha256 != self.entry.sha256:
+                raise Conflict(f"{self.path!r} was replaced")
+
     def create(self) -> None:
         """Store the file as a new, empty one. Raises Conflict if the path is taken."""
         self.entry = self._mount.store.commit(self.path, self.copy_locally().file, self.entry)
         self._mount.metadata.update(self.path, self.entry)
 
-    def move(self, path: str) -> None:
+    def move(self, path: str, *, replace: bool) -> None:
         """Rename the file in the cluster, which can renumber its version."""
         self.commit()
-        self._mount.store.submit(Move(self.path, path, replace=True))
+        self._mount.store.submit(Move(self.path, path, replace=replace))
         self.follow(path)
         moved = self._mount.store.find(path)
         if moved is not None and moved._replace(version=0, content=0) == self.entry._replace(

@@ -1,5 +1,6 @@
 """The guarantees of `raftos fs mount`, with real FUSE."""
 
+import ctypes
 import errno
 import mmap
 import os
@@ -21,6 +22,7 @@ from tests.cluster.harness.mounts import mounted, needs_fuse
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), *needs_fuse]
 ROOT = "/My Docs/sub"
+RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 
 
 @pytest.fixture(scope="module")
@@ -176,6 +178,40 @@ def test_later_writer_fails_and_its_contents_are_kept(cluster, mount, files, tmp
         (mount / "lock").touch(exist_ok=False)
         with fails_with(errno.EEXIST):
             (tmp_path / "other/lock").touch(exist_ok=False)
+
+
+def test_writer_does_not_replace_another_file_with_its_version_number(mount, files):
+    path = f"{ROOT}/rotated"
+    files.put(path, b"old")
+    with (mount / "rotated").open("ab", buffering=0) as log:
+        log.write(b" mine")
+        files.mv(path, f"{path}.1")
+        assert files.put(path, b"theirs").version == 1
+        with fails_with(errno.ESTALE):
+            log.close()
+    [conflict] = mount.glob("rotated.conflict-*")
+    assert (files.cat(path), conflict.read_bytes()) == (b"theirs", b"old mine")
+
+
+def test_open_file_is_written_after_it_replaced_another(mount, files):
+    for name, content in (("target", b"1"), ("target", b"2"), ("source", b"old")):
+        files.put(f"{ROOT}/{name}", content)
+    with (mount / "source").open("ab") as file:
+        (mount / "source").replace(mount / "target")
+        file.write(b" new")
+    assert files.cat(f"{ROOT}/target") == b"old new"
+
+
+def test_rename_flags_never_replace_a_file(mount, files):
+    def rename(to, flags):
+        libc = ctypes.CDLL(None, use_errno=True)
+        return libc.renameat2(0, bytes(mount / "a"), 0, bytes(mount / to), flags) and ctypes.get_errno()
+
+    files.put(f"{ROOT}/a", b"a")
+    files.put(f"{ROOT}/b", b"b")
+    assert (rename("b", RENAME_EXCHANGE), rename("b", RENAME_NOREPLACE)) == (errno.EINVAL, errno.EEXIST)
+    assert rename("c", RENAME_NOREPLACE) == 0
+    assert (files.cat(f"{ROOT}/b"), files.cat(f"{ROOT}/c")) == (b"b", b"a")
 
 
 def test_edit_sends_only_changed_chunks(cluster, mount, files):
