@@ -182,8 +182,11 @@ class Call:
             raise Malformed(f"{root} has no {rule}")
         return rules
 
-    async def current_rules(self) -> files.BucketRules:
+    async def current_rules(self, *, has_any: bool) -> files.BucketRules:
+        """`has_any` tells whether `rules` has the wanted kind. If not, no grant on the bucket is needed."""
         await self.require_bucket()
+        if not (has_any or self.who.grants.allows("read", "files", self.path)):
+            return self.rules
         found: files.BucketRules = await self.query(files.GetRules(self.path))
         return found
 
@@ -226,6 +229,8 @@ class Call:
         for name in (header.decode("latin-1") for header in self.request.headers):
             if name.startswith(_UNSUPPORTED_HEADERS):
                 raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
+
+    def require_standard_class(self) -> None:
         if self.header("x-amz-storage-class") not in {None, "STANDARD"}:
             raise S3Error("InvalidStorageClass", "only the storage class STANDARD is supported")
 

@@ -40,7 +40,7 @@ def _parse(rule: Node) -> files.CorsRule:
 
 async def get(call: Call) -> Response:
     """GetBucketCors."""
-    if not (rules := (await call.current_rules()).cors):
+    if not (rules := (await call.current_rules(has_any=bool(call.rules.cors))).cors):
         raise S3Error("NoSuchCORSConfiguration", "the bucket has no CORS rules", 404)
     return document("CORSConfiguration", [("CORSRule", _render(rule)) for rule in rules])
 

@@ -24,7 +24,7 @@ from raftos.api.http.responses import Response
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.gateways.s3 import cors, form, get, lifecycle, listing, multipart, sigv2, sigv4, write
-from raftos.gateways.s3.call import MAX_DOCUMENT_BYTES, Call, Space, document, header_lines
+from raftos.gateways.s3.call import Call, Space, document, header_lines
 from raftos.gateways.s3.errors import S3Error, not_implemented, refusal
 from raftos.gateways.s3.form_body import Form
 from raftos.gateways.s3.upload_listing import list_uploads, uploads_in
@@ -54,13 +54,21 @@ async def create_bucket(call: Call) -> Response:
         raise S3Error(
             "InvalidBucketName", "a bucket name must have 3 to 63 lowercase letters, digits, dots and hyphens"
         )
-    if call.request.intake is not None:  # Discard the body: it may name a region, and any is accepted.
-        await call.request.intake.fill(memoryview(bytearray(MAX_DOCUMENT_BYTES)))
+    if await _has_tags(call):
+        raise not_implemented("buckets cannot have tags")
     try:
         await call.commit(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
     except Conflict:
         raise S3Error("BucketAlreadyExists", "a file has this name", 409) from None
     return Response(200, b"", XML, header_lines({"Location": f"/{call.bucket}"}))
+
+
+async def _has_tags(call: Call) -> bool:
+    """The rest of CreateBucket's optional body is ignored: it names a region, and any is accepted."""
+    with suppress(Malformed):
+        if (await call.read_document("CreateBucketConfiguration")).find("Tags/Tag") is not None:
+            return True
+    return bool(call.header("x-amz-tagging"))
 
 
 async def delete_bucket(call: Call) -> Response:
@@ -203,6 +211,7 @@ class Gateway:
             return await self._upload_form(request, bucket, rules)
         call = await self._authenticate(request)
         call.bucket, call.key, call.rules = bucket, key, rules
+        call.reject_unsupported_headers()
         return await _handler_of(call)(call)
 
     async def _authenticate(self, request: Request) -> Call:
@@ -248,6 +257,7 @@ class Gateway:
         put = msgspec.structs.replace(request, headers=form.headers_of(fields), intake=body)
         call = Call(self._space, put, {}, _UNSIGNED_BODY, b"")
         call.bucket, call.key, call.rules = bucket, fields["key"], rules
+        call.reject_unsupported_headers()
         scheme = self._member.endpoint.partition(":")[0]
         return await form.upload(call, fields, f"{scheme}://{request.header(b'host')}")
 

@@ -56,7 +56,7 @@ def _parse(rule: Node, default_id: str) -> files.LifecycleRule:
 
 async def get(call: Call) -> Response:
     """GetBucketLifecycleConfiguration."""
-    if not (rules := (await call.current_rules()).lifecycle):
+    if not (rules := (await call.current_rules(has_any=bool(call.rules.lifecycle))).lifecycle):
         raise S3Error("NoSuchLifecycleConfiguration", "the bucket has no lifecycle rules", 404)
     return document("LifecycleConfiguration", [("Rule", _render(rule)) for rule in rules])
 

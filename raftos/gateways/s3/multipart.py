@@ -33,7 +33,7 @@ MIN_PART_BYTES = 5 * 1024 * 1024
 async def create(call: Call) -> Response:
     """CreateMultipartUpload."""
     call.allow("files.begin")
-    call.reject_unsupported_headers()
+    call.require_standard_class()
     await call.require_bucket()
     files.check_path(call.path, "key")
     agreed = checksums.multipart_options(

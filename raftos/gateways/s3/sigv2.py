@@ -42,8 +42,9 @@ def check(
         if name in subresources or name in {"partNumber", "versionId"}
     }
     # A separator inside a value would let two different requests have the same signed text.
-    if "\n" in "".join((*carried, *carried.values())) or "&" in "".join(selectors.values()):
-        raise S3Error("InvalidArgument", "a parameter of the URL contains a line break or an encoded &")
+    names = "".join(carried)
+    if ":" in names or "\n" in names + "".join(carried.values()) or "&" in "".join(selectors.values()):
+        raise S3Error("InvalidArgument", "a parameter of the URL contains a line break, or an encoded : or &")
     selectors |= {name: value for name, value in parameters.items() if name.startswith("response-")}
     request.headers = {name.encode(): value.encode() for name, value in carried.items()} | request.headers
     query = "&".join(f"{name}={value}" if value else name for name, value in sorted(selectors.items()))

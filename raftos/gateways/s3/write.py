@@ -39,7 +39,7 @@ async def put(call: Call) -> Response:
 async def store(call: Call) -> dict[str, str]:
     """Store the request's body as its object, and return the headers of the response."""
     call.allow("files.commit")
-    call.reject_unsupported_headers()
+    call.require_standard_class()
     await call.require_bucket()
     if call.key.endswith("/"):
         body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
@@ -148,7 +148,7 @@ async def source_of(call: Call) -> files.Opened:
 async def copy(call: Call) -> Response:
     """CopyObject."""
     call.allow("files.copy")
-    call.reject_unsupported_headers()
+    call.require_standard_class()
     await call.require_bucket()
     files.check_path(call.path.removesuffix("/"), "key")
     algorithm = (call.header(checksums.ALGORITHM) or "").lower()
@@ -253,7 +253,6 @@ async def set_tags(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """DeleteObject: succeeds even if the object does not exist."""
-    call.reject_unsupported_headers()
     call.require_null_version()
     await call.require_bucket()
     expected = await expected_version(call)

@@ -60,6 +60,12 @@ def test_version_2_urls_upload_parts(s3, v2, bucket):
     assert s3.get_object(Bucket=bucket, Key="a")["Body"].read() == b"x"
 
 
+def test_version_2_header_cannot_be_split_at_another_colon(s3, v2, bucket):
+    url = v2.generate_presigned_url("put_object", {"Bucket": bucket, "Key": "a", "Metadata": {"by": "a:b"}})
+    assert error_of(send("PUT", url.replace("-by=a%3Ab", "-by%3Aa=b"), b"x")) == (400, "InvalidArgument")
+    assert keys_in(s3, bucket) == set()
+
+
 def test_changed_or_expired_version_2_url_is_rejected(s3, v2, bucket):
     at = {"Bucket": bucket, "Key": "a"}
     url = v2.generate_presigned_url("put_object", at | {"ContentType": "image/png"})
@@ -173,3 +179,33 @@ def test_unsupported_requests_get_s3_errors(served, s3, v2, bucket):
         for method in ("PUT", "DELETE"):
             for part in (each for each in PARTS if (method, each) not in table):
                 assert code_of(client.list_buckets) == (501, "NotImplemented"), (method, path, part)
+
+
+def test_every_operation_rejects_a_customer_key(s3, bucket):
+    at = {"Bucket": bucket, "Key": "a"}
+    s3.put_object(**at, Body=b"x")
+    upload = at | {"UploadId": s3.create_multipart_upload(**at)["UploadId"]}
+    key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+    source_key = {f"CopySource{name}": value for name, value in key.items()}
+    for operation, arguments in (
+        (s3.get_object, at | key),
+        (s3.head_object, at | key),
+        (s3.get_object_attributes, at | key | {"ObjectAttributes": ["ETag"]}),
+        (s3.upload_part, upload | key | {"PartNumber": 1, "Body": b"x"}),
+        (s3.upload_part_copy, upload | source_key | {"PartNumber": 1, "CopySource": f"{bucket}/a"}),
+        (s3.complete_multipart_upload, upload | key),
+    ):
+        assert code_of(operation, **arguments)[0] == 501
+    assert "Parts" not in s3.list_parts(**upload)
+
+
+def test_bucket_with_grants_or_tags_is_not_created(s3, bucket):
+    at = {"Bucket": f"{bucket}-2"}
+    for extra in (
+        {"GrantRead": "id=a"},
+        {"CreateBucketConfiguration": {"Tags": [{"Key": "k", "Value": "v"}]}},
+    ):
+        assert code_of(s3.create_bucket, **at, **extra) == (501, "NotImplemented")
+    assert code_of(s3.head_bucket, **at)[0] == 404
+    configuration = {"LocationConstraint": "eu-west-1", "Tags": []}
+    s3.create_bucket(**at, ACL="private", CreateBucketConfiguration=configuration)

@@ -218,6 +218,13 @@ def test_rules_need_write_access_to_the_whole_bucket(served, s3):
     ):
         assert code_of(change) == (403, "AccessDenied")
     assert s3.get_bucket_cors(Bucket="home")["CORSRules"] == [CORS]
+    assert code_of(ann.get_bucket_cors, Bucket="home") == (403, "AccessDenied")
+    # `s3cmd info` reads the rules, and stops at any error but 404.
+    assert code_of(ann.get_bucket_lifecycle_configuration, Bucket="home")[0] == 404
+    set_lifecycle(s3, "home", EXPIRY)
+    s3.delete_bucket_cors(Bucket="home")
+    assert code_of(ann.get_bucket_cors, Bucket="home") == (404, "NoSuchCORSConfiguration")
+    assert code_of(ann.get_bucket_lifecycle_configuration, Bucket="home") == (403, "AccessDenied")
 
 
 def test_expiration_header_names_the_earliest_rule_and_midnight(s3, bucket):
