@@ -18,7 +18,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | node addresses, group retries, containers, sessions, longer S3 keys               |
 | 5     | 0.4.0   | `files.purge`, counters raised by a recovery, tokens named like a user            |
 |       |         | chat search in every script, changing and deleting rooms                          |
-|       |         | a size limit on the results of `etcd.txn`                                         |
+|       |         | a size limit on the results of `etcd.txn`, large etcd deletes, the `compact` grant |
 |       |         | volumes, stop options, secret files, launcher tokens, wildcard routes             |
 |       |         | service restarts, commands before a rollout, image digests                        |
 |       |         | removed user names, personal tokens, the policy `personal`, scoped secrets        |
@@ -150,6 +150,12 @@ ROOM_CHANGES_SINCE = 5
 
 RESPONSE_LIMIT_SINCE = 5
 """The feature level from which an etcd transaction is rejected if its results would be too large."""
+
+ETCD_VALUES_SINCE = 5
+"""The feature level from which etcd values have their own table, which makes large deletes possible."""
+
+COMPACT_GRANT_SINCE = 5
+"""The feature level from which a policy can allow compacting the etcd history."""
 
 VOLUMES_SINCE = 5
 """The feature level from which a service can keep data in a directory on one node."""

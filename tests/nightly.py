@@ -222,9 +222,14 @@ PARTS = {
         packages=("gcc", "libc6-dev"),
     ),
     "networks": Part(
-        "network partitions, slow, throttled or broken connections, and etcd clients",
-        ("tests/cluster/consensus/test_lines.py", "tests/network", "tests/etcd"),
-        packages=("iproute2", "nftables", "etcd-server"),
+        "network partitions, and slow, throttled or broken connections",
+        ("tests/cluster/consensus/test_lines.py", "tests/network"),
+        packages=("iproute2", "nftables"),
+    ),
+    "etcd": Part(
+        "the etcd gateway compared with etcd, under etcdctl, and under faults",
+        ("tests/etcd",),
+        packages=("etcd-client", "etcd-server", "openssl"),
     ),
     "pods": Part(
         "members under a StatefulSet, whatever Kubernetes does to their pods and volumes",

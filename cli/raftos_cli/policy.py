@@ -45,8 +45,8 @@ def set_policy(
     """Create the policy NAME, or replace all its grants.
 
     A GRANT is `kv:PREFIX`, `etcd:PREFIX`, `files:/PATH`, `chat:ROOM`, `chat:PREFIX*`, `secret:PREFIX`,
-    `ledger:PREFIX`, `service:PREFIX`, `trigger:PREFIX` or
-    `tasks`. `{user}` stands for the caller's name. The lock NAME is the key `lock/NAME`.
+    `ledger:PREFIX`, `service:PREFIX`, `trigger:PREFIX`, `tasks` or `compact` (of the etcd history).
+    `{user}` stands for the caller's name. The lock NAME is the key `lock/NAME`.
     """
     with run.client() as client:
         saved = client.access.set_policy(name, read=read, write=write, rate=rate)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 import click
 
+from raftos_cli import client_certificate
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.policy import OPERATOR_NOTE
@@ -73,6 +75,7 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     examples="""
         raftos token create --role user --name shop --policy shop
         raftos token create --role user --name backup --s3
+        raftos token create --role user --name kubernetes --certificate pki
         raftos token create --personal --role viewer --name laptop
         raftos token create --role member --ttl 10m --uses 2
     """,
@@ -87,6 +90,12 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     "--uses", type=WholeNumber(1, 100), metavar="N", help="Maximum number of nodes that can join with it."
 )
 @click.option("--s3", is_flag=True, help="Print an S3 access key pair instead.")
+@click.option(
+    "--certificate",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Write an etcd client certificate to DIR instead.",
+)
 @personal_option
 @pass_invocation
 def create(
@@ -99,6 +108,7 @@ def create(
     s3: bool,
     policies: tuple[str, ...] = (),
     personal: bool = False,
+    certificate: Path | None = None,
 ) -> None:
     """Create a token and print it; it cannot be shown again.
 
@@ -112,15 +122,30 @@ def create(
         ttl = JOIN_TOKEN_TTL_S
     if personal and (policies or uses or role in {"member", "agent"}):
         raise click.UsageError("A personal token has your policies, and cannot join nodes.")
+    if certificate and (s3 or role in {"member", "agent"}):
+        raise click.UsageError(
+            "--certificate is for etcd clients, and goes with neither --s3 nor a node's role."
+        )
     with run.client() as client:
+        if certificate:
+            client_certificate.prepare(client, certificate)
         if personal:
             made = client.access.create_personal_token(cast("UserRole", role), name=name or role, ttl_s=ttl)
         else:
             made = client.access.create_token(
                 cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None
             )
+        if certificate:
+            client_certificate.write(run, client, made, certificate)
     if policies and role == "operator":
         run.output.warn(OPERATOR_NOTE)
+    if certificate:
+        run.output.data({"id": made.id, "directory": str(certificate)}, lambda: made.id)
+        run.output.remark(
+            f"Wrote {', '.join(client_certificate.FILES)} to {certificate}. The certificate ends with this "
+            f"token{until(made.expires_ms)}. Members accept it if they set etcd_client_certificates."
+        )
+        return
     if s3:
         from raftos.client import Client, contexts
 

@@ -12,6 +12,8 @@ import socket
 import ssl
 import time
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from raftos.api.http.connection import Connection, Request, Shortcut, render
@@ -126,15 +128,25 @@ class ConnectionSet(set[Connection]):
 
 
 class Server:
-    """Serves an application on a listening socket until closed, with TLS if `context` is given."""
+    """Serves an application on a listening socket until closed, with TLS if `context` is given.
 
-    def __init__(self, app: Site, listener: socket.socket, context: ssl.SSLContext | None = None) -> None:
+    `protocol` creates each connection's protocol, given the set of open connections.
+    """
+
+    def __init__(
+        self,
+        app: Site,
+        listener: socket.socket,
+        context: ssl.SSLContext | None = None,
+        protocol: Callable[[set[Connection]], Connection] | None = None,
+    ) -> None:
+        protocol = protocol or (lambda connections: Connection(app.answer, connections, app.repeated))
         self._app = app
         self._connections = ConnectionSet(app.refusals)
         self._monitor_task: asyncio.Task[None]
         self._acceptor = Acceptor(
             listener,
-            lambda: Connection(self._app.answer, self._connections, self._app.repeated),
+            partial(protocol, self._connections),
             lambda remote, reason: app.refusals.note("connection", remote, reason),
             context=context,
             patience_s=HANDSHAKE_TIMEOUT_S,

@@ -14,12 +14,14 @@ from raftos.client.core import Core
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.rpc import users as rpc
 from raftos.rpc.access import (
+    CERTIFICATE,
     CODE,
     JWT,
     LOGIN,
     LOGOUT,
     S3_KEYS,
     WHOAMI,
+    GetCertificate,
     GetCode,
     GetJwt,
     GetS3Keys,
@@ -329,6 +331,13 @@ class AsyncAccess:
         """
         return await self._core.ask(JWT, GetJwt(int(ttl_s * 1000), _as_tuple(secrets) or msgspec.UNSET))
 
+    async def certificate(self, public_key: str) -> str:
+        """Return an etcd client certificate for a P-256 public key, both in PEM.
+
+        It has the rights of this client's token, and ends with it. Raises Denied, InvalidInput.
+        """
+        return (await self._core.ask(CERTIFICATE, GetCertificate(public_key))).certificate
+
     async def s3_keys(self) -> S3Keys:
         """Return the S3 access key pair of this client's token. Raises Denied.
 
@@ -386,5 +395,6 @@ class BlockingAccess(Blocking):
     login = blocking(AsyncAccess.login)
     code = blocking(AsyncAccess.code)
     jwt = blocking(AsyncAccess.jwt)
+    certificate = blocking(AsyncAccess.certificate)
     s3_keys = blocking(AsyncAccess.s3_keys)
     logout = blocking(AsyncAccess.logout)

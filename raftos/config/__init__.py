@@ -25,6 +25,7 @@ EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - used for compariso
 """Wildcard hosts, which mean every interface."""
 _PORT = re.compile("[0-9]{1,5}")
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE | re.ASCII)
+MIN_ETCD_HISTORY_S = 60
 _MINIMUM = {
     "request_timeout_ms": 1,
     "down_after_ms": 1_000,
@@ -32,7 +33,6 @@ _MINIMUM = {
     "lagging_after_ms": 0,
     "clock_skew_ms": 0,
     "snapshot_log_bytes": 1024 * 1024,
-    "etcd_keep_history_s": 60,
 }
 _INTERVALS = ("snapshot_interval_ms", "scan_interval_ms")
 _UNITS_S = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
@@ -133,7 +133,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     etcd_open: bool = False
     """Allow etcd clients without a login; only on a loopback address."""
     etcd_keep_history_s: int = 3_600
-    """How long old versions of etcd's keys are kept, for watches and for reads at an old revision."""
+    """How long old versions of etcd's keys are kept, for watches and for reads at an old revision. With 0,
+    only clients compact them.
+    """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     encryption_key_file: str | None = None
     """A file with the key for encryption at rest."""
@@ -145,6 +147,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """A directory on a large, slow disk, for file contents that are rarely read."""
     cold_after: str = "30d"
     """How long file contents must stay unread before they move to `cold_dir`."""
+    etcd_client_certificates: bool = False
+    """Ask etcd clients for a certificate from `raftos token create --certificate`, and reject any other."""
 
     @property
     def cold_after_s(self) -> int:
@@ -401,7 +405,7 @@ def validate(config: Config) -> Config:
         raise StartupError(
             "heartbeat_ms has to be at least 4, and election_timeout_ms more than three times heartbeat_ms"
         )
-    for setting in (*_MINIMUM, *_INTERVALS, "snapshot_keep"):
+    for setting in (*_MINIMUM, *_INTERVALS, "snapshot_keep", "etcd_keep_history_s"):
         check_range(setting, getattr(config, setting))
     return config
 
@@ -413,6 +417,10 @@ def check_range(setting: str, value: int) -> None:
     if setting in _INTERVALS and value != 0 and value < MIN_INTERVAL_MS:
         raise StartupError(
             f"{setting} has to be 0 (never) or at least {MIN_INTERVAL_MS}, which is one second"
+        )
+    if setting == "etcd_keep_history_s" and value != 0 and value < MIN_ETCD_HISTORY_S:
+        raise StartupError(
+            f"{setting} has to be 0 (no automatic compaction) or at least {MIN_ETCD_HISTORY_S}"
         )
     if setting == "snapshot_keep" and not 1 <= value <= MAX_SNAPSHOT_KEEP:
         raise StartupError(f"snapshot_keep has to be from 1 to {MAX_SNAPSHOT_KEEP}")

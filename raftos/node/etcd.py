@@ -1,6 +1,6 @@
 """The optional listener for etcd clients.
 
-Its port is bound before the rest of the member starts, and it uses the API's TLS settings. Every 20 seconds
+Its port is bound before the rest of the member starts, and it has the API's certificate. Every 20 seconds
 the member announces the endpoint to its peers, and the leader compacts history older than
 `etcd_keep_history_s`. The age of revisions is tracked only in memory, so a new leader may retain history up
 to twice as long.
@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import time
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING
 
 import structlog
 
@@ -22,11 +23,15 @@ from raftos.api.server import Server, listen
 from raftos.config import Config
 from raftos.consensus.base import Role
 from raftos.errors import RaftosError
-from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.auth.access import AccessService
 from raftos.member.member import Member
+from raftos.security.keys import PLAIN, pin_of
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import etcd
+
+if TYPE_CHECKING:
+    from raftos.gateways.etcd.service import EtcdService
+    from raftos.security.certificates import Certificates
 
 MAINTENANCE_S = 20.0
 
@@ -43,20 +48,29 @@ async def served(
     member: Member,
     listener: socket.socket | None,
     refusals: AuthThrottle,
-    pin: str,
-    context: ssl.SSLContext | None,
+    certificates: Certificates | None,
 ) -> AsyncIterator[None]:
     """Serve etcd's protocol during the block; do nothing without a listener."""
     if listener is None:
         yield
         return
-    config = member.config
+    # Imported here, because h2 and protobuf take 9 MiB.
+    from raftos.gateways.etcd.gateway import Gateway
+    from raftos.gateways.etcd.grpc.gateway import GrpcGateway
+    from raftos.gateways.etcd.grpc.listener import DualConnection
+
+    config, pin, context = member.config, PLAIN, None
+    if certificates:
+        pin = pin_of(certificates.authorities_pem)
+        context = certificates.etcd(accepts_certificates=config.etcd_client_certificates)
     gateway = Gateway(
         member, AccessService(member, pin), refusals, config.told_etcd_endpoint, is_open=config.etcd_open
     )
-    server = Server(gateway, listener, context)
+    server = Server(
+        gateway, listener, context, partial(DualConnection, gateway.answer, GrpcGateway(gateway.service))
+    )
     server.start()
-    chores = asyncio.create_task(_maintain(member, gateway), name="etcd")
+    chores = asyncio.create_task(_maintain(member, gateway.service), name="etcd")
     try:
         yield
     finally:
@@ -64,14 +78,14 @@ async def served(
         await server.close()
 
 
-async def _maintain(member: Member, gateway: Gateway) -> None:
+async def _maintain(member: Member, service: EtcdService) -> None:
     past: deque[tuple[float, int]] = deque()
     """Samples of (time, revision), oldest first, used to find the revisions that are old enough to
     compact.
     """
     while True:
         try:
-            gateway.announce()
+            service.announce()
         except RaftosError as error:
             _log.warning("cannot announce this member's etcd endpoint; retrying later", reason=error.message)
         try:
@@ -82,7 +96,7 @@ async def _maintain(member: Member, gateway: Gateway) -> None:
 
 
 async def _compact(member: Member, past: deque[tuple[float, int]]) -> None:
-    if member.consensus.status().role != Role.LEADER:
+    if member.consensus.status().role != Role.LEADER or not member.config.etcd_keep_history_s:
         past.clear()
         return
     now_s, revision = time.monotonic(), member.machine.tallies[etcd.REVISION] + 1

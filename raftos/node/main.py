@@ -276,7 +276,7 @@ async def running(
         stack.push_async_callback(server.close)
         files.start()
         stack.push_async_callback(files.stop)
-        await stack.enter_async_context(etcd.served(member, foreign, refusals, pin_of(authority), api_tls))
+        await stack.enter_async_context(etcd.served(member, foreign, refusals, certificates))
         await stack.enter_async_context(_dns(member))
         background.start()
         stack.push_async_callback(background.stop)

@@ -119,6 +119,18 @@ class WhoAmI(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Get the caller's identity."""
 
 
+class GetCertificate(msgspec.Struct, frozen=True):
+    """Get a client certificate for the etcd gateway. It has the caller's rights, and ends with its token."""
+
+    public_key: Annotated[str, described("A P-256 public key in PEM.")]
+
+
+class ClientCertificate(msgspec.Struct, frozen=True):
+    """A certificate in PEM."""
+
+    certificate: str
+
+
 class Myself(msgspec.Struct, frozen=True):
     """The caller's name, role and cluster. A null expiry means valid until revoked."""
 
@@ -149,9 +161,12 @@ ENTER = Verb(
 )
 JWT = Verb(name="login.jwt", request=GetJwt, answer=Jwt, raises=(Denied, Conflict))
 S3_KEYS = Verb(name="login.s3", request=GetS3Keys, answer=S3Keys, raises=(Denied,))
+CERTIFICATE = Verb(
+    name="login.certificate", request=GetCertificate, answer=ClientCertificate, raises=(Denied,)
+)
 LOGOUT = Verb(name="logout", request=LogOut, answer=LoggedOut, raises=(Denied, NoQuorum, OutcomeUnknown))
 WHOAMI = Verb(name="whoami", request=WhoAmI, answer=Myself, method="GET")
 
-VERBS = (LOGIN, CODE, ENTER, JWT, S3_KEYS, LOGOUT, WHOAMI)
+VERBS = (LOGIN, CODE, ENTER, JWT, S3_KEYS, CERTIFICATE, LOGOUT, WHOAMI)
 ENTRANCES = frozenset({LOGIN.route, ENTER.route})
 """The login routes. They need no token, so failed attempts on them are throttled as guesses."""

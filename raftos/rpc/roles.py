@@ -21,7 +21,7 @@ from raftos.state.domains.tasks import Submit
 _ADDED: dict[Role, str] = {
     "viewer": """
         whoami logout login.code login.jwt login.s3 status history leader cluster.members cluster.show events
-        metrics batch beacons
+        metrics batch beacons login.certificate
         login.grants login.tokens login.password access.create_personal_token access.revoke_personal_token
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         ledger.balance ledger.accounts ledger.history ledger.head ledger.blocks ledger.contract

@@ -40,7 +40,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from raftos.common.system import memfd_create
 from raftos.config import is_host
 from raftos.security import tls
-from raftos.security.keys import base32, derive
+from raftos.security.keys import CERTIFICATE_URI, base32, derive
 
 _CA_VALIDITY = (datetime(2020, 1, 1, tzinfo=UTC), datetime(2070, 1, 1, tzinfo=UTC))
 _VALID = timedelta(days=397)
@@ -131,12 +131,7 @@ class WorkloadAuthority(Authority):
 
         Raises ValueError for an invalid key.
         """
-        try:
-            key = load_pem_public_key(public_key_pem.encode())
-        except UnsupportedAlgorithm:
-            key = None
-        if not (isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == ec.SECP256R1.name):
-            raise ValueError("not a P-256 key")
+        key = _load_public_key(public_key_pem)
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if host is not None:
@@ -151,6 +146,35 @@ class WorkloadAuthority(Authority):
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
         )
         return _pem(unsigned.sign(self._key, hashes.SHA256()))
+
+
+class ClientAuthority(Authority):
+    """The root CA for the certificates of etcd clients. Only the etcd listener trusts it."""
+
+    def __init__(self, secret: bytes) -> None:
+        super().__init__(derive(secret, "raftos etcd clients", 32))
+
+    def issue(self, public_key_pem: str, token_id: str) -> str:
+        """Issue a certificate that lasts as long as a token. Raises ValueError for an invalid key."""
+        name = x509.UniformResourceIdentifier(CERTIFICATE_URI + token_id)
+        unsigned = (
+            self._unsigned(f"raftos token {token_id}", _load_public_key(public_key_pem), _CA_VALIDITY)
+            .serial_number(x509.random_serial_number())
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
+            .add_extension(x509.SubjectAlternativeName([name]), critical=False)
+        )
+        return _pem(unsigned.sign(self._key, hashes.SHA256()))
+
+
+def _load_public_key(pem: str) -> ec.EllipticCurvePublicKey:
+    try:
+        key = load_pem_public_key(pem.encode())
+    except UnsupportedAlgorithm:
+        key = None
+    if not (isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == ec.SECP256R1.name):
+        raise ValueError("not a P-256 key")
+    return key
 
 
 def new_key() -> str:
@@ -184,7 +208,20 @@ class Certificates:
         """The cluster's CA certificates as PEM, the current one first."""
         self.api = tls.serving()
         self.links = tls.Links(tls.accepting(trusted), tls.trusting(trusted))
+        self._secrets = secrets
+        self._contexts = [self.api, *self.links]
         self.renew()
+
+    def etcd(self, *, accepts_certificates: bool) -> ssl.SSLContext:
+        """Return a context for the etcd listener."""
+        context = tls.serving()
+        context.set_alpn_protocols(["http/1.1", "h2"])  # JSON clients that offer both stay on HTTP/1.1.
+        if accepts_certificates:
+            context.verify_mode = ssl.CERT_OPTIONAL
+            context.load_verify_locations(cadata="".join(ClientAuthority(each).pem for each in self._secrets))
+        self._contexts.append(context)
+        self.renew()
+        return context
 
     def renew(self) -> None:
         """Generate a new key and certificate. Established connections are unaffected."""
@@ -193,7 +230,7 @@ class Certificates:
         chain = [first.sign(key.public_key(), self._names, self._clock())]
         chain += [other.cross_sign(first) for other in others]
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
-        for context in (self.api, *self.links):
+        for context in self._contexts:
             load_chain(context, private + "".join(map(_pem, chain)))
 
 

@@ -39,6 +39,8 @@ PLAIN = "plain"
 """Replaces the CA fingerprint in the credentials of a cluster without TLS."""
 PAGE = "page"
 """Replaces the CA fingerprint in the part of a browser's token that is kept outside the cookie."""
+CERTIFICATE_URI = "raftos:token/"
+"""Prefix of the name in an etcd client's certificate; the id of its token follows."""
 SECRET_BYTES = 20
 _ID_BYTES = 5
 _ID_CHARACTERS = 8
@@ -118,6 +120,11 @@ def read(text: str) -> Credential | None:
 def mint(pin: str) -> Credential:
     """Generate a random credential. It becomes valid once its hash is committed."""
     return Credential(pin, base32(os.urandom(_ID_BYTES)), base32(os.urandom(SECRET_BYTES)))
+
+
+def shared_login(secret: bytes, pin: str, token_id: str) -> Credential:
+    """Derive a token from its random id, so that any member can return it to the same user again."""
+    return Credential(pin, token_id, base32(derive(secret, f"raftos shared login {token_id}", SECRET_BYTES)))
 
 
 def halves(text: str) -> tuple[str, str]:

@@ -170,7 +170,7 @@ class ApplyBatch:
 
     def _apply_payload(self, payload: bytes) -> list[bytes]:
         context = self._context
-        context.result_bytes = 0
+        context.result_bytes = context.bulk_deleted = 0
         time_ms, wall_ms, requests = _parse_entry(self._index, payload)
         if not time_ms or context.counts.get(recovery.RESTORED):
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)

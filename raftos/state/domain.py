@@ -42,6 +42,7 @@ class Context:
 
     __slots__ = (
         "_db",
+        "bulk_deleted",
         "contents",
         "counts",
         "events",
@@ -81,6 +82,8 @@ class Context:
         """The limit (quota) of each replicated counter; only the quota commands change it."""
         self.result_bytes = 0
         """The size of the current log entry's results, as far as commands with large results count it."""
+        self.bulk_deleted = 0
+        """How many keys the current log entry's large etcd deletes have deleted."""
         self.events: list[tuple[int, Event]] = []
         self.contents = contents
         """The content of each event, such as the new value, if a watcher wants contents. Never stored."""

@@ -1,5 +1,18 @@
 """The step from format 12 to 13, which belongs to level 5."""
 
+import sqlite3
+
+
+def _move_etcd_values(db: sqlite3.Connection) -> None:
+    if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'etcd_rows'").fetchone():
+        return
+    rows = db.execute("SELECT mod, sub FROM etcd_rows WHERE value != x'' ORDER BY mod, sub").fetchall()
+    for number, row in enumerate(rows, 1):
+        where = "WHERE mod = ?2 AND sub = ?3"
+        db.execute(f"INSERT INTO etcd_values SELECT ?1, value FROM etcd_rows {where}", (number, *row))  # noqa: S608 - constants
+        db.execute(f"UPDATE etcd_rows SET value = x'', value_id = ?1 {where}", (number, *row))  # noqa: S608
+
+
 ACTIONS = (
     # Chat: the index for all scripts, with the merge settings of the first one, and deleted rooms
     """CREATE VIRTUAL TABLE chat_terms
@@ -7,6 +20,12 @@ ACTIONS = (
     "INSERT INTO chat_terms (chat_terms, rank) VALUES ('automerge', 8)",
     "INSERT INTO chat_terms (chat_terms, rank) VALUES ('crisismerge', 64)",
     "CREATE TABLE chat_deleted (number INTEGER PRIMARY KEY) STRICT",
+    # etcd: values in their own table, and an index that counts current keys without reading their rows
+    "CREATE TABLE etcd_values (id INTEGER PRIMARY KEY, content BLOB NOT NULL) STRICT",
+    "ALTER TABLE etcd_rows ADD COLUMN value_id INTEGER",
+    _move_etcd_values,
+    """CREATE INDEX etcd_live ON etcd_rows (key, until, version)
+        WHERE until = 9223372036854775807 AND version > 0""",
     # Users
     "CREATE TABLE removed_users (name TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT, WITHOUT ROWID",
     "ALTER TABLE tokens ADD COLUMN label TEXT",

@@ -160,7 +160,7 @@ MAY_IMPORT = {
 DOMAIN_FILES = (
     "blocks", "spec", "instance", "settings", "attribute_types", "bucket_types", "chunk_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
-    "user_types",
+    "user_types", "rows",
     "principals", "records", "tree", "names", "policies", "limits", "users", "chunk_sizes", "contents",
     "history", "retention", "purge", "metering", "admission", "lifecycle", "owners", "groups", "losses",
     "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",

@@ -10,8 +10,9 @@ import base64
 import http.client
 import json
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -44,26 +45,32 @@ class Side:
 
     def call(self, path: str, body: Any) -> tuple[int, Any]:
         """Send a request, and return the status and the normalized response."""
-        self._connection.request("POST", path, json.dumps(self._absolute(body)), self._headers)
+        status, response = self._exchange(path, self._absolute(body))
+        return status, self._relative(response)
+
+    def _exchange(self, path: str, body: Any) -> tuple[int, Any]:
+        self._connection.request("POST", path, json.dumps(body), self._headers)
         response = self._connection.getresponse()
-        return response.status, self._relative(json.load(response))
+        return response.status, json.load(response)
+
+    def _responses(self, path: str, messages: list[Any]) -> Generator[Any]:
+        self._connection.request("POST", path, "".join(map(json.dumps, messages)), self._headers)
+        with closing(self._connection), self._connection.getresponse() as response:
+            while True:
+                yield json.loads(response.readline())
 
     def changes(self, wanted: Any, last: str) -> list[Any]:
-        """Return a watch's events up to the first for key `last`. The connection cannot be reused."""
-        body = json.dumps(self._absolute({"create_request": wanted}))
-        self._connection.request("POST", "/v3/watch", body, self._headers)
-        response, found = self._connection.getresponse(), list[Any]()
-        while not found or found[-1]["kv"]["key"] != last:
-            found += self._relative(json.loads(response.readline()))["result"].get("events", [])
+        """Return a watch's events up to the first for key `last`."""
+        found: list[Any] = []
+        with closing(self._responses("/v3/watch", self._absolute([{"create_request": wanted}]))) as responses:
+            while not found or found[-1]["kv"]["key"] != last:
+                found += self._relative(next(responses))["result"].get("events", [])
         return found
 
     def stream(self, path: str, messages: list[Any], count: int) -> list[Any]:
-        """The first `count` responses to several messages in one body."""
-        self._connection.request(
-            "POST", path, "".join(map(json.dumps, self._absolute(messages))), self._headers
-        )
-        with closing(self._connection), self._connection.getresponse() as response:
-            return [self._relative(json.loads(response.readline())) for _ in range(count)]
+        """The first `count` responses to several messages in one stream."""
+        with closing(self._responses(path, self._absolute(messages))) as responses:
+            return self._relative(list(islice(responses, count)))
 
     def close(self) -> None:
         self._connection.close()

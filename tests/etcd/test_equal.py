@@ -30,9 +30,14 @@ LEASE = 7_000_000_000
 Request = tuple[str, dict[str, Any]]
 
 
+@pytest.fixture(scope="module", params=["json", "grpc"])
+def codec(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_cluster(tmp_path_factory.mktemp("etcd"), 3) as made:
+def cluster(codec: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running_cluster(tmp_path_factory.mktemp(codec), 3) as made:
         made.dev.record.etcd = True
         made.dev.assign_ports(None)
         made.start()
@@ -41,8 +46,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def sides(cluster: Cluster, tmp_path: Path) -> Iterator[tuple[Side, Side]]:
+def sides(codec: str, cluster: Cluster, tmp_path: Path) -> Iterator[tuple[Side, Side]]:
     """Clients of a fresh etcd server and of a raftos follower."""
+    side = Side
+    if codec == "grpc":
+        from tests.etcd.grpc_side import GrpcSide as side  # noqa: N813
     if shutil.which("etcd") is None and "CI" not in os.environ:
         pytest.skip("etcd is not installed; on Debian: apt-get install etcd-server")
     with ExitStack() as held:
@@ -50,8 +58,8 @@ def sides(cluster: Cluster, tmp_path: Path) -> Iterator[tuple[Side, Side]]:
     with debians_etcd(tmp_path / "etcd", port, peer_port):
         follower = cluster.followers()[0]
         with (
-            closing(Side(port)) as peer,
-            closing(Side(follower.etcd_port, cluster.dev.context().token)) as ours,
+            closing(side(port)) as peer,
+            closing(side(follower.etcd_port, cluster.dev.context().token)) as ours,
         ):
             yield peer, ours
 

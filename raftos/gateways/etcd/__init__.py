@@ -1,1 +1,1 @@
-"""The etcd v3 API over JSON."""
+"""The etcd v3 API: one service, with a JSON and a gRPC codec."""

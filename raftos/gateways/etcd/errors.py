@@ -16,6 +16,7 @@ from raftos.errors import (
     NotEnabled,
     NotFound,
     RaftosError,
+    RateLimited,
     TooLarge,
     Unauthorized,
     Unavailable,
@@ -29,6 +30,13 @@ _STATUS = {
     INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 429, FAILED: 412, OUT_OF_RANGE: 400,
     UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503, UNAUTHENTICATED: 401,
 }  # fmt: skip
+NO_LEADER, TIMED_OUT = "etcdserver: no leader", "etcdserver: request timed out"
+PERMISSION_DENIED = "etcdserver: permission denied"
+_EXACT = {
+    DENIED: PERMISSION_DENIED,
+    UNAVAILABLE: TIMED_OUT,
+    UNAUTHENTICATED: "etcdserver: invalid auth token",
+}
 _OUT_OF_RANGE: Final = {etcd.IS_COMPACTED, etcd.IS_FUTURE, etcd.LONG_LEASE}
 # Error class -> gRPC code. The first match wins.
 _KINDS: Final = (
@@ -42,6 +50,22 @@ class NoToken(InvalidInput):
     """The request has no token, which etcd reports as an invalid argument."""
 
 
+class NoLeader(Unavailable):
+    """This member knows no leader, so it did not start the request."""
+
+
+def status_of(error: RaftosError) -> tuple[int, str]:
+    """Return the gRPC status. clientv3 recognizes an error by its whole message."""
+    code = code_of(error)
+    if isinstance(error, NoLeader):
+        return code, NO_LEADER
+    if isinstance(error, NoSpace):
+        return code, "etcdserver: mvcc: database space exceeded"
+    if isinstance(error, RateLimited) or error.message == etcd.BUSY:
+        return code, "etcdserver: too many requests"
+    return code, _EXACT.get(code, error.message)
+
+
 def code_of(error: RaftosError) -> int:
     if error.message in _OUT_OF_RANGE:
         return OUT_OF_RANGE
@@ -51,7 +75,7 @@ def code_of(error: RaftosError) -> int:
 def body_of(error: RaftosError) -> dict[str, str | int]:
     code, message = code_of(error), error.message
     if code == UNAVAILABLE:
-        message = f"etcdserver: request timed out ({message})"
+        message = f"{TIMED_OUT} ({message})"
     return {"error": message, "message": message, "code": code}
 
 

@@ -1,19 +1,18 @@
-"""Streams a large range in key order, a page at a time, all at the revision of its first page."""
+"""Reads a large range in key order, a page at a time, all at the revision of its first page."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
-import msgspec
 from msgspec.structs import replace
 
-from raftos.api.http.connection import chunk
-from raftos.api.http.responses import Outlet
-from raftos.errors import RaftosError
-from raftos.gateways.etcd import wire
+from raftos.gateways.etcd import responses
+from raftos.gateways.etcd.responses import Message, Paged
 from raftos.state.domains import etcd
 
 PAGE_BYTES = 4 * 1024 * 1024
+
+Read = Callable[[etcd.Range], Awaitable[etcd.Found]]
 
 
 def paged(query: etcd.Range) -> etcd.Range:
@@ -22,35 +21,23 @@ def paged(query: etcd.Range) -> etcd.Range:
     return replace(query, page_bytes=PAGE_BYTES) if is_in_key_order else query
 
 
-def is_cut_short(query: etcd.Range, found: etcd.Found) -> bool:
+def response(query: etcd.Range, found: etcd.Found, header: Message, read: Read) -> Message | Paged:
+    """Return the response whose first page is `found`. Later pages raise the errors of `read`."""
+    if not _is_cut_short(query, found):
+        return responses.outcome(found, header)[1]
+    query = replace(query, revision=query.revision or found.revision)
+    return Paged({"header": header, "kvs": list(map(responses.pair, found.pairs))}, _rest(query, found, read))
+
+
+def _is_cut_short(query: etcd.Range, found: etcd.Found) -> bool:
     return found.more and len(found.pairs) != query.limit
 
 
-def streamer(
-    query: etcd.Range,
-    found: etcd.Found,
-    header: wire.Json,
-    read: Callable[[etcd.Range], Awaitable[etcd.Found]],
-) -> Callable[[Outlet], Awaitable[None]]:
-    """Return the writer of a response that begins with `found`. After an error, its JSON is incomplete."""
-    query, count = replace(query, revision=query.revision or found.revision), found.count
-
-    async def run(outlet: Outlet) -> None:
-        nonlocal query, found
-        start = b'{"header":%b,"kvs":[' % msgspec.json.encode(header)
-        while True:
-            outlet.write(chunk(start + msgspec.json.encode([wire.pair(each) for each in found.pairs])[1:-1]))
-            if not is_cut_short(query, found):
-                break
-            limit = query.limit and query.limit - len(found.pairs)
-            query, start = replace(query, key=found.pairs[-1].key + b"\0", limit=limit), b","
-            await outlet.drained()
-            try:
-                found = await read(query)
-            except RaftosError as error:  # Such as a compaction.
-                raise ConnectionResetError(error.message) from error
-        outlet.write(
-            chunk(b"]," + msgspec.json.encode(wire.encode_fields({"more": found.more, "count": count}))[1:])
-        )
-
-    return run
+async def _rest(query: etcd.Range, found: etcd.Found, read: Read) -> AsyncIterator[Message]:
+    count = found.count
+    while _is_cut_short(query, found):
+        limit = query.limit and query.limit - len(found.pairs)
+        query = replace(query, key=found.pairs[-1].key + b"\0", limit=limit)
+        found = await read(query)
+        yield {"kvs": list(map(responses.pair, found.pairs))}
+    yield {"more": found.more, "count": count}

@@ -1,162 +1,390 @@
 """etcd watches: streams every change from a revision, once and in order.
 
-Watches read the `etcd` domain's own history, so a client can resume at any member without gaps or duplicates.
-A watch sleeps until the revision increases. It ends when this member loses its leader, so that the client
-fails over.
+A member reads each new change once, encodes it once per codec, and sends it to the **synced** watches whose
+range has its key. A watch that starts in the past, or whose client reads slowly, is unsynced: it pages
+through the history by itself, and is synced again when it reaches the newest revision. All members have that
+history, so a client can resume at any of them without gaps or duplicates.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, Protocol
 
-import msgspec
+import structlog
 
-from raftos.api.http.connection import chunk
-from raftos.api.http.responses import Outlet
-from raftos.errors import Denied, InvalidInput, RaftosError, Unauthorized
-from raftos.gateways.etcd import wire
+from raftos.errors import Fault, RaftosError, TooLarge, Unavailable
+from raftos.gateways.etcd import responses, wire
+from raftos.gateways.etcd.range_index import RangeIndex
+from raftos.gateways.etcd.responses import Message
 from raftos.member.member import Member
-from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.base import Identity
 from raftos.state.domains import etcd
+from raftos.state.domains.etcd.queries import Wanted, wanted_changes
 
-MAX_BACKLOG_BYTES = 4 * 1024 * 1024
-"""A client with this much unread data is disconnected, and resumes from its last revision."""
 RANGE = "etcd.range"
 """The query whose permission a client must retain for as long as its watch runs."""
-LOST_S = 2.0
 PROGRESS_S = 10.0
+CHECK_INTERVAL_S = 1.0
+MAX_WATCHES = 100_000
+"""The limit on one member's watches."""
+MAX_LOOP_BYTES, MAX_LOOP_CHANGES = 4 * 1024 * 1024, 2 * etcd.MAX_PAGE
+"""A revision with more to send is read on the reader thread."""
+FRAGMENT_BYTES = etcd.MAX_REQUEST_BYTES
 _FILTERS = {"NOPUT": 0, "NODELETE": 1}
-_NO_RANGE = {"canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
-_DUPLICATE = {"canceled": True, "cancel_reason": "mvcc: duplicate watch ID provided on the WatchStream"}
 
-Header = Callable[[int], dict[str, Any]]
+_log = structlog.get_logger(__name__)
 
 
-class Watches:
+class Sink(Protocol):
+    """Where a codec receives the responses of one stream."""
+
+    @property
+    def encode_event(self) -> Callable[[Message], Any]:
+        """Encodes an event for `send`. All sinks of a codec have the same function."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the client has too much to read."""
+
+    def send(self, response: Message) -> None: ...
+
+    async def drained(self) -> None:
+        """Wait until the sink is not full. Raises ConnectionResetError."""
+
+    def check(self) -> None:
+        """Raise RaftosError if the stream should end. Called once a second."""
+
+
+@dataclass(eq=False)
+class _Watch:
+    stream: WatchStream
+    request: wire.WatchCreate
+    since: int
+    """No change before this revision is outstanding. While synced, the hub's revision may be later."""
+    sent_s: float
+    catching_up: asyncio.Task[None] | None = None
+
+    def wanted(self, key: bytes) -> Wanted:
+        if not etcd.holds(self.request.key, self.request.range_end, key):
+            return Wanted.NOTHING
+        return Wanted.WITH_PREVIOUS if self.request.prev_kv else Wanted.CHANGE
+
+    def accepts(self, change: etcd.Change) -> bool:
+        return change.pair.mod >= self.since and int(change.pair.version == 0) not in self.request.filters
+
+    def encode(self, change: etcd.Change) -> Any:
+        return self.stream.sink.encode_event(responses.event(change, with_previous=self.request.prev_kv))
+
+    def send(self, revision: int, events: Sequence[Any]) -> None:
+        """Send the events of whole revisions, in one message unless the client accepts fragments."""
+        self.sent_s, first, size_bytes = time.monotonic(), 0, 0
+        for position, event in enumerate(events) if self.request.fragment else ():
+            if size_bytes and size_bytes + len(event) > FRAGMENT_BYTES:
+                self.stream.respond(
+                    self.request.watch_id, revision, events=events[first:position], fragment=True
+                )
+                first, size_bytes = position, 0
+            size_bytes += len(event)
+        self.stream.respond(self.request.watch_id, revision, events=events[first:])
+
+
+class WatchHub:
     """Serves all watches of one etcd listener."""
 
-    def __init__(self, member: Member, header: Header) -> None:
-        self._member = member
-        self._header = header
-        self._changed = asyncio.Event()
+    def __init__(self, member: Member, header: Callable[[int], Message]) -> None:
+        self.member = member
+        self.header = header
+        self.streams: set[WatchStream] = set()
+        self.count = 0
+        self._synced: RangeIndex[_Watch] = RangeIndex()
         self._revision = 0
-        self._is_closed = False
-        member.consensus.on_applied(self._on_applied)
-        member.credentials.on_change(self._wake)
+        """The revision up to which the synced watches have been served."""
+        self._is_scheduled = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._history = asyncio.Lock()
+        """Unsynced watches read one page per loop iteration between them, so that they cannot starve Raft."""
+        member.consensus.on_applied(self._schedule)
+        member.credentials.on_change(self._reauthorize)
+
+    def open(self, sink: Sink, who: Identity) -> WatchStream:
+        self.streams.add(stream := WatchStream(self, sink, who))
+        if self._timer is None:
+            self._check()
+        return stream
 
     def close(self) -> None:
-        self._is_closed = True
-        self._changed.set()
+        for stream in list(self.streams):
+            stream.close(Unavailable("this member is stopping"))
 
-    def _on_applied(self, _applied_index: int) -> None:
-        revision = self._member.machine.tallies[etcd.REVISION]
-        if revision != self._revision:
-            self._revision = revision
-            self._wake()
+    @property
+    def latest(self) -> int:
+        return self.member.machine.tallies[etcd.REVISION] + 1
 
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
+    @property
+    def revision(self) -> int:
+        return self._revision if self._synced else self.latest
 
-    async def begin(
-        self, requests: list[wire.WatchRequest], who: Identity, deadline: float
-    ) -> Callable[[Outlet], Awaitable[None]]:
-        """Authorize a stream of watches, and return its writer. Raises InvalidInput, Denied, Unavailable."""
-        if requests[0].create_request is None:
-            raise InvalidInput("etcdserver: a watch begins with create_request")
-        if not all(each.create_request or each.cancel_request for each in requests):
-            raise InvalidInput("etcdserver: only create_request and cancel_request are supported")
-        for request in requests:
-            if watch := request.create_request:
-                self._member.allow(who, RANGE, etcd.Range(watch.key, watch.range_end))
-        [now] = await self._member.query(MEMBER, [etcd.ListLeases()], "linearizable", deadline)
-        if isinstance(now, RaftosError):
-            raise now
+    def add(self, watch: _Watch) -> None:
+        self.count += 1
+        if not self._try_sync(watch):
+            self._unsync(watch)
 
-        async def run(outlet: Outlet) -> None:
-            tasks = [
-                asyncio.create_task(self._follow(outlet, watch, who, now.revision))
-                for watch in self._register(outlet, requests, now.revision)
-            ]
-            try:
-                # End the stream if the client loses its access; its next request gets the error.
-                with suppress(Unauthorized, Denied):
-                    for ended in asyncio.as_completed(tasks):
-                        if not await ended:
-                            return
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+    def remove(self, watch: _Watch) -> None:
+        self.count -= 1
+        self._synced.discard(watch, watch.request.key, watch.request.range_end)
+        if watch.catching_up is not None:
+            watch.catching_up.cancel()
 
-        return run
+    def is_current(self, watch: _Watch) -> bool:
+        """Whether the hub's revision may be reported: no event is outstanding, and it is no step back."""
+        return watch.catching_up is None and watch.since <= self._revision + 1
 
-    def _register(
-        self, outlet: Outlet, requests: list[wire.WatchRequest], revision: int
-    ) -> list[wire.WatchCreate]:
-        """Acknowledge each request in order, and return the watches that remain."""
-        watches: dict[int, wire.WatchCreate] = {}
-        free_ids = (number for number in count() if number not in watches)
-        for request in requests:
-            if watch := request.create_request:
-                watch.key = watch.key or b"\0"  # The lowest possible key.
-                if watch.range_end not in {b"", b"\0"} and watch.range_end <= watch.key:
-                    self._send(outlet, watch, revision, watch_id=-1, created=True, **_NO_RANGE)
-                elif watch.watch_id and watch.watch_id in watches:
-                    self._send(outlet, watch, revision, watch_id=-1, created=True, **_DUPLICATE)
-                else:
-                    watch.watch_id = watch.watch_id or next(free_ids)
-                    watches[watch.watch_id] = watch
-                    self._send(outlet, watch, revision, created=True)
-            elif request.cancel_request and (watch := watches.pop(request.cancel_request.watch_id, None)):
-                self._send(outlet, watch, revision, canceled=True)
-        return list(watches.values())
+    def _try_sync(self, watch: _Watch) -> bool:
+        self._revision = self.revision
+        if watch.since <= self._revision:
+            return False
+        self._synced.add(watch, watch.request.key, watch.request.range_end)
+        watch.catching_up = None
+        return True
 
-    def _send(self, outlet: Outlet, watch: wire.WatchCreate, revision: int, **fields: Any) -> None:
-        response = wire.encode_fields(
-            {"header": self._header(revision), "watch_id": watch.watch_id, **fields}
-        )
-        outlet.write(chunk(msgspec.json.encode({"result": response}) + b"\n"))
+    def _unsync(self, watch: _Watch) -> None:
+        self._synced.discard(watch, watch.request.key, watch.request.range_end)
+        watch.catching_up = asyncio.create_task(self._catch_up(watch), name="etcd watch")
 
-    async def _follow(self, outlet: Outlet, watch: wire.WatchCreate, who: Identity, revision: int) -> bool:
-        """Stream one watch. Return True if only this watch was cancelled, False if the stream must end."""
-        since = watch.start_revision if watch.start_revision > 0 else revision + 1
-        excluded = {_FILTERS.get(str(each), each) for each in watch.filters}
-        last_sent_s = time.monotonic()
-        while not self._is_closed and outlet.backlog_bytes < MAX_BACKLOG_BYTES:
-            changed = self._changed
-            [page] = await self._member.query(MEMBER, [etcd.Changes(since)], "stale", last_sent_s)
-            self._member.still_allow(who, RANGE, etcd.Range(watch.key, watch.range_end))
-            if isinstance(page, RaftosError) or self._has_lost_leader():
-                return False
-            if page.compacted:
-                self._send(outlet, watch, 0, canceled=True, compact_revision=page.compacted)
-                return True
-            events = [
-                wire.change(each, prev=watch.prev_kv)
-                for each in page.changes
-                if etcd.holds(watch.key, watch.range_end, each.pair.key)
-                and (1 if each.pair.version == 0 else 0) not in excluded
-            ]
-            if events:
-                self._send(outlet, watch, page.revision, events=events)
-                last_sent_s = time.monotonic()
-            elif watch.progress_notify and time.monotonic() - last_sent_s > PROGRESS_S:
-                self._send(outlet, watch, page.revision)
-                last_sent_s = time.monotonic()
-            since = max(since, page.revision + 1)
-            if page.changes:
-                await outlet.drained()
+    def _reauthorize(self) -> None:
+        for stream in list(self.streams):
+            stream.guarded(stream.reauthorize)
+
+    def _check(self) -> None:
+        self._schedule()
+        for stream in list(self.streams):
+            stream.guarded(stream.check)
+        interval_s, loop = min(CHECK_INTERVAL_S, PROGRESS_S), asyncio.get_running_loop()
+        self._timer = loop.call_later(interval_s, self._check) if self.streams else None
+
+    # Synced watches
+
+    def _schedule(self, _applied_index: int = 0) -> None:
+        if not self._is_scheduled and self.revision < self.latest:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._serve_synced)
+
+    def _serve_synced(self) -> None:
+        self._is_scheduled = False
+        try:
+            if self._synced:
+                self._serve_page(self._revision + 1)
+        except RaftosError as error:
+            for stream in list(self.streams):
+                stream.close(error)
+        for stream in [each for each in self.streams if each.wants_progress]:
+            stream.report_progress()
+        self._schedule()
+
+    def _serve_page(self, since: int) -> None:
+        matches: dict[bytes, list[_Watch]] = {}
+
+        def wanted(key: bytes) -> Wanted:
+            if not (found := self._synced.matching(key)):
+                return Wanted.NOTHING
+            matches[key] = found
+            return Wanted.WITH_PREVIOUS if any(each.request.prev_kv for each in found) else Wanted.CHANGE
+
+        try:
+            page = self._read_small(since, wanted)
+        except TooLarge:
+            page = self._read_small(since, lambda key: min(wanted(key), Wanted.NOTHING))
+            behind = {watch for found in matches.values() for watch in found}
+        else:
+            behind = set(self._synced) if page.compacted else set(self._deliver(page, matches))
+        self._revision = page.revision
+        for watch in behind:
+            watch.since = max(watch.since, since)
+            self._unsync(watch)
+
+    def _deliver(self, page: etcd.Page, matches: dict[bytes, list[_Watch]]) -> Iterator[_Watch]:
+        """Send a page to the watches that it concerns, and yield those whose client is too far behind."""
+        events: defaultdict[_Watch, list[Any]] = defaultdict(list)
+        for change in page.changes:
+            encoded: dict[object, Any] = {}
+            for watch in matches[change.pair.key]:
+                if watch.accepts(change):
+                    if (form := (watch.stream.sink.encode_event, watch.request.prev_kv)) not in encoded:
+                        encoded[form] = watch.encode(change)
+                    events[watch].append(encoded[form])
+        for watch, own in events.items():
+            if not watch.stream.guarded(watch.stream.check_login):
                 continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOST_S):
-                    await changed.wait()
-        return False
+            if watch.stream.sink.is_full:
+                yield watch
+            else:
+                watch.send(page.revision, own)
 
-    def _has_lost_leader(self) -> bool:
-        return self._member.reads.age_ms() > LOST_S * 1000
+    def _read_small(self, since: int, wanted: Callable[[bytes], Wanted]) -> etcd.Page:
+        """Read a page on the event loop. Raises TooLarge, NotReady."""
+
+        def read(db: sqlite3.Connection) -> etcd.Page:
+            return wanted_changes(db, since, wanted, max_bytes=MAX_LOOP_BYTES, max_changes=MAX_LOOP_CHANGES)
+
+        self.member.trust.require()
+        return self.member.read_now(read)
+
+    # Unsynced watches
+
+    async def _catch_up(self, watch: _Watch) -> None:
+        stream = watch.stream
+        try:
+            while watch.catching_up is not None:
+                await stream.sink.drained()
+                async with self._history:
+                    await asyncio.sleep(0)
+                    if not stream.sink.is_full and not await self._send_past_page(watch):
+                        return
+            stream.report_progress()
+        except RaftosError as error:
+            stream.close(error)
+        except ConnectionResetError:
+            stream.close(Unavailable("the client stopped reading"))
+        except Exception:  # noqa: BLE001 - the client must learn that its watch has stopped
+            _log.exception("internal error while serving an etcd watch")
+            stream.close(Fault("etcdserver: a bug in raftos"))
+
+    async def _send_past_page(self, watch: _Watch) -> bool:
+        """Send the next page, and sync the watch if it was the last. Return False if the watch has ended."""
+        try:
+            page = self._read_small(watch.since, watch.wanted)
+        except TooLarge:
+            page = await self._read_large(watch)
+        if page.compacted:
+            watch.stream.cancel(watch.request.watch_id, compact_revision=page.compacted)
+            return False
+        events = []
+        for change in filter(watch.accepts, page.changes):
+            events.append(watch.encode(change))
+            if not len(events) % MAX_LOOP_CHANGES:
+                await asyncio.sleep(0)
+        watch.stream.check_login()
+        if events:
+            watch.send(page.revision, events)
+        watch.since = max(watch.since, page.revision + 1)
+        self._try_sync(watch)
+        return True
+
+    async def _read_large(self, watch: _Watch) -> etcd.Page:
+        """A revision that is too large to send counts as compacted, so that the client lists again."""
+        read = partial(wanted_changes, since=watch.since, wanted=watch.wanted)
+        try:
+            return (await self.member.read_at_once(read))[1]
+        except TooLarge:
+            return etcd.Page([], self.latest, compacted=self.latest)
+
+
+class WatchStream:
+    """The watches of one client stream. `ended` gets the error that ends it, or None."""
+
+    def __init__(self, hub: WatchHub, sink: Sink, who: Identity) -> None:
+        self.sink = sink
+        self.ended: asyncio.Future[RaftosError | None] = asyncio.get_running_loop().create_future()
+        self.wants_progress = False
+        self.on_idle: Callable[[], None] = lambda: None
+        """Called when the last watch is cancelled because of a compaction."""
+        self._hub = hub
+        self._who = who
+        self._watches: dict[int, _Watch] = {}
+        self._free_ids = (number for number in count() if number not in self._watches)
+
+    def __len__(self) -> int:
+        return len(self._watches)
+
+    def authorize(self, request: wire.WatchCreate) -> None:
+        """Raises Unauthorized, Denied."""
+        self._who = self._hub.member.still_allow(self._who, RANGE, etcd.Range(request.key, request.range_end))
+
+    def create(self, request: wire.WatchCreate, revision: int) -> None:
+        """Start an authorized watch. Without a start revision, it gets the changes after `revision`."""
+        request.key = request.key or b"\0"  # The lowest possible key.
+        request.filters = [_FILTERS.get(str(each), each) for each in request.filters]
+        if request.range_end not in {b"", b"\0"} and request.range_end <= request.key:
+            self.reject(revision, "mvcc: watcher range is empty")
+        elif request.watch_id and request.watch_id in self._watches:
+            self.reject(revision, "mvcc: duplicate watch ID provided on the WatchStream")
+        elif self._hub.count >= MAX_WATCHES:
+            self.reject(revision, f"etcdserver: this member has reached its limit of {MAX_WATCHES} watches")
+        elif self in self._hub.streams:
+            request.watch_id = request.watch_id or next(self._free_ids)
+            since = request.start_revision if request.start_revision > 0 else revision + 1
+            watch = self._watches[request.watch_id] = _Watch(self, request, since, time.monotonic())
+            self.respond(request.watch_id, revision, created=True)
+            self._hub.add(watch)
+
+    def reject(self, revision: int, reason: str) -> None:
+        self.respond(-1, revision, created=True, canceled=True, cancel_reason=reason)
+
+    def cancel(self, watch_id: int, *, compact_revision: int = 0) -> None:
+        if (watch := self._watches.pop(watch_id, None)) is None:
+            return
+        self._hub.remove(watch)
+        revision = 0 if compact_revision else self._hub.latest
+        self.respond(watch_id, revision, canceled=True, compact_revision=compact_revision)
+        if compact_revision and not self._watches:
+            self.on_idle()
+
+    def request_progress(self) -> None:
+        self.wants_progress = True
+        self.report_progress()
+
+    def report_progress(self) -> None:
+        """Answer a progress request, once every watch has been sent all its events."""
+        hub = self._hub
+        if (
+            self.wants_progress
+            and hub.revision == hub.latest
+            and all(map(hub.is_current, self._watches.values()))
+        ):
+            self.wants_progress = False
+            self.respond(-1, hub.revision)
+
+    def respond(self, watch_id: int, revision: int, **fields: Any) -> None:
+        self.sink.send({"header": self._hub.header(revision), "watch_id": watch_id, **fields})
+
+    def close(self, error: RaftosError | None = None) -> None:
+        self._hub.streams.discard(self)
+        while self._watches:
+            self._hub.remove(self._watches.popitem()[1])
+        if not self.ended.done():
+            self.ended.set_result(error)
+
+    def guarded(self, check: Callable[[], None]) -> bool:
+        """Run a check, and close the stream if it fails. Return whether the stream is open."""
+        try:
+            check()
+        except RaftosError as error:
+            self.close(error)
+        return self in self._hub.streams
+
+    def check_login(self) -> None:
+        """Raises Unauthorized once the token has expired, or its task has ended."""
+        self._hub.member.allow(self._who, RANGE)
+
+    def reauthorize(self) -> None:
+        self._who = self._hub.member.still_allow(self._who, RANGE)
+        for watch in self._watches.values():
+            self._hub.member.allow(self._who, RANGE, etcd.Range(watch.request.key, watch.request.range_end))
+
+    def check(self) -> None:
+        self.check_login()
+        self.sink.check()
+        self.report_progress()
+        quiet_since_s = time.monotonic() - PROGRESS_S
+        for watch in self._watches.values():
+            is_due = watch.request.progress_notify and watch.sent_s < quiet_since_s
+            if is_due and self._hub.is_current(watch) and not self.sink.is_full:
+                watch.send(self._hub.revision, ())

@@ -1,4 +1,4 @@
-"""Conversion between etcd's JSON messages and the commands and results of the `etcd` domain.
+"""etcd's requests, their conversion to commands of the `etcd` domain, and etcd's form of JSON.
 
 The JSON follows grpc-gateway: bytes are base64, 64-bit numbers are strings, zero values are omitted, enums
 are names or numbers, and unknown fields are ignored. Requests may spell `range_end` as `rangeEnd`, as clients
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -115,6 +115,11 @@ class WatchCreate(msgspec.Struct):
     filters: list[Named] = []
     prev_kv: bool = False
     watch_id: int = 0
+    fragment: bool = False
+
+
+class Nothing(msgspec.Struct):
+    """A request without fields."""
 
 
 class WatchCancel(msgspec.Struct):
@@ -124,6 +129,7 @@ class WatchCancel(msgspec.Struct):
 class WatchRequest(msgspec.Struct):
     create_request: WatchCreate | None = None
     cancel_request: WatchCancel | None = None
+    progress_request: Nothing | None = None
 
 
 class AlarmRequest(msgspec.Struct):
@@ -136,8 +142,8 @@ class Authenticate(msgspec.Struct):
     password: str = ""
 
 
-class Nothing(msgspec.Struct):
-    """A request without fields."""
+class MoveLeaderRequest(msgspec.Struct):
+    targetID: int = 0  # noqa: N815 - etcd's name
 
 
 # Decoding requests
@@ -264,77 +270,14 @@ def _compare(request: CompareRequest) -> etcd.Compare:
 # Encoding responses
 
 
-def encode_fields(fields: Json) -> Json:
-    """Encode fields as etcd does: numbers as strings, with zero, empty and false values omitted."""
-    return {name: _encode_value(value) for name, value in fields.items() if value or value == {}}
+def encode(message: Json) -> bytes:
+    """Encode a response as etcd does: numbers as strings, with zero, empty and false values omitted."""
+    return msgspec.json.encode(_as_json(message))
 
 
-def _encode_value(value: Any) -> Any:
-    return str(value) if isinstance(value, int) and not isinstance(value, bool) else value
-
-
-def pair(found: etcd.Pair) -> Json:
-    return encode_fields(
-        {
-            "key": found.key,
-            "create_revision": found.created,
-            "mod_revision": found.mod,
-            "version": found.version,
-            "value": found.value,
-            "lease": found.lease,
-        }
-    )
-
-
-def _pairs(found: Iterable[etcd.Pair]) -> list[Json]:
-    return [pair(each) for each in found]
-
-
-def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Json | None = None) -> tuple[str, Json]:
-    """Encode one operation's result; return its field name in a transaction response, and the response."""
-    head = encode_fields({"revision": found.revision}) if header is None else header
-    match found:
-        case etcd.Found():
-            fields = {"kvs": _pairs(found.pairs), "more": found.more, "count": found.count}
-            return "response_range", encode_fields({"header": head, **fields})
-        case etcd.Wrote():
-            return "response_put", encode_fields(
-                {"header": head, "prev_kv": pair(found.prev) if found.prev else None}
-            )
-        case etcd.Removed():
-            fields = {"deleted": found.count, "prev_kvs": _pairs(found.prev)}
-            return "response_delete_range", encode_fields({"header": head, **fields})
-
-
-def done(result: etcd.Done, header: Json) -> Json:
-    """Encode a transaction's response, with nested transactions in place of their operations."""
-    taken = {each.branch: each for each in result.branches}
-
-    def encode_branch(index: int, head: Json) -> Json:
-        branch = taken[index]
-        responses = [
-            {"response_txn": encode_branch(each.branch, {})}
-            if isinstance(each, etcd.Nested)
-            else dict([outcome(each)])
-            for each in branch.outcomes
-        ]
-        return encode_fields({"header": head, "succeeded": branch.succeeded, "responses": responses})
-
-    return encode_branch(0, header)
-
-
-def change(found: etcd.Change, *, prev: bool) -> Json:
-    """Encode one watch event. A delete event carries only the key and the revision."""
-    is_delete = found.pair.version == 0
-    kv = (
-        encode_fields({"key": found.pair.key, "mod_revision": found.pair.mod})
-        if is_delete
-        else pair(found.pair)
-    )
-    return encode_fields(
-        {
-            "type": "DELETE" if is_delete else None,
-            "kv": kv,
-            "prev_kv": pair(found.prev) if prev and found.prev else None,
-        }
-    )
+def _as_json(value: Any) -> Any:
+    if type(value) is dict:
+        return {name: _as_json(each) for name, each in value.items() if each or each == {}}
+    if type(value) is list:
+        return list(map(_as_json, value))
+    return str(value) if type(value) is int else value

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -49,7 +50,7 @@ from raftos.rpc.users import PASSWORD, ChangePassword
 from raftos.security import keys, passwords
 from raftos.state.command import Command, created_ms, new_request_id
 from raftos.state.domains.access import CreateToken, DeriveToken, Revoked, RevokeToken, SetPassword, Use
-from raftos.state.domains.access.domain import password_of
+from raftos.state.domains.access.domain import password_of, tokens_of
 from raftos.state.domains.agents.domain import name_if_alive
 from raftos.state.domains.secrets import check_secret
 from raftos.state.limits import check_count
@@ -95,6 +96,25 @@ class AccessService:
         token = keys.mint(self._pin)
         login = CreateToken(token.id, keys.hashed(token), request.user, user=request.user, ttl_ms=ttl_ms)
         await self._member.submit_own(login, deadline)
+        return token
+
+    async def shared_token_for(self, request: LogIn, address: str, deadline: float) -> keys.Credential:
+        """Verify a password, and return the token that such logins of this user share until it is revoked.
+
+        Raises Unauthorized, Unavailable.
+        """
+        member, user = self._member, request.user
+        await member.consensus.read_barrier(deadline)
+        password_hash = member.read_now(lambda db: password_of(db, user))
+        is_valid = await self._is_password(user, request.password, address)
+        if not is_valid or password_hash != member.read_now(lambda db: password_of(db, user)):
+            raise Unauthorized("invalid user name or password")
+        derived = partial(keys.shared_login, member.credentials.secrets[0], self._pin)
+        for token in map(derived, [each.id for each in member.read_now(lambda db: tokens_of(db, user))]):
+            if (stored := member.credentials.find(token.id)) and stored.hash == keys.hashed(token):
+                return token
+        token = derived(keys.mint(self._pin).id)
+        await member.submit_own(CreateToken(token.id, keys.hashed(token), user, user=user), deadline)
         return token
 
     async def _is_password(self, user: str, password: str, address: str) -> bool:

@@ -40,6 +40,15 @@ class Authorizer:
             raise Unauthorized("send a token of this cluster: `Authorization: Bearer $(raftos token show)`")
         return known
 
+    async def identify_by_id(self, token_id: str, deadline: float) -> Identity:
+        """Return the identity of the token that a verified certificate names. Raises as `identify`."""
+        if (known := self._credentials.of_token(token_id)) is None:
+            await self._consensus.read_barrier(deadline)
+            known = self._credentials.of_token(token_id)
+        if known is None:
+            raise Unauthorized("the token of this certificate has expired or was revoked")
+        return known
+
     async def identify_signer(self, access_key: str, deadline: float) -> tuple[Identity, tuple[str, ...]]:
         """Return an S3 access key's identity and valid signing secrets. Raises Unauthorized, Unavailable."""
         known = self._credentials.signing(access_key)

@@ -61,6 +61,7 @@ class Credentials:
         self._administrators = [keys.administrator(secret).secret for secret in secrets]
         self._identities: dict[str, Identity] = {}
         self._signers: dict[str, tuple[Identity, tuple[str, ...]]] = {}
+        self._by_id: dict[str, Identity] = {}
         self._changes = -1
         self._listeners: list[Callable[[], object]] = []
 
@@ -76,6 +77,7 @@ class Credentials:
         if changes != self._changes:
             self._changes = changes
             self._identities.clear()
+            self._by_id.clear()
             self._grants.clear()
             self._signers.clear()
             for listener in self._listeners:
@@ -89,6 +91,12 @@ class Credentials:
                 self._identities.clear()
             self._identities[token] = cached
         return cached
+
+    def of_token(self, token_id: str) -> Identity | None:
+        """Return the identity of a stored token, without checking its secret."""
+        if token_id not in self._by_id and (found := self.find(token_id)) is not None:
+            self._by_id[token_id] = self._identity(found, token_id)
+        return self._by_id.get(token_id)
 
     def refresh(self, who: Identity) -> Identity | None:
         """Return `who` with its current role and permissions, or None if its token expired or was revoked."""

@@ -1,4 +1,4 @@
-"""Issues certificates for mutual TLS between services, from local state and so without a quorum.
+"""Issues certificates to services and etcd clients, from local state and so without a quorum.
 
 The caller chooses only the key. Names come from the replicated state or from its identity.
 """
@@ -15,6 +15,7 @@ from raftos.errors import Denied, InvalidInput, NotFound, NotReady
 from raftos.levels import SERVICES_SINCE
 from raftos.member.member import Member
 from raftos.rpc import services as rpc
+from raftos.rpc.access import CERTIFICATE, ClientCertificate, GetCertificate
 from raftos.rpc.base import Identity
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents.domain import found
@@ -27,7 +28,11 @@ if TYPE_CHECKING:
 class WorkloadSigner:
     def __init__(self, member: Member) -> None:
         self._member = member
-        self.served = (rpc.SIGN_INSTANCE.by(self.sign_instance), rpc.SIGN_CLIENT.by(self.sign_client))
+        self.served = (
+            rpc.SIGN_INSTANCE.by(self.sign_instance),
+            rpc.SIGN_CLIENT.by(self.sign_client),
+            CERTIFICATE.by(self.sign_etcd_client),
+        )
 
     async def sign_instance(
         self, request: rpc.SignInstance, who: Identity, _deadline: float
@@ -40,6 +45,22 @@ class WorkloadSigner:
     ) -> rpc.WorkloadCertificate:
         path = "/".join(quote(part, safe="") for part in who.principal.split(":", 1))
         return self._sign(request.public_key, path, None)
+
+    async def sign_etcd_client(
+        self, request: GetCertificate, who: Identity, _deadline: float
+    ) -> ClientCertificate:
+        """Issue a certificate that stands for the caller's token. Raises Denied, InvalidInput."""
+        from raftos.security.certificates import ClientAuthority  # Slow to import.
+
+        if who.is_delegated or not who.token:
+            raise Denied("a certificate needs a token that can be revoked; use `raftos token create`")
+        if not self._member.config.tls:
+            raise InvalidInput("this cluster does not use TLS, so it accepts no certificates; use a password")
+        authority = ClientAuthority(self._member.credentials.secrets[0])
+        try:
+            return ClientCertificate(authority.issue(request.public_key, who.token))
+        except ValueError:
+            raise InvalidInput("public_key must be a P-256 public key in PEM") from None
 
     def _service_of(self, db: sqlite3.Connection, instance: int, who: Identity) -> str:
         row = self._member.machine.level >= SERVICES_SINCE and queries.tls_instance(db, instance)

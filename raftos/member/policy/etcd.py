@@ -36,6 +36,10 @@ def check_writer(who: Identity, _command: etcd.Grant | etcd.Renew | etcd.Revoke)
         raise missing_grant("write", "etcd", "PREFIX")
 
 
+def check_compaction(who: Identity, _command: etcd.Compact) -> None:
+    who.grants.require("write", "compact")
+
+
 def check_lease(
     db: sqlite3.Connection, who: Identity, request: etcd.Renew | etcd.Revoke | etcd.ShowLease
 ) -> None:

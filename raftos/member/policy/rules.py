@@ -49,7 +49,7 @@ def needs(mode: Mode, kind: Kind, field: str) -> Rule:
 
 _TABLE: dict[str, Rule] = {
     "whoami logout login.code login.jwt login.s3 batch events": PUBLIC,
-    "login.grants login.tokens login.password": PUBLIC,
+    "login.grants login.tokens login.password login.certificate": PUBLIC,
     "access.create_personal_token access.revoke_personal_token": PUBLIC,
     "status history leader metrics quota.list cluster.members cluster.show cluster.seed": PUBLIC,
     "members.list members.get members.removed agents.list agents.get": PUBLIC,
@@ -105,7 +105,8 @@ _TABLE: dict[str, Rule] = {
     "etcd.renew etcd.revoke": Rule(etcd.check_writer, etcd.check_lease),
     "etcd.lease": Rule(lookup=etcd.check_lease),
     "etcd.leases": Rule(answer=etcd.list_leases),
-    "etcd.changes etcd.compact": FORBIDDEN,
+    "etcd.compact": Rule(etcd.check_compaction),
+    "etcd.changes": FORBIDDEN,
     # Secrets
     "secrets.get": needs("read", "secret", "name"),
     "secrets.set secrets.remove": needs("write", "secret", "name"),

@@ -17,6 +17,10 @@ RELEASED = {
     "user_name": "a name has letters, digits and marks of ASCII only, without spaces",
     "password_hash": "`password` is a hash made by Argon2id, never the password itself",
     "token_hash": "`hash` is a SHA-256 as 64 hexadecimal digits, in small letters",
+    "grant_kind": (
+        "{grant} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
+        "ledger:PREFIX, service:PREFIX, trigger:PREFIX or tasks"
+    ),
     "no_agent": "no machine that runs tasks is called {name}; `raftos node ls` lists them",
     "already_leading": "the leader of term {term} plans already",
     "agent_renamed": "this machine is known as {name}; to rename it, stop it and forget that name",

@@ -292,6 +292,9 @@ def test_alarm_names_a_node_with_a_shared_uid(team, tmp_path):
             return [(each["alarm"], each["node"]) for each in found]
 
         wait_until("the alarm is raised", lambda: alarms() == [("SHARED_UID", "db2")], 60)
+        team.admin.ok(
+            "raftos node remove db2 --yes --timeout 2m"
+        )  # Later uploads would wait for its replica.
 
 
 def test_sharing_and_leaving(team):

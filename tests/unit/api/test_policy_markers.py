@@ -31,6 +31,7 @@ ROUTES = {
     "events": ("GET", "/v1/events"),
 }
 LOGIN_VERBS = [
+    "login.certificate",
     "login.code",
     "login.jwt",
     "login.s3",

@@ -137,7 +137,7 @@ def test_background_tasks_survive_a_full_beacon_table(tmp_path: Path) -> None:
         for number in range(MAX_BEACONS):
             api.member.beacons.announce(f"room {number % 100}", str(number), "", 60_000)
         gateway = gateway_of(api)
-        chores = asyncio.create_task(etcd._maintain(api.member, gateway))
+        chores = asyncio.create_task(etcd._maintain(api.member, gateway.service))
         await asyncio.sleep(0.05)
         assert not chores.done()
         assert (await call_ok(gateway, "/v3/cluster/member/list", {}))["members"][0]["name"] == "n1"
@@ -253,7 +253,7 @@ def test_a_stream_is_served_or_rejected_as_a_whole(tmp_path: Path) -> None:
             ("lease/keepalive", b"{}{", 400, 0),
             ("lease/keepalive", b"{}\xff", 400, 0),
             ("lease/keepalive", b"[" * 100_000, 400, 0),
-            ("watch", b'{"create_request": {}}{"progress_request": {}}', 400, 0),
+            ("watch", b'{"create_request": {}}{"unknown_request": {}}', 400, 0),
         ):
             request = make_request(f"/v3/{route}", {}, TOKEN)
             request.body = body

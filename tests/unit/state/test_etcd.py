@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from raftos.control import expiry
@@ -23,6 +25,7 @@ from raftos.state.domains.etcd import (
     Txn,
     apply,
     queries,
+    rows,
 )
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
@@ -81,24 +84,69 @@ def test_long_leases_do_not_delay_short_ones(feeder: Feeder) -> None:
     assert 7_000 not in feeder.ask(etcd.ListLeases()).ids
 
 
-def test_lease_with_many_keys_is_revoked_in_steps(feeder: Feeder) -> None:
-    feeder.ok(Grant(7, 10))
-    for first in range(0, 1_000, 100):
-        feeder.ok(Txn((Branch(success=tuple(Put(b"%03d" % (first + each), b"", 7) for each in range(100))),)))
-    feeder.ok(Revoke(7))
-    assert len(keys(feeder)) == 1_000 - etcd.MAX_DELETED
+def fill(feeder: Feeder, prefix: bytes, count: int, lease: int = 0) -> None:
+    for first in range(0, count, 100):
+        puts = tuple(Put(b"%b%05d" % (prefix, first + each), b"v", lease) for each in range(100))
+        feeder.ok(Txn((Branch(success=puts),)))
+
+
+def delete(prefix: bytes) -> Txn:
+    return Txn((Branch(success=(Remove(prefix, prefix + b"\xff"),)),))
+
+
+def run_due(feeder: Feeder) -> None:
     while due := feeder.due():
-        for command in due:
-            feeder.ok(command)
+        feeder.ok(*due)
+
+
+@pytest.fixture
+def small_bulk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(apply, "MAX_BULK_DELETED", 800)
+
+
+@pytest.mark.usefixtures("small_bulk")
+def test_lease_with_too_many_keys_is_revoked_in_steps(feeder: Feeder) -> None:
+    feeder.ok(Grant(7, 10))
+    fill(feeder, b"a", 1_000, 7)
+    feeder.ok(Revoke(7))
+    assert len(keys(feeder)) == 200
+    run_due(feeder)
     assert keys(feeder) == []
 
 
+@pytest.mark.usefixtures("small_bulk")
 def test_oversized_delete_is_rejected_atomically(feeder: Feeder) -> None:
-    for first in range(0, 500, 100):
-        feeder.ok(Txn((Branch(success=tuple(Put(b"%03d" % (first + each)) for each in range(100))),)))
+    fill(feeder, b"0", 900)
     [rejected] = feeder.do(Txn((Branch(success=(Put(b"x"), Remove(b"0", b"9"))),)))
     assert isinstance(rejected, Rejected)
-    assert len(keys(feeder)) == 500
+    assert len(keys(feeder)) == 900
+
+
+@pytest.mark.usefixtures("small_bulk")
+def test_large_deletes_of_one_entry_share_a_limit_and_stay_atomic(feeder: Feeder) -> None:
+    feeder.ok(Grant(7, 10))
+    for prefix, count, lease in ((b"a", 600, 0), (b"b", 600, 0), (b"c", 100, 0), (b"d", 600, 7)):
+        fill(feeder, prefix, count, lease)
+    results = feeder.do(delete(b"a"), delete(b"b"), delete(b"c"), Revoke(7))
+    assert [isinstance(each, Rejected) for each in results] == [False, True, False, False]
+    assert len(keys(feeder)) == 1_200
+    before = feeder.ask(etcd.ListLeases()).revision
+    run_due(feeder)
+    assert (len(keys(feeder)), feeder.ask(etcd.ListLeases()).revision) == (600, before + 1)
+
+
+def test_past_revisions_match_a_model(feeder: Feeder) -> None:
+    random, model, history = Random(1), {}, {}
+    for number in range(60):
+        key = b"%d" % random.randrange(8)
+        step = Remove(key) if key in model and random.random() < 0.4 else Put(key, b"x" * (number % 3))
+        revision = feeder.ok(Txn((Branch(success=(step,)),)))["revision"]
+        model = {name: value for name, value in model.items() if name != key}
+        history[revision] = model = model | ({key: step.value} if isinstance(step, Put) else {})
+    for revision, expected in history.items():
+        found = feeder.ask(etcd.Range(b"1", b"7", revision=revision, limit=3))
+        inside = sorted(item for item in expected.items() if b"1" <= item[0] < b"7")
+        assert ([(pair.key, pair.value) for pair in found.pairs], found.count) == (inside[:3], len(inside))
 
 
 def test_compaction_keeps_readable_revisions_and_frees_the_rest(feeder: Feeder) -> None:
@@ -200,11 +248,23 @@ def test_page_of_changes_is_limited_by_size(feeder: Feeder) -> None:
     assert pages == [[2, 3, 4], [5, 6, 7]]
 
 
-def test_history_and_leases_are_read_through_indexes(feeder: Feeder) -> None:
+def test_ranges_history_and_leases_are_read_through_indexes(feeder: Feeder) -> None:
     db = storage.connect_reader(feeder.folder / storage.FILE_NAME)
-    for statement, values in ((queries._CHANGES, (1, 1)), (queries._LEASE, (1, 1)), (apply._BOUND, (1,))):
-        plan = db.execute(f"EXPLAIN QUERY PLAN {statement}", values).fetchall()
-        steps = [step[3] for step in plan if "etcd_rows" in step[3] or "old" in step[3]]
+    count_keys, select, values = rows.selection(rows.SEPARATE, Find(b"a", b"b", revision=1, limit=5), 2)
+
+    def plan(statement, parameters):
+        return [step[3] for step in db.execute(f"EXPLAIN QUERY PLAN {statement}", parameters)]
+
+    for statement, parameters in (
+        (queries._CHANGES, (1,)),
+        (queries._PREVIOUS.format(value=rows.SEPARATE.value), (1, b"a")),
+        (queries._LEASE, (1, 1)),
+        (apply._BOUND, (1, 1)),
+        (select, values),
+    ):
+        steps = [step for step in plan(statement, parameters) if "etcd_rows" in step]
         assert steps
         assert all(step.startswith("SEARCH") for step in steps), steps
+    assert any("COVERING INDEX etcd_live" in step for step in plan(count_keys, values))
+    assert sum("TEMP B-TREE" in step for step in plan(select, values)) == 1  # Only superseded rows.
     db.close()

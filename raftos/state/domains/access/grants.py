@@ -15,17 +15,20 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from typing import Literal, cast, get_args
+from typing import Literal, get_args
 
 import msgspec
 
 from raftos.errors import Denied, InvalidInput
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_name, shown
 
-Kind = Literal["kv", "etcd", "files", "chat", "secret", "service", "ledger", "trigger", "tasks"]
+Kind = Literal["kv", "etcd", "files", "chat", "secret", "service", "ledger", "trigger", "tasks", "compact"]
 Mode = Literal["read", "write"]
 
 KINDS: tuple[Kind, ...] = get_args(Kind)
+ACTIONS: tuple[Kind, ...] = ("tasks", "compact")
+"""The write grants without a pattern: submitting tasks, and compacting the history of all etcd keys."""
 MAX_GRANT_BYTES = 1_100
 USER_VARIABLE = "{user}"
 
@@ -33,13 +36,17 @@ USER_VARIABLE = "{user}"
 def parse_resource(text: str) -> tuple[Kind, str]:
     """Split `KIND:NAME`. Raises InvalidInput, TooLarge."""
     check_name("grant", text, MAX_GRANT_BYTES)
-    if text == "tasks":
-        return "tasks", ""
+    if text in ACTIONS:
+        return text, ""
     kind, colon, name = text.partition(":")
-    if not colon or kind not in KINDS or kind == "tasks":
+    if not colon or kind not in KINDS or kind in ACTIONS:
         raise InvalidInput(
-            f"{shown(text)} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
-            "ledger:PREFIX, service:PREFIX, trigger:PREFIX or tasks"
+            reworded(
+                "grant_kind",
+                "{grant} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
+                "ledger:PREFIX, service:PREFIX, trigger:PREFIX, tasks or compact",
+                grant=shown(text),
+            )
         )
     if kind == "files":
         parts = name.removesuffix("/").split("/")[1:]
@@ -47,7 +54,7 @@ def parse_resource(text: str) -> tuple[Kind, str]:
             raise InvalidInput(f"{shown(text)} needs an absolute path without empty, `.` or `..` components")
     if kind == "chat" and not name:
         raise InvalidInput("`chat:` needs a room; use chat:* for all rooms")
-    return cast("Kind", kind), name
+    return kind, name
 
 
 def check_grant(text: str, mode: Mode) -> None:
@@ -55,6 +62,8 @@ def check_grant(text: str, mode: Mode) -> None:
     kind, pattern = parse_resource(text)
     if kind == "tasks" and mode == "read":
         raise InvalidInput("`tasks` is a write grant; reading one's own tasks needs no grant")
+    if kind == "compact" and mode == "read":
+        raise InvalidInput("`compact` is a write grant")
     if "*" in (pattern.removesuffix("*") if kind == "chat" else pattern):
         raise InvalidInput(
             f"remove the * from {shown(text)}: only a room can end in *, and other grants match by prefix"
@@ -64,7 +73,7 @@ def check_grant(text: str, mode: Mode) -> None:
 
 
 def missing_grant(mode: Mode, kind: Kind, name: str) -> Denied:
-    resource = kind if kind == "tasks" else shown(f"{kind}:{name}")
+    resource = kind if kind in ACTIONS else shown(f"{kind}:{name}")
     return Denied(f"missing grant: {mode} {resource}; ask an admin to add it to your policy")
 
 
@@ -155,7 +164,7 @@ def as_grant(prefix: str) -> str:
         name = name[:-1] if name.endswith("\0") else f"{name}*"
     elif kind == "etcd":
         name = name.encode("latin-1").decode()
-    return kind if kind == "tasks" else f"{kind}:{name}"
+    return kind if kind in ACTIONS else f"{kind}:{name}"
 
 
 def _disjoint(prefixes: Iterable[str]) -> tuple[str, ...]:

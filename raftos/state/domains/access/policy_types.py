@@ -8,7 +8,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import FAIR_SHARE_SINCE, POLICIES_SINCE
+from raftos.levels import COMPACT_GRANT_SINCE, FAIR_SHARE_SINCE, POLICIES_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access.grants import Mode, check_grant, parse_resource
 from raftos.state.domains.access.limit_types import PolicyLimits
@@ -34,7 +34,7 @@ _NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 PolicyName = Annotated[str, described("The policy's name.", minLength=1, maxLength=64, examples=["team-a"])]
 PrincipalName = Annotated[str, described("`user:NAME` or `token:ID`.", examples=["user:ann"])]
-Grant = Annotated[str, described("`KIND:PATTERN`, or `tasks`.", examples=["kv:team-a/"])]
+Grant = Annotated[str, described("`KIND:PATTERN`, `tasks` or `compact`.", examples=["kv:team-a/"])]
 
 
 def personal_grants(user: str) -> tuple[str, ...]:
@@ -90,6 +90,9 @@ class SetPolicy(Command, frozen=True, tag="access.set_policy"):
         int | None,
         described("Requests per second for each principal on each member.", minimum=1, maximum=MAX_RATE),
     ] = None
+
+    def value_level(self) -> int:
+        return COMPACT_GRANT_SINCE if "compact" in self.write else POLICIES_SINCE
 
     def validate(self) -> None:
         _check_editable(self.name)

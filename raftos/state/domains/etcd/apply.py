@@ -1,23 +1,35 @@
 """The apply functions of the etcd commands. Each validates everything, then writes rows of one revision.
 
-Each row is one change of a key. `until` is the revision that superseded it, or NEWEST if it is current. A
-deletion is a row with version 0. Only `Trim` removes rows, and only compacted ones.
+`rows.py` describes the rows. Only `Trim` removes rows, and only compacted ones.
+
+A delete of more than `MAX_DELETED` keys is a **bulk delete**. Those of one log entry share
+`MAX_BULK_DELETED`, so that applying the entry takes much less than an election timeout.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from contextlib import closing
-from itertools import chain
-from operator import eq, gt, lt, ne
-from typing import Any
 
-from raftos.levels import RESPONSE_LIMIT_SINCE
+from raftos.levels import ETCD_VALUES_SINCE, RESPONSE_LIMIT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
+from raftos.state.domains.etcd.rows import (
+    CURRENT,
+    INLINE,
+    Layout,
+    choose_branches,
+    chosen_steps,
+    layout_of,
+    out_of_reach,
+    pair_of,
+    selected_pairs,
+    selection,
+    within,
+)
 from raftos.state.domains.etcd.types import (
+    BUSY,
     COMPACTED,
     IS_COMPACTED,
     IS_FUTURE,
@@ -25,6 +37,7 @@ from raftos.state.domains.etcd.types import (
     LEASE_TAKEN,
     LEASES,
     LEAST_TTL_S,
+    MAX_BULK_DELETED,
     MAX_DELETED,
     MAX_RESPONSE_BYTES,
     NEWEST,
@@ -33,7 +46,6 @@ from raftos.state.domains.etcd.types import (
     PAIR_BYTES,
     REVISION,
     Compact,
-    Compare,
     Done,
     Expire,
     Find,
@@ -57,78 +69,21 @@ from raftos.state.domains.etcd.types import (
 )
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-Row = tuple[bytes, int, int, int, bytes, int]
-"""The columns of one version of a key: key, created, mod, version, value, lease."""
-
 SMALL_RESULT_BYTES = 16 * 1024
 
-COLUMNS = "key, created, mod, version, value, lease"
-CURRENT = f"until = {NEWEST} AND version > 0"
-_ONE = f"SELECT {COLUMNS} FROM etcd_rows WHERE key = ? AND {CURRENT}"  # noqa: S608 - constants, here and below
-_SUPERSEDE = f"UPDATE etcd_rows SET until = ? WHERE key = ? AND until = {NEWEST}"  # noqa: S608
-_WRITE = f"INSERT INTO etcd_rows VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, ?)"  # noqa: S608
+_SUPERSEDE = f"UPDATE etcd_rows SET until = ? WHERE key = ? AND until = {NEWEST}"  # noqa: S608 - constants, here and below
+_INSERT = "INSERT INTO etcd_rows (mod, sub, key, created, version, lease, until, value"
+_WRITE = f"{_INSERT}) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, ?)"
+_WRITE_SEPARATE = f"{_INSERT}, value_id) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, x'', ?)"
 _LEASE = "SELECT ttl_ms, expires_ms FROM etcd_leases WHERE id = ?"
-_BOUND = f"""
-    SELECT key FROM etcd_rows WHERE lease = ? AND lease != 0 AND until = {NEWEST}
-    ORDER BY key LIMIT {MAX_DELETED + 1}
-"""  # noqa: S608
+_BOUND = f"SELECT key FROM etcd_rows WHERE lease = ? AND lease != 0 AND until = {NEWEST} ORDER BY key LIMIT ?"  # noqa: S608
 _PAST = f"""
-    SELECT mod, sub, length(key) + length(value) FROM etcd_rows WHERE until < {NEWEST} AND until <= ?1
+    SELECT mod, sub, length(key) + {{size}} FROM etcd_rows WHERE until < {NEWEST} AND until <= ?1
     UNION ALL
     SELECT mod, sub, length(key) FROM etcd_rows WHERE version = 0 AND until = {NEWEST} AND mod < ?1
     LIMIT ?2
 """  # noqa: S608
-
-_SIGNS = {"=": eq, ">": gt, "<": lt, "!=": ne}
-_PLACES = {"created": 1, "mod": 2, "version": 3, "value": 4, "lease": 5}
-_ORDERS = {"key": "key", "version": "version", "created": "created", "mod": "mod", "value": "value"}
-
-
-def pair_of(row: Row, *, bare: bool = False) -> Pair:
-    key, created, mod, version, value, lease = row
-    return Pair(key, created, mod, version, b"" if bare else value, lease)
-
-
-def within(key: bytes, range_end: bytes) -> tuple[str, tuple[bytes, ...]]:
-    """Return the SQL condition for the keys of an etcd range, and its parameters."""
-    if not range_end:
-        return "key = ?", (key,)
-    if range_end == b"\0":
-        return "key >= ?", (key,)
-    return "key >= ? AND key < ?", (key, range_end)
-
-
-def selection(find: Any, *, revision: int) -> tuple[str, str, tuple[bytes, ...]]:
-    """Build a range read: return its WHERE condition, its full SELECT, and their parameters.
-
-    `find` is a `Find` or a `Range`. Without a sort order, etcd applies the limit in key order and then sorts.
-    """
-    where, values = within(find.key, find.range_end)
-    then = find.revision
-    where += (
-        f" AND mod <= {then} AND until > {then} AND version > 0" if 0 < then < revision else f" AND {CURRENT}"
-    )
-    limits = (
-        ("mod", ">=", find.min_mod), ("mod", "<=", find.max_mod),
-        ("created", ">=", find.min_created), ("created", "<=", find.max_created),
-    )  # fmt: skip
-    bounds = "".join(f" AND {column} {sign} {value}" for column, sign, value in limits if value)
-    select = f"SELECT {COLUMNS} FROM etcd_rows WHERE {where}{bounds}"  # noqa: S608 - numbers and constants
-    # Fetch one extra row to learn whether there are more. NEWEST is SQLite's largest integer.
-    limit = min(find.limit, NEWEST - 1) + 1 if find.limit else -1
-    order = _ORDERS[find.sort_target]
-    if find.sort_order == "descend":
-        order += " DESC"
-    if find.limit and order != "key" and find.sort_order == "none" and not bounds:
-        select = f"SELECT * FROM ({select} ORDER BY key LIMIT {limit})"  # noqa: S608
-    return where, f"{select} ORDER BY {order}, key LIMIT {limit}", values
-
-
-def out_of_reach(requested: int, revision: int, compacted: int) -> Rejected | None:
-    """Return a rejection if the `requested` revision is in the future or has been compacted."""
-    if requested > revision:
-        return Rejected("invalid", IS_FUTURE)
-    return Rejected("invalid", IS_COMPACTED) if 0 < requested < compacted else None
+_TRIM_VALUE = "DELETE FROM etcd_values WHERE id = (SELECT value_id FROM etcd_rows WHERE mod = ? AND sub = ?)"
 
 
 class _Writer:
@@ -137,6 +92,7 @@ class _Writer:
     def __init__(self, db: sqlite3.Connection, context: Context) -> None:
         self.db = db
         self.context = context
+        self.layout = layout_of(context.level)
         self.before = context.counts[REVISION] + 1
         self.rows = 0
 
@@ -148,49 +104,61 @@ class _Writer:
     def done(self) -> int:
         """Store the new etcd revision if anything was written, and return the current revision."""
         self.context.counts[REVISION] += self.rows > 0
+        if self.rows > MAX_DELETED and self.context.level >= ETCD_VALUES_SINCE:
+            self.context.bulk_deleted += self.rows
         return self.revision
 
-    def current(self, key: bytes) -> Row | None:
-        row: Row | None = self.db.execute(_ONE, (key,)).fetchone()
-        return row
+    @property
+    def delete_limit(self) -> int:
+        """How many keys this command may delete."""
+        if self.context.level < ETCD_VALUES_SINCE:
+            return MAX_DELETED
+        return max(MAX_DELETED, MAX_BULK_DELETED - self.context.bulk_deleted)
 
-    def _change(self, key: bytes, created: int, version: int, lease: int, value: bytes) -> None:
+    def current(self, key: bytes, *, with_value: bool = False) -> Pair | None:
+        value = self.layout.value if with_value else "x''"
+        row = self.db.execute(
+            f"SELECT key, created, mod, version, {value}, lease FROM etcd_rows WHERE key = ? AND {CURRENT}",  # noqa: S608
+            (key,),
+        ).fetchone()
+        return pair_of(row) if row else None
+
+    def delete(self, keys: Sequence[bytes]) -> None:
         mod = self.before + 1
-        self.context.run(_SUPERSEDE, (mod, key))
-        self.context.run(_WRITE, (mod, self.rows, key, created, version, lease, value))
-        self.context.counts[STATE_BYTES] += ROW_BYTES + len(key) + len(value)
-        self.rows += 1
-
-    def delete(self, key: bytes) -> None:
-        self._change(key, 0, 0, 0, b"")
+        self.db.executemany(_SUPERSEDE, [(mod, key) for key in keys])
+        self.db.executemany(
+            _WRITE, [(mod, sub, key, 0, 0, 0, b"") for sub, key in enumerate(keys, self.rows)]
+        )
+        self.context.counts[STATE_BYTES] += ROW_BYTES * len(keys) + sum(map(len, keys))
+        self.rows += len(keys)
 
     def put(self, step: Put) -> Wrote:
-        old = self.current(step.key)
-        value, lease = step.value, step.lease
-        created, version = self.before + 1, 0
-        if old:
-            _, created, _, version, old_value, old_lease = old
-            if step.keep_value:
-                value = old_value
-            if step.keep_lease:
-                lease = old_lease
-        self._change(step.key, created, version + 1, lease, value)
-        return Wrote(self.revision, pair_of(old) if old and step.prev else None)
+        old = self.current(step.key, with_value=step.prev or step.keep_value)
+        value = old.value if old and step.keep_value else step.value
+        lease = old.lease if old and step.keep_lease else step.lease
+        mod, run = self.before + 1, self.context.run
+        row = (mod, self.rows, step.key, old.created if old else mod, old.version + 1 if old else 1, lease)
+        run(_SUPERSEDE, (mod, step.key))
+        if self.layout is INLINE or not value:
+            run(_WRITE, (*row, value))
+        else:
+            value_id = run("INSERT INTO etcd_values (content) VALUES (?)", (value,)).lastrowid
+            run(_WRITE_SEPARATE, (*row, value_id))
+        self.context.counts[STATE_BYTES] += ROW_BYTES + len(step.key) + len(value)
+        self.rows += 1
+        return Wrote(self.revision, old if step.prev else None)
 
     def remove(self, step: Remove) -> Removed:
+        prev = self.find(Find(step.key, step.range_end)).pairs if step.prev else []
         where, values = within(step.key, step.range_end)
-        columns = COLUMNS if step.prev else "key"
-        rows = self.db.execute(
-            f"SELECT {columns} FROM etcd_rows WHERE {where} AND {CURRENT} ORDER BY key",  # noqa: S608
-            values,
-        ).fetchall()
-        for key, *_ in rows:
-            self.delete(key)
-        return Removed(self.revision, len(rows), [pair_of(row) for row in rows] if step.prev else [])
+        select = f"SELECT key FROM {self.layout.current} WHERE {where} AND {CURRENT} ORDER BY key"  # noqa: S608
+        keys = [key for [key] in self.db.execute(select, values)]
+        self.delete(keys)
+        return Removed(self.revision, len(keys), prev)
 
     def find(self, step: Find) -> Found:
-        where, select, values = selection(step, revision=self.revision)
-        [count] = self.db.execute(f"SELECT count(*) FROM etcd_rows WHERE {where}", values).fetchone()  # noqa: S608
+        count_keys, select, values = selected_pairs(self.layout, step, self.revision)
+        [count] = self.db.execute(count_keys, values).fetchone()
         if step.count_only:
             return Found(self.revision, count=count)
         pairs = [pair_of(row, bare=step.keys_only) for row in self.db.execute(select, values)]
@@ -199,39 +167,6 @@ class _Writer:
 
 
 # Functions that evaluate and apply etcd transactions
-
-
-def _holds(db: sqlite3.Connection, compare: Compare) -> bool:
-    """Whether a comparison holds for all keys of its range.
-
-    A missing key has no value, and 0 for its version, revisions and lease.
-    """
-    where, values = within(compare.key, compare.range_end)
-    place, sign = _PLACES[compare.target], _SIGNS[compare.sign]
-    expected = compare.value if compare.target == "value" else compare.number
-    select = f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT}"  # noqa: S608
-    with closing(db.execute(select, values)) as rows:
-        first = rows.fetchone()
-        if first is None and compare.target == "value":
-            return False
-        return all(
-            sign(row[place], expected) for row in chain([first or (compare.key, 0, 0, 0, b"", 0)], rows)
-        )
-
-
-def _choose_branches(db: sqlite3.Connection, txn: Txn, place: int = 0) -> dict[int, bool]:
-    """Return whether the comparisons succeed, for each branch that the transaction reaches."""
-    branch = txn.branches[place]
-    taken = {place: all(_holds(db, compare) for compare in branch.compare)}
-    for step in _chosen_steps(txn, taken, place):
-        if isinstance(step, Nested):
-            taken |= _choose_branches(db, txn, step.branch)
-    return taken
-
-
-def _chosen_steps(txn: Txn, taken: dict[int, bool], place: int) -> Sequence[Step]:
-    branch = txn.branches[place]
-    return branch.success if taken[place] else branch.failure
 
 
 def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected | None:
@@ -249,22 +184,21 @@ def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected |
         if isinstance(step, Find) and (rejected := out_of_reach(step.revision, writer.before, compacted)):
             return rejected
         if isinstance(step, Remove):
-            where, values = within(step.key, step.range_end)
-            [count] = writer.db.execute(
-                f"SELECT count(*) FROM etcd_rows WHERE {where} AND {CURRENT}",  # noqa: S608
-                values,
-            ).fetchone()
-            delete_count += count
-    if delete_count > MAX_DELETED:
+            deleted = selection(writer.layout, Find(step.key, step.range_end), writer.before)
+            delete_count += writer.db.execute(deleted.count_keys, deleted.values).fetchone()[0]
+    limit = MAX_BULK_DELETED if writer.context.level >= ETCD_VALUES_SINCE else MAX_DELETED
+    if delete_count > limit:
         return Rejected(
             "limit_reached",
             reworded(
                 "delete_limit",
                 "the request would delete {count} keys, and the limit is {limit}; delete smaller ranges",
                 count=delete_count,
-                limit=MAX_DELETED,
+                limit=limit,
             ),
         )
+    if delete_count > writer.delete_limit:
+        return Rejected("limit_reached", BUSY)
     return None
 
 
@@ -279,9 +213,11 @@ def _response_bytes(writer: _Writer, steps: Sequence[Step]) -> int:
             find = Find(step.key, step.range_end if isinstance(step, Remove) else b"")
         else:
             continue
-        _, select, values = selection(find, revision=writer.before)
-        sizes = f"total({PAIR_BYTES} + length(key) + {0 if find.keys_only else 'length(value)'})"
-        size_bytes += int(writer.db.execute(f"SELECT {sizes} FROM ({select})", values).fetchone()[0])  # noqa: S608
+        # Sorting by value needs the values themselves; otherwise their lengths suffice.
+        size = "0" if find.keys_only else "length(value)" if find.sort_target == "value" else "value"
+        _, select, values = selection(writer.layout, find, writer.before, value=writer.layout.size)
+        total = f"SELECT total({PAIR_BYTES} + length(key) + {size}) FROM ({select})"  # noqa: S608
+        size_bytes += int(writer.db.execute(total, values).fetchone()[0])
         size_bytes += sum(
             len(put.key) + len(put.value) for put in puts if holds(find.key, find.range_end, put.key)
         )
@@ -291,8 +227,9 @@ def _response_bytes(writer: _Writer, steps: Sequence[Step]) -> int:
 
 
 def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
-    writer, taken = _Writer(db, context), _choose_branches(db, command)
-    steps = [step for place in taken for step in _chosen_steps(command, taken, place)]
+    writer = _Writer(db, context)
+    taken = choose_branches(db, writer.layout, command)
+    steps = [step for place in taken for step in chosen_steps(command, taken, place)]
     if rejected := _check_steps(writer, command, steps):
         return rejected
     if context.level >= RESPONSE_LIMIT_SINCE:
@@ -301,13 +238,13 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
         if size_bytes > MAX_RESPONSE_BYTES:
             return Rejected("too_large", LARGE_RESPONSE)
         if size_bytes > max(SMALL_RESULT_BYTES, MAX_RESPONSE_BYTES - context.result_bytes):
-            return Rejected("limit_reached", "etcdserver: too many large responses at a time; send it again")
+            return Rejected("limit_reached", BUSY)
         context.result_bytes += size_bytes
     outcomes: dict[int, Taken] = {}
 
     def take(place: int) -> None:
         done = outcomes[place] = Taken(place, taken[place], [])
-        for step in _chosen_steps(command, taken, place):
+        for step in chosen_steps(command, taken, place):
             match step:
                 case Put():
                     done.outcomes.append(writer.put(step))
@@ -365,14 +302,15 @@ def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Res
 
 
 def _revoke_lease(writer: _Writer, lease: int) -> None:
-    """Delete a lease and its keys, at most `MAX_DELETED` of them.
+    """Delete a lease and its keys, as many as one command may.
 
-    If more keys remain, mark the lease as expired instead, so that later `Expire` commands delete them.
+    If keys remain, mark the lease as expired instead, so that later `Expire` commands delete them.
     """
-    keys = writer.db.execute(_BOUND, (lease,)).fetchall()
-    for [key] in keys[:MAX_DELETED]:
-        writer.delete(key)
-    if len(keys) > MAX_DELETED:
+    limit = writer.delete_limit
+    keys = [key for [key] in writer.db.execute(_BOUND, (lease, limit + 1))]
+    if len(keys) <= limit or not writer.context.bulk_deleted:  # Otherwise a later entry may delete them all.
+        writer.delete(keys[:limit])
+    if len(keys) > limit:
         writer.context.run("UPDATE etcd_leases SET ttl_ms = 0, expires_ms = 0 WHERE id = ?", (lease,))
         return
     writer.context.run("DELETE FROM etcd_leases WHERE id = ?", (lease,))
@@ -413,13 +351,16 @@ def apply_compact(_db: sqlite3.Connection, command: Compact, context: Context) -
     return Ok(Reached(revision))
 
 
-def past(db: sqlite3.Connection, compacted: int, limit: int = MAX_DELETED) -> list[tuple[int, int, int]]:
+def past(db: sqlite3.Connection, layout: Layout, compacted: int, limit: int) -> list[tuple[int, int, int]]:
     """Return `(mod, sub, size in bytes)` of up to `limit` rows that compaction has made unreadable."""
-    return db.execute(_PAST, (compacted, limit)).fetchall()
+    return db.execute(_PAST.format(size=layout.size), (compacted, limit)).fetchall()
 
 
 def apply_trim(db: sqlite3.Connection, _command: Trim, context: Context) -> Result:
-    for mod, sub, size_bytes in past(db, context.counts[COMPACTED]):
+    layout = layout_of(context.level)
+    for mod, sub, size_bytes in past(db, layout, context.counts[COMPACTED], MAX_DELETED):
+        if layout is not INLINE:
+            context.run(_TRIM_VALUE, (mod, sub))
         context.run("DELETE FROM etcd_rows WHERE mod = ? AND sub = ?", (mod, sub))
         context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
     return Ok(Reached(context.counts[REVISION] + 1))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import ETCD_SINCE
+from raftos.levels import ETCD_SINCE, ETCD_VALUES_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.etcd.apply import (
     apply_compact,
@@ -17,6 +17,7 @@ from raftos.state.domains.etcd.apply import (
     apply_txn,
 )
 from raftos.state.domains.etcd.queries import changes, due, find, list_leases, show_lease
+from raftos.state.domains.etcd.rows import layout_of
 from raftos.state.domains.etcd.types import (
     ANSWERS,
     COMPACTED,
@@ -37,7 +38,7 @@ from raftos.state.domains.etcd.types import (
     Trim,
     Txn,
 )
-from raftos.state.tally import ROW_BYTES, Tally
+from raftos.state.tally import ROW_BYTES, Tally, enabled_level
 
 SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS etcd_rows (
@@ -63,7 +64,12 @@ CREATE TABLE IF NOT EXISTS etcd_leases (
 CREATE INDEX IF NOT EXISTS etcd_expiry ON etcd_leases (expires_ms);
 """
 
-_KEPT_BYTES = "SELECT ifnull(sum(? + length(key) + length(value)), 0) FROM etcd_rows"
+_KEPT_BYTES = "SELECT ifnull(sum(? + length(key) + {size}), 0) FROM etcd_rows"
+_UNMATCHED_VALUES = """
+    SELECT 'the rows and the values do not match' WHERE (SELECT count(*) FROM etcd_values) != (
+        SELECT count(value_id) FROM etcd_rows
+    ) OR EXISTS (SELECT 1 FROM etcd_rows WHERE value_id NOT IN (SELECT id FROM etcd_values) AND value_id > 0)
+"""
 _VIOLATIONS = f"""
     SELECT 'two rows of a key follow each other at different revisions' WHERE EXISTS (
         SELECT 1 FROM etcd_rows a WHERE a.until < {NEWEST}
@@ -83,19 +89,21 @@ _VIOLATIONS = f"""
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
-    (size_bytes,) = db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()
+    (size_bytes,) = db.execute(
+        _KEPT_BYTES.format(size=layout_of(enabled_level(db)).size), (ROW_BYTES,)
+    ).fetchone()
     return int(size_bytes)
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
     for [message] in db.execute(_VIOLATIONS, (COMPACTED, REVISION, LEASES)):
         yield message
+    if enabled_level(db) >= ETCD_VALUES_SINCE:
+        yield from (message for [message] in db.execute(_UNMATCHED_VALUES))
 
 
 def _stores(command: Txn) -> bool:
-    return any(
-        isinstance(step, Put) for branch in command.branches for step in (*branch.success, *branch.failure)
-    )
+    return any(isinstance(step, Put) for step in command.steps)
 
 
 DOMAIN = Domain(

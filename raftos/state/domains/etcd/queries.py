@@ -1,74 +1,72 @@
-"""The etcd queries. Each reads the current revision and its rows in one SELECT, so that they are consistent.
-
-Some conditions are redundant on purpose: SQLite uses a partial index only if the statement repeats the
-index's condition. A lookup by key also reads whole rows on its way, which is slow with large values, so the
-size of a page is found by scanning its rows in order.
-"""
+"""The etcd queries. Each reads the current revision and its rows from one snapshot."""
 
 from __future__ import annotations
 
 import sqlite3
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from enum import IntEnum
 from itertools import chain
 from math import ceil
+from typing import NamedTuple
 
 from raftos.errors import InvalidInput, TooLarge
 from raftos.state.command import Command
 from raftos.state.compat.messages import reworded
-from raftos.state.domains.etcd.apply import out_of_reach, pair_of, past, selection
+from raftos.state.domains.etcd.apply import past
+from raftos.state.domains.etcd.rows import (
+    Layout,
+    choose_branches,
+    chosen_steps,
+    layout_of,
+    out_of_reach,
+    pair_of,
+    selected_pairs,
+)
 from raftos.state.domains.etcd.types import (
-    COMPACTED,
     LARGE_RESPONSE,
     MAX_DELETED,
     MAX_ENDING,
     MAX_FOUND,
+    MAX_PAGE,
     MAX_PAGE_BYTES,
     MAX_RESPONSE_BYTES,
+    MAX_REVISION_BYTES,
     MAX_TRIMS,
     NEWEST,
     PAIR_BYTES,
     Change,
     Changes,
+    Done,
     Ending,
     Expire,
+    Find,
     Found,
     Lease,
     Leases,
     ListLeases,
+    Nested,
     Page,
     Pair,
     Range,
     ShowLease,
+    Taken,
     Trim,
+    Txn,
 )
+from raftos.state.tally import CLUSTER_LEVEL
 
 _NOW = (
     "SELECT (SELECT value FROM tallies WHERE name = 'etcd.revision') + 1 AS revision, "
     "(SELECT value FROM tallies WHERE name = 'etcd.compacted') AS compacted"
 )
-_BEFORE = (
-    "old.key = page.key AND old.until = page.mod AND old.version > 0 "
-    f"AND old.until < {NEWEST} AND old.mod < page.mod"
-)
-"""The SQL condition that joins a change to the previous version of its key."""
-_CHANGES = f"""
-    WITH now AS ({_NOW}), page AS (
-        SELECT mod, sub, key, version, length(value) AS size FROM etcd_rows WHERE mod >= ?1
-        ORDER BY mod, sub LIMIT ?2 + 1
-    ), sums AS (
-        SELECT mod, row_number() OVER so_far AS number, sum(size + CASE
-            WHEN version > 0 THEN 0
-            ELSE ifnull((SELECT length(old.value) FROM etcd_rows old WHERE {_BEFORE}), 0)
-        END) OVER so_far AS size
-        FROM page WINDOW so_far AS (ORDER BY mod, sub)
-    ), last AS (SELECT min(mod) AS mod FROM sums WHERE number > ?2 OR size > {MAX_PAGE_BYTES})
-    SELECT revision, compacted, last.mod,
-        page.key, page.created, page.mod, page.version, page.value, page.lease,
-        old.key, old.created, old.mod, old.version, old.value, old.lease
-    FROM now JOIN last LEFT JOIN etcd_rows page ON page.mod >= ?1 AND page.mod <= ifnull(last.mod, revision)
-    LEFT JOIN etcd_rows old ON {_BEFORE}
-    ORDER BY page.mod, page.sub
-"""  # noqa: S608 - constants, here and below
+_POSITION = f"{_NOW}, (SELECT value FROM tallies WHERE name = '{CLUSTER_LEVEL}')"  # noqa: S608 - constants, here and below
+_CHANGES = "SELECT key, created, mod, version, lease, sub FROM etcd_rows WHERE mod >= ? ORDER BY mod, sub"
+_VALUE = "SELECT {value} FROM etcd_rows WHERE mod = ? AND sub = ?"
+_PREVIOUS = f"""
+    SELECT key, created, mod, version, {{value}}, lease FROM etcd_rows INDEXED BY etcd_past
+    WHERE until = ?1 AND key = ?2 AND until < {NEWEST} AND mod < ?1 AND version > 0
+"""  # noqa: S608
 _LEASE = f"""
     WITH now AS ({_NOW})
     SELECT now.revision, max(machine.time_ms, ?2), ttl_ms, expires_ms, key FROM now JOIN machine ON 1
@@ -78,32 +76,56 @@ _LEASE = f"""
 _LEASES = f"WITH now AS ({_NOW}) SELECT now.revision, id FROM now LEFT JOIN etcd_leases ON 1 ORDER BY id"  # noqa: S608
 
 
+MAX_SCANNED = 5_000
+"""A page of changes ends after the revision in which this many were passed, even if none was wanted."""
+
+
+class _Position(NamedTuple):
+    revision: int
+    compacted: int
+    layout: Layout
+
+
+@contextmanager
+def _snapshot(db: sqlite3.Connection) -> Iterator[_Position]:
+    """Run the enclosed statements in one read transaction."""
+    if begins := not db.in_transaction:
+        db.execute("BEGIN")
+    try:
+        revision, compacted, level = db.execute(_POSITION).fetchone()
+        yield _Position(revision, compacted, layout_of(level))
+    finally:
+        if begins:
+            db.rollback()
+
+
 def find(db: sqlite3.Connection, query: Range) -> Found:
-    """Read a range of keys, and check in the same SELECT whether the requested revision was compacted."""
-    where, select, values = selection(query, revision=query.revision + 1 if query.revision else NEWEST)
-    rows = db.execute(
-        f"""
-        WITH now AS ({_NOW})
-        SELECT revision, compacted, (SELECT count(*) FROM etcd_rows WHERE {where}), found.*
-        FROM now LEFT JOIN (SELECT * FROM ({select}) LIMIT ?) found ON 1
-        """,  # noqa: S608
-        (*values, *values, 0 if query.count_only else MAX_FOUND + 1),
-    )
+    with _snapshot(db) as position:
+        return _find(db, position, query, query.page_bytes or 0, MAX_RESPONSE_BYTES)[0]
+
+
+def _find(
+    db: sqlite3.Connection, position: _Position, query: Find | Range, page_bytes: int, max_bytes: int
+) -> tuple[Found, int]:
+    """Return the result of a range read, and its size."""
+    revision, compacted, layout = position
+    if rejected := out_of_reach(query.revision, revision, compacted):
+        raise InvalidInput(rejected.message)
+    count_keys, select, values = selected_pairs(layout, query, revision)
+    [count] = db.execute(count_keys, values).fetchone()
+    if query.count_only or not count:
+        return Found(revision, count=count), 0
     pairs: list[Pair] = []
     size_bytes = 0
-    with closing(rows):
-        first = rows.fetchone()
-        revision, compacted, count = first[:3]
-        if rejected := out_of_reach(query.revision, revision, compacted):
-            raise InvalidInput(rejected.message)
-        for row in chain([first], rows) if first[3] is not None else ():
-            if 0 < query.limit <= len(pairs) or (query.page_bytes and 0 < query.page_bytes <= size_bytes):
-                return Found(revision, pairs, count, more=True)
-            pairs.append(pair := pair_of(row[3:], bare=query.keys_only))
+    with closing(db.execute(select, values)) as rows:
+        for row in rows:
+            if 0 < query.limit <= len(pairs) or 0 < page_bytes <= size_bytes:
+                return Found(revision, pairs, count, more=True), size_bytes
+            pairs.append(pair := pair_of(row, bare=query.keys_only))
             size_bytes += PAIR_BYTES + len(pair.key) + len(pair.value)
-            if size_bytes > MAX_RESPONSE_BYTES:
+            if size_bytes > max_bytes:
                 raise TooLarge(LARGE_RESPONSE)
-            if len(pairs) > MAX_FOUND:
+            if len(pairs) > MAX_FOUND and isinstance(query, Range):
                 raise InvalidInput(
                     reworded(
                         "range_limit",
@@ -112,27 +134,74 @@ def find(db: sqlite3.Connection, query: Range) -> Found:
                         limit=MAX_FOUND,
                     )
                 )
-    return Found(revision, pairs, count)
+    return Found(revision, pairs, count), size_bytes
+
+
+def read_transaction(db: sqlite3.Connection, txn: Txn) -> Done:
+    """Answer a transaction that has no put or delete, as its command would."""
+    with _snapshot(db) as position:
+        taken, left_bytes = choose_branches(db, position.layout, txn), MAX_RESPONSE_BYTES
+        branches = [Taken(place, succeeded, []) for place, succeeded in taken.items()]
+        for branch in branches:
+            for step in chosen_steps(txn, taken, branch.branch):
+                assert isinstance(step, Find | Nested)
+                found, size_bytes = (
+                    _find(db, position, step, 0, left_bytes) if isinstance(step, Find) else (step, 0)
+                )
+                branch.outcomes.append(found)
+                left_bytes -= size_bytes
+        return Done(position.revision, branches)
+
+
+class Wanted(IntEnum):
+    """How much of a key's change to load."""
+
+    NOTHING = 0
+    CHANGE = 1
+    WITH_PREVIOUS = 2
 
 
 def changes(db: sqlite3.Connection, query: Changes) -> Page:
+    return wanted_changes(db, query.since, lambda _key: Wanted.WITH_PREVIOUS, limit=query.limit)
+
+
+def wanted_changes(
+    db: sqlite3.Connection,
+    since: int,
+    wanted: Callable[[bytes], Wanted],
+    *,
+    limit: int = MAX_PAGE,
+    max_bytes: int = MAX_REVISION_BYTES,
+    max_changes: int = NEWEST,
+) -> Page:
+    """Return about `limit` changes from the revision `since`, whole revisions at a time.
+
+    Raises TooLarge if finishing a revision would exceed `max_bytes` or `max_changes`.
+    """
     found: list[Change] = []
-    size_bytes = 0
-    with closing(db.execute(_CHANGES, (query.since, query.limit))) as rows:
-        first = rows.fetchone()
-        revision, compacted, last = first[:3]
-        if query.since < compacted:
+    last = new_bytes = old_bytes = 0
+    with _snapshot(db) as (revision, compacted, layout), closing(db.execute(_CHANGES, (since,))) as rows:
+        if since < compacted:
             return Page([], revision, compacted)
-        for row in chain([first], rows) if first[3] is not None else ():
-            new, old = pair_of(row[3:9]), pair_of(row[9:]) if row[9] is not None else None
-            # The statement's own limit leaves out keys, and the values that puts replaced.
-            if size_bytes > 2 * MAX_PAGE_BYTES and new.mod > found[-1].pair.mod:
-                return Page(found, found[-1].pair.mod)
-            found.append(Change(new, old))
-            size_bytes += len(new.key) + len(new.value) + (len(old.value) if old else 0)
-    # A page of key changes that was cut short covers revisions up to its last change; a complete page covers
-    # them up to the current revision.
-    return Page(found, last or revision)
+        value_of, previous_of = _VALUE.format(value=layout.value), _PREVIOUS.format(value=layout.value)
+        for scanned, (key, created, mod, version, lease, sub) in enumerate(rows):
+            is_full = new_bytes > MAX_PAGE_BYTES or new_bytes + old_bytes > 2 * MAX_PAGE_BYTES
+            if mod != last and (is_full or len(found) > limit or scanned > MAX_SCANNED):
+                return Page(found, last)
+            last = mod
+            if not (how_much := wanted(key)):
+                continue
+            [value] = db.execute(value_of, (mod, sub)).fetchone() if version else [b""]
+            row = db.execute(previous_of, (mod, key)).fetchone() if how_much is Wanted.WITH_PREVIOUS else None
+            old = pair_of(row) if row else None
+            found.append(Change(Pair(key, created, mod, version, value, lease), old))
+            new_bytes += len(key) + len(value)
+            old_bytes += len(old.value) if old else 0
+            if new_bytes + old_bytes > max_bytes or len(found) > max_changes:
+                if found[0].pair.mod < mod:
+                    return Page([each for each in found if each.pair.mod < mod], mod - 1)
+                raise TooLarge(f"etcdserver: the changes of revision {mod} exceed {max_bytes >> 20} MiB")
+    return Page(found, revision)
 
 
 def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
@@ -167,6 +236,8 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
         (now_ms, MAX_ENDING),
     ).fetchall()
     found: list[Command] = [Expire((Ending(*row),)) for row in seen]
-    [compacted] = db.execute("SELECT value FROM tallies WHERE name = ?", (COMPACTED,)).fetchone()
-    rows = len(past(db, compacted, MAX_TRIMS * MAX_DELETED)) if compacted else 0
+    with _snapshot(db) as (_, compacted, layout):
+        rows = (
+            len(past(db, layout._replace(size="0"), compacted, MAX_TRIMS * MAX_DELETED)) if compacted else 0
+        )
     return found + [Trim()] * ceil(rows / MAX_DELETED)

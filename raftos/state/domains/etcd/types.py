@@ -29,7 +29,9 @@ NEWEST = 2**63 - 1
 """The sentinel stored as a key version's end revision (`until`) while that version is still current."""
 MAX_STEPS = 128
 MAX_DELETED = 450
-"""The maximum number of keys that one command deletes; each deletion touches two rows."""
+"""The number of keys that any command may delete; each deletion touches two rows."""
+MAX_BULK_DELETED = 25_000
+"""The number of keys that the larger deletes of one log entry may delete together, from level 5."""
 MAX_FOUND = 100_000
 MAX_REQUEST_BYTES = 1_572_864
 LEAST_TTL_S, MAX_TTL_S = 2, 9_000_000_000
@@ -38,12 +40,15 @@ MAX_ENDING = 100
 MAX_TRIMS = 10
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2**20
+"""A page of key changes ends after the revision at which its values add up to this many bytes."""
+MAX_REVISION_BYTES = 256 * 2**20
+"""The limit on the keys and values in the changes of one revision, which a watch receives together."""
 MAX_RESPONSE_BYTES = 64 * 2**20
 """The limit on the keys and values in one response, and in the results of one log entry's transactions."""
 PAIR_BYTES = 64
 """The overhead of one key in a response."""
 LARGE_RESPONSE = f"etcdserver: the response would exceed {MAX_RESPONSE_BYTES >> 20} MiB; request fewer keys"
-"""A page of key changes ends after the revision at which its values add up to this many bytes."""
+BUSY = "etcdserver: too many large requests at a time; send it again"
 
 EMPTY_KEY = "etcdserver: key is not provided"
 NO_KEY = "etcdserver: key not found"
@@ -146,6 +151,11 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
     branches: Annotated[tuple[Branch, ...], described("The branches; the first is the root.", minItems=1)]
     alone: Annotated[bool, described("True for a plain put, which checks the lease before the key.")] = False
 
+    @property
+    def steps(self) -> list[Step]:
+        """The steps of all branches, whether or not they will run."""
+        return [step for branch in self.branches for step in (*branch.success, *branch.failure)]
+
     def validate(self) -> None:
         check_count("branches", len(self.branches), 1, MAX_STEPS)
         known: set[int] = set()
@@ -163,12 +173,7 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
                         )
                     known.add(step.branch)
         _check_branch(self, 0, MAX_STEPS)
-        puts = [
-            step
-            for branch in self.branches
-            for step in (*branch.success, *branch.failure)
-            if isinstance(step, Put)
-        ]
+        puts = [step for step in self.steps if isinstance(step, Put)]
         if sum(len(step.key) + len(step.value) for step in puts) > MAX_REQUEST_BYTES:
             raise TooLarge(TOO_LARGE)
         # As in etcd, a transaction may delete an open-ended range and write keys in it, to replace everything
@@ -332,6 +337,10 @@ class Range(Query, frozen=True, tag="etcd.range"):
     page_bytes: Annotated[
         int | msgspec.UnsetType, described("Stop after about this many bytes, and set `more`.")
     ] = msgspec.UNSET
+
+    @property
+    def point(self) -> bool:  # type: ignore[override]
+        return not self.range_end and not self.revision
 
     def validate(self) -> None:
         if not self.key:

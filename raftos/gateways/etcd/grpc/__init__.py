@@ -1,0 +1,1 @@
+"""The gRPC codec of the etcd API. Only members that serve that API import it."""

@@ -1,0 +1,181 @@
+"""One gRPC call on an HTTP/2 stream: its messages in both directions, and its status.
+
+A client may send only what the stream's flow-control window allows. That window grows when the handler asks
+for a message, so an unauthenticated or waiting call buffers at most `WINDOW_BYTES`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from typing import Any, Protocol
+
+from raftos.gateways.etcd.errors import EXHAUSTED, INTERNAL, UNIMPLEMENTED
+
+WINDOW_BYTES = 65_535
+"""HTTP/2's default window."""
+FULL_BYTES = 1024 * 1024
+_PREFIX_BYTES = 5
+"""A message starts with a compression flag and its length."""
+
+
+class StatusError(Exception):
+    """Ends a call with a gRPC status code and message."""
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(message)
+        self.code, self.message = code, message
+
+
+class Carrier(Protocol):
+    """What a call needs from its connection."""
+
+    remote: str
+    certificate: dict[str, Any] | None
+    running_slots: asyncio.Semaphore
+    large_slots: asyncio.Semaphore
+
+    def release(self, size_bytes: int) -> None: ...
+
+    def open_window(self, call: Call, size_bytes: int) -> None: ...
+
+    def flush_soon(self, call: Call) -> None: ...
+
+
+class Call:
+    def __init__(self, connection: Carrier, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        self.connection = connection
+        self.stream_id = stream_id
+        self.headers = headers
+        self.task: asyncio.Task[None]
+        self.is_stream = False
+        """Whether the call lasts until the client ends it."""
+        self.is_half_closed = False
+        self.has_sent_headers = False
+        self.status: tuple[int, str] | None = None
+        self.output: deque[memoryview] = deque()
+        self.output_bytes = 0
+        self.progress_s = time.monotonic()
+        """When the client last read some of the output, or had nothing to read."""
+        self.input = bytearray()
+        self._window_bytes = WINDOW_BYTES
+        self._withheld_bytes: int | None = 0
+        """Input that counts against the connection's window until the handler reads; then None."""
+        self._holds_large_slot = False
+        self._readable = asyncio.Event()
+        self._written = asyncio.Event()
+
+    # The handler's side
+
+    async def receive(self, max_bytes: int) -> bytes | None:
+        """Return the next message, or None after the last. Raises StatusError."""
+        self.release_input()
+        if not await self._fill(_PREFIX_BYTES):
+            return None
+        if self.input[0]:
+            raise StatusError(UNIMPLEMENTED, "raftos does not accept compressed messages")
+        if (size := int.from_bytes(self.input[1:_PREFIX_BYTES])) > max_bytes:
+            raise StatusError(EXHAUSTED, f"grpc: received message larger than max ({size} vs. {max_bytes})")
+        if (end := _PREFIX_BYTES + size) > WINDOW_BYTES:
+            await self.reserve_large_slot()
+        await self._fill(end)
+        message = bytes(self.input[_PREFIX_BYTES:end])
+        del self.input[:end]
+        return message
+
+    @property
+    def has_message(self) -> bool:
+        return len(self.input) >= _PREFIX_BYTES + int.from_bytes(self.input[1:_PREFIX_BYTES])
+
+    async def _fill(self, size_bytes: int) -> bool:
+        """Wait for this much input. Return False if the client has finished without a further byte."""
+        while len(self.input) < size_bytes:
+            if self.is_half_closed:
+                if self.input:
+                    raise StatusError(INTERNAL, "the request ends in the middle of a message")
+                return False
+            if (possible := len(self.input) + self._window_bytes) < max(size_bytes, WINDOW_BYTES // 2):
+                more = max(size_bytes, WINDOW_BYTES) - possible
+                self._window_bytes += more
+                self.connection.open_window(self, more)
+            self._readable.clear()
+            await self._readable.wait()
+        return True
+
+    async def reserve_large_slot(self) -> None:
+        """Wait until the connection has room for a large request or response; the call keeps it."""
+        if not self._holds_large_slot:
+            await self.connection.large_slots.acquire()
+            self._holds_large_slot = True
+
+    def send(self, *parts: bytes) -> None:
+        """Queue one message, which is the concatenation of `parts`."""
+        if self.status is not None:
+            return
+        if not self.output:
+            self.progress_s = time.monotonic()
+        size_bytes = sum(map(len, parts))
+        self.output.append(memoryview(size_bytes.to_bytes(_PREFIX_BYTES) + parts[0]))
+        self.output.extend(memoryview(part) for part in parts[1:] if part)
+        self.output_bytes += _PREFIX_BYTES + size_bytes
+        self.connection.flush_soon(self)
+
+    @property
+    def is_full(self) -> bool:
+        return self.output_bytes > FULL_BYTES
+
+    async def drained(self, max_bytes: int = FULL_BYTES) -> None:
+        """Wait until at most this much is unsent. The connection resets a call whose client stops reading."""
+        while self.output_bytes > max_bytes:
+            self._written.clear()
+            await self._written.wait()
+
+    def end(self, code: int, message: str = "") -> None:
+        """Send the status after the queued messages, and stop the handler."""
+        if self.status is None:
+            self.status = code, message
+            self.connection.flush_soon(self)
+            if self.task is not asyncio.current_task():
+                self.task.cancel()
+
+    # The connection's side
+
+    def feed(self, data: bytes, flow_controlled_bytes: int) -> None:
+        self._window_bytes -= flow_controlled_bytes
+        self.input += data
+        self._readable.set()
+        if self._withheld_bytes is None:
+            self.connection.release(flow_controlled_bytes)
+        else:
+            self._withheld_bytes += flow_controlled_bytes
+
+    def half_close(self) -> None:
+        self.is_half_closed = True
+        self._readable.set()
+
+    def take_output(self, max_bytes: int) -> memoryview:
+        piece = self.output.popleft()
+        if len(piece) > max_bytes:
+            self.output.appendleft(piece[max_bytes:])
+            piece = piece[:max_bytes]
+        self.output_bytes -= len(piece)
+        self.progress_s = time.monotonic()
+        self._written.set()
+        return piece
+
+    def release_input(self) -> None:
+        if self._withheld_bytes is not None:
+            self.connection.release(self._withheld_bytes)
+            self._withheld_bytes = None
+
+    def close(self) -> None:
+        """Release everything, once the stream is closed."""
+        self.status = self.status or (INTERNAL, "")
+        self.task.cancel()
+        self.release_input()
+        self.output.clear()
+        self.input.clear()
+        if self._holds_large_slot:
+            self._holds_large_slot = False
+            self.connection.large_slots.release()

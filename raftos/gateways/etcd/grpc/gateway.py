@@ -1,0 +1,298 @@
+"""The gRPC codec of the etcd API: routes, authentication, deadlines and the two streaming methods."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from contextlib import closing
+from functools import partial
+from typing import Any, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftos.errors import Denied, InvalidInput, RaftosError, TooLarge, Unauthorized
+from raftos.gateways.etcd import errors, wire
+from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, NoLeader
+from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
+from raftos.gateways.etcd.grpc.messages import MESSAGES
+from raftos.gateways.etcd.responses import Message, Paged
+from raftos.gateways.etcd.service import EtcdService, Handler
+from raftos.gateways.etcd.watch import WatchStream
+from raftos.rpc.base import Identity
+from raftos.security.keys import CERTIFICATE_URI
+from raftos.state.domains import etcd
+
+DEADLINE_S, MAX_DEADLINE_S = 7.0, 60.0
+"""The time for a call without a `grpc-timeout`, as in etcd, and the most that one gets."""
+RECEIVE_S = 30.0
+LOST_S = 3.0
+"""Calls end when this member has had no leader for this long, so that the client fails over."""
+MAX_MESSAGE_BYTES = 2 * 1024 * 1024
+MAX_STREAM_MESSAGE_BYTES = 32 * 1024
+MAX_LOGIN_BYTES = 4 * 1024
+MAX_RANGE_BYTES = 256 * 1024 * 1024
+MAX_OPERATIONS = 4_096
+"""The limit on the comparisons and operations of a request, nested ones included, while it is decoded."""
+MAX_RENEWALS = 128
+"""How many renewals of one stream are in flight."""
+
+_PACKAGE = "/etcdserverpb."
+_TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_UNITS_S = {b"H": 3_600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_INSTEAD = {
+    "Maintenance/Snapshot": "`raftos backup create`",
+    "Maintenance/Hash": "`raftos status`, which compares the members' state",
+    "Cluster/MemberAdd": "`raftos join`",
+    "Cluster/MemberRemove": "`raftos node remove`",
+    "Cluster/": "`raftos node`",
+    "Auth/Role": "`raftos policy`",
+    "Auth/": "`raftos user`",
+}
+"""What replaces the methods that start with each prefix; the first match wins."""
+_REQUESTS: dict[str, Any] = {name: getattr(wire, name, None) for name in MESSAGES} | {
+    "LeaseGrantRequest": wire.LeaseRequest
+}
+
+
+class Method(NamedTuple):
+    request: str
+    response: str
+    handler: Handler
+
+
+class GrpcGateway:
+    """The gRPC API, as an application for `Http2Connection`."""
+
+    def __init__(self, service: EtcdService) -> None:
+        self._service = service
+        self._member = service.member
+        self._next_check_s = 0.0
+        self._streams = {"Watch/Watch": self._watch, "Lease/LeaseKeepAlive": self._keep_alive}
+        self.methods = {
+            "KV/Range": Method("RangeRequest", "RangeResponse", service.range),
+            "KV/Put": Method("PutRequest", "PutResponse", service.put),
+            "KV/DeleteRange": Method("DeleteRangeRequest", "DeleteRangeResponse", service.delete),
+            "KV/Txn": Method("TxnRequest", "TxnResponse", service.txn),
+            "KV/Compact": Method("CompactionRequest", "HeaderResponse", service.compact),
+            "Lease/LeaseGrant": Method("LeaseGrantRequest", "LeaseResponse", service.grant),
+            "Lease/LeaseRevoke": Method("LeaseRequest", "HeaderResponse", service.revoke),
+            "Lease/LeaseTimeToLive": Method("LeaseRequest", "LeaseResponse", service.lease),
+            "Lease/LeaseLeases": Method("Nothing", "LeasesResponse", service.leases),
+            "Cluster/MemberList": Method("Nothing", "MemberListResponse", service.all_members),
+            "Maintenance/Status": Method("Nothing", "StatusResponse", service.status),
+            "Maintenance/Alarm": Method("AlarmRequest", "AlarmResponse", service.alarms),
+            "Maintenance/Defragment": Method("Nothing", "HeaderResponse", service.defragment),
+            "Maintenance/MoveLeader": Method("MoveLeaderRequest", "HeaderResponse", service.move_leader),
+            "Auth/Authenticate": Method(
+                "Authenticate", "AuthenticateResponse", partial(service.authenticate, is_shared=True)
+            ),
+        }
+
+    async def serve(self, call: Call) -> None:
+        name = call.headers.get(b":path", b"").decode("latin-1").removeprefix(_PACKAGE)
+        if name not in self.methods and name not in self._streams:
+            raise StatusError(UNIMPLEMENTED, _not_implemented(name))
+        deadline = time.monotonic() + _timeout_s(call)
+        try:
+            if _requires_leader(call) and self._has_lost_leader():
+                raise NoLeader(errors.NO_LEADER)
+            if name == "Auth/Authenticate":
+                who = Identity("", address=call.connection.remote)
+                await self._serve_unary(call, self.methods[name], who, deadline, MAX_LOGIN_BYTES)
+                return
+            who = await self._identify(call, deadline)
+            self._member.rate_limiter.admit(who)
+            if name in self._streams:
+                call.is_stream = True
+                await self._streams[name](call, who)
+            else:
+                await self._serve_unary(call, self.methods[name], who, deadline, MAX_MESSAGE_BYTES)
+        except RaftosError as error:
+            if isinstance(error, Unauthorized | Denied):
+                self._service.refusals.note("credential", call.connection.remote, error.message)
+            raise StatusError(*errors.status_of(error)) from None
+
+    def check(self, call: Call) -> None:
+        if self._has_lost_leader():
+            # clientv3 gives up a watch on "no leader", and resumes it elsewhere on any other such error.
+            is_given_up = call.is_stream and _requires_leader(call)
+            call.end(UNAVAILABLE, errors.NO_LEADER if is_given_up else errors.TIMED_OUT)
+
+    def _has_lost_leader(self) -> bool:
+        if (now_s := time.monotonic()) >= self._next_check_s:
+            self._next_check_s = now_s + LOST_S - self._member.reads.age_ms() / 1000
+        return now_s >= self._next_check_s
+
+    async def _identify(self, call: Call, deadline: float) -> Identity:
+        """Authenticate by the token, or else by the client certificate."""
+        token = call.headers.get(b"token") or call.headers.get(b"authorization", b"")
+        if self._service.is_open and b"origin" in call.headers:
+            raise Denied("web pages may not use this listener")
+        if not token and not self._service.is_open:
+            for _, name in (call.connection.certificate or {}).get("subjectAltName", ()):
+                if name.startswith(CERTIFICATE_URI):
+                    return await self._member.authorizer.identify_by_id(
+                        name.removeprefix(CERTIFICATE_URI), deadline
+                    )
+        return await self._service.identify(token.decode("latin-1"), deadline)
+
+    async def _serve_unary(
+        self, call: Call, method: Method, who: Identity, deadline: float, max_bytes: int
+    ) -> None:
+        try:
+            async with asyncio.timeout(RECEIVE_S):
+                data = await call.receive(max_bytes)
+        except TimeoutError:
+            raise StatusError(UNAVAILABLE, errors.TIMED_OUT) from None
+        if data is None:
+            raise StatusError(INTERNAL, "the request has no message")
+        request, response = _decode(method.request, data), MESSAGES[method.response]
+        if _may_return_much(request):
+            await call.reserve_large_slot()
+        async with call.connection.running_slots:
+            result = await method.handler(request, who, deadline)
+            if isinstance(result, Paged):
+                call.send(*await _encode_pages(result))
+            else:
+                call.send(response(**result).SerializeToString())
+            del result
+            await call.drained(WINDOW_BYTES)
+
+    async def _watch(self, call: Call, who: Identity) -> None:
+        with closing(self._service.watches.open(_Sink(call), who)) as stream:
+            stream.ended.add_done_callback(partial(_end_with, call))
+            while (data := await call.receive(MAX_STREAM_MESSAGE_BYTES)) is not None:
+                await self._handle_watch_request(stream, _decode("WatchRequest", data))
+                await call.drained()
+                await asyncio.sleep(0)
+            await asyncio.Future()  # A half-closed stream keeps its watches.
+
+    async def _handle_watch_request(self, stream: WatchStream, request: wire.WatchRequest) -> None:
+        if create := request.create_request:
+            revision = await self._service.current_revision(time.monotonic() + DEADLINE_S)
+            try:
+                stream.authorize(create)
+            except Denied:
+                stream.reject(
+                    revision, f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_DENIED}"
+                )
+            else:
+                stream.create(create, revision)
+        elif request.cancel_request:
+            stream.cancel(request.cancel_request.watch_id)
+        elif request.progress_request:
+            stream.request_progress()
+
+    async def _keep_alive(self, call: Call, who: Identity) -> None:
+        """Renew the leases that have arrived together, and respond in order."""
+        while batch := await _receive_batch(call):
+            who = self._member.still_allow(who, "etcd.renew")
+            self._member.rate_limiter.admit(who)
+            deadline = time.monotonic() + DEADLINE_S
+            renewals = [self._service.renew(_decode("LeaseRequest", data), who, deadline) for data in batch]
+            for renewed in await asyncio.gather(*renewals, return_exceptions=True):
+                if isinstance(renewed, BaseException):
+                    raise renewed
+                call.send(MESSAGES["LeaseResponse"](**renewed).SerializeToString())
+            await call.drained()
+
+
+class _Sink:
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    @staticmethod
+    def encode_event(event: Message) -> Any:
+        return MESSAGES["Event"](**event).SerializeToString()
+
+    @property
+    def is_full(self) -> bool:
+        return self._call.is_full
+
+    def send(self, response: Message) -> None:
+        self._call.send(MESSAGES["WatchResponse"](**response).SerializeToString())
+
+    async def drained(self) -> None:
+        await self._call.drained()
+
+    def check(self) -> None:
+        """`GrpcGateway.check` covers all calls."""
+
+
+def _end_with(call: Call, ended: asyncio.Future[RaftosError | None]) -> None:
+    if error := ended.result():
+        call.end(*errors.status_of(error))
+
+
+async def _receive_batch(call: Call) -> list[bytes]:
+    batch: list[bytes] = []
+    while not batch or (call.has_message and len(batch) < MAX_RENEWALS):
+        if (data := await call.receive(MAX_STREAM_MESSAGE_BYTES)) is None:
+            break
+        batch.append(data)
+    return batch
+
+
+async def _encode_pages(response: Paged) -> list[bytes]:
+    """Protobuf merges concatenated messages, so the pages together are one response."""
+    parts = [MESSAGES["RangeResponse"](**response.first).SerializeToString()]
+    async for page in response.rest:
+        parts.append(MESSAGES["RangeResponse"](**page).SerializeToString())
+        if sum(map(len, parts)) > MAX_RANGE_BYTES:
+            raise TooLarge(f"etcdserver: the response would exceed {MAX_RANGE_BYTES >> 20} MiB; set a limit")
+    return parts
+
+
+def _decode(name: str, data: bytes) -> Any:
+    """Decode a request as the struct of wire.py with its name. Raises StatusError, InvalidInput."""
+    left = MAX_OPERATIONS
+
+    def convert(message: Any) -> Any:
+        nonlocal left
+        if (left := left - 1) < 0:
+            raise InvalidInput(etcd.TOO_MANY_STEPS)
+        fields = {}
+        for field, value in message.ListFields():
+            if field.message_type is None:
+                fields[field.name] = list(value) if field.is_repeated else value
+            else:
+                fields[field.name] = list(map(convert, value)) if field.is_repeated else convert(value)
+        return _REQUESTS[message.DESCRIPTOR.name](**fields)
+
+    try:
+        return convert(MESSAGES[name].FromString(data))
+    except DecodeError:
+        raise StatusError(INTERNAL, "grpc: error unmarshalling request") from None
+
+
+def _may_return_much(request: object) -> bool:
+    """Whether the response can hold more than a few keys."""
+    match request:
+        case wire.RangeRequest():
+            return bool(request.range_end) and request.limit != 1 and not request.count_only
+        case wire.DeleteRangeRequest():
+            return bool(request.range_end) and request.prev_kv
+        case wire.Operation():
+            return _may_return_much(
+                request.request_range or request.request_delete_range or request.request_txn
+            )
+        case wire.TxnRequest():
+            branches = (request.success, request.failure)
+            return any(len(each) > 2 or any(map(_may_return_much, each)) for each in branches)
+        case _:
+            return False
+
+
+def _timeout_s(call: Call) -> float:
+    found = _TIMEOUT.fullmatch(call.headers.get(b"grpc-timeout", b""))
+    return min(MAX_DEADLINE_S, int(found[1]) * _UNITS_S[found[2]]) if found else DEADLINE_S
+
+
+def _requires_leader(call: Call) -> bool:
+    return call.headers.get(b"hasleader") == b"true"
+
+
+def _not_implemented(name: str) -> str:
+    instead = next((f"; use {text}" for prefix, text in _INSTEAD.items() if name.startswith(prefix)), "")
+    return f"raftos does not implement {name}{instead}"

@@ -1,0 +1,59 @@
+"""Finds the etcd ranges that contain a key, in a time that hardly depends on how many there are.
+
+Each range is filed under the longest prefix that all its keys share. A lookup tries the key's prefixes of the
+lengths that are in use.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from os.path import commonprefix
+from typing import Generic, TypeVar
+
+from raftos.state.domains import etcd
+
+Item = TypeVar("Item")
+
+
+class RangeIndex(Generic[Item]):
+    def __init__(self) -> None:
+        self._by_prefix: dict[bytes, dict[Item, tuple[bytes, bytes]]] = {}
+        self._lengths: Counter[int] = Counter()
+
+    def __bool__(self) -> bool:
+        return bool(self._by_prefix)
+
+    def __iter__(self) -> Iterator[Item]:
+        return (item for items in self._by_prefix.values() for item in items)
+
+    def add(self, item: Item, key: bytes, range_end: bytes) -> None:
+        if (prefix := _shared_prefix(key, range_end)) not in self._by_prefix:
+            self._by_prefix[prefix] = {}
+            self._lengths[len(prefix)] += 1
+        self._by_prefix[prefix][item] = key, range_end
+
+    def discard(self, item: Item, key: bytes, range_end: bytes) -> None:
+        items = self._by_prefix.get(prefix := _shared_prefix(key, range_end), {})
+        if items.pop(item, None) and not items:
+            del self._by_prefix[prefix]
+            self._lengths -= Counter([len(prefix)])
+
+    def matching(self, key: bytes) -> list[Item]:
+        return [
+            item
+            for length in self._lengths
+            if length <= len(key) and (items := self._by_prefix.get(key[:length]))
+            for item, (first, end) in items.items()
+            if etcd.holds(first, end, key)
+        ]
+
+
+def _shared_prefix(key: bytes, range_end: bytes) -> bytes:
+    if not range_end:
+        return key
+    if range_end == b"\0":
+        return b""
+    common = commonprefix([key, range_end]) or b""  # noqa: RUF071 - keys are not paths
+    is_prefix_range = len(key) > len(common) == len(range_end) - 1 and range_end[-1] == key[len(common)] + 1
+    return key[: len(range_end)] if is_prefix_range else common

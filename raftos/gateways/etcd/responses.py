@@ -1,0 +1,65 @@
+"""Builds etcd's response messages from the results of the `etcd` domain, for either codec.
+
+A message is a dictionary with the field names of etcd's proto files, and native values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
+
+from raftos.state.domains import etcd
+
+Message = dict[str, Any]
+
+
+class Paged(NamedTuple):
+    """A range response in parts: the header with the first keys, more keys, and last `more` and `count`."""
+
+    first: Message
+    rest: AsyncIterator[Message]
+
+
+def pair(found: etcd.Pair) -> Message:
+    return {
+        "key": found.key,
+        "create_revision": found.created,
+        "mod_revision": found.mod,
+        "version": found.version,
+        "value": found.value,
+        "lease": found.lease,
+    }
+
+
+def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Message) -> tuple[str, Message]:
+    """Return an operation's field name in a transaction's response, and its own response."""
+    match found:
+        case etcd.Found():
+            kvs = list(map(pair, found.pairs))
+            return "response_range", {"header": header, "kvs": kvs, "more": found.more, "count": found.count}
+        case etcd.Wrote():
+            return "response_put", {"header": header, "prev_kv": found.prev and pair(found.prev)}
+        case etcd.Removed():
+            kvs = list(map(pair, found.prev))
+            return "response_delete_range", {"header": header, "deleted": found.count, "prev_kvs": kvs}
+
+
+def transaction(result: etcd.Done, header: Message) -> Message:
+    """Return a transaction's response, with nested transactions in place of their operations."""
+    taken = {each.branch: each for each in result.branches}
+
+    def branch(index: int, head: Message) -> Message:
+        responses = [
+            {"response_txn": branch(each.branch, {})}
+            if isinstance(each, etcd.Nested)
+            else dict([outcome(each, {"revision": each.revision})])
+            for each in taken[index].outcomes
+        ]
+        return {"header": head, "succeeded": taken[index].succeeded, "responses": responses}
+
+    return branch(0, header)
+
+
+def event(change: etcd.Change, *, with_previous: bool) -> Message:
+    previous = pair(change.prev) if with_previous and change.prev else None
+    return {"type": None if change.pair.version else "DELETE", "kv": pair(change.pair), "prev_kv": previous}

@@ -1,0 +1,318 @@
+"""The methods of the etcd v3 API, which the JSON and gRPC codecs share.
+
+    codec --> request (wire.py) --> the member --> response (responses.py) --> codec
+
+Requests are authorized like any other (`Member.allow`), by the role and policies of the client's token.
+Software that cannot log in needs `etcd_open`, which is limited to loopback.
+
+**Retries.** Until the deadline, a write with an unknown outcome is retried under the same request id. So it
+is applied once, and the client does not notice an election.
+
+**Discovery.** Each member announces its etcd listener in a beacon, because listeners are not part of the
+replicated state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from functools import lru_cache, partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from raftos.errors import (
+    Conflict,
+    Expired,
+    InvalidInput,
+    LimitReached,
+    RaftosError,
+    Unauthorized,
+    Unavailable,
+)
+from raftos.gateways.etcd import ranges, responses, wire
+from raftos.gateways.etcd.errors import NoLeader, NoToken
+from raftos.gateways.etcd.responses import Message, Paged
+from raftos.gateways.etcd.watch import RANGE, WatchHub
+from raftos.member.auth.access import AccessService
+from raftos.member.health.alarms import CORRUPT, NO_SPACE
+from raftos.member.member import Member
+from raftos.rpc.access import LOGIN, LogIn
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import TRANSFER, Transfer
+from raftos.security.throttle import AuthThrottle
+from raftos.state.command import Command, Query, new_request_id
+from raftos.state.domains import etcd
+from raftos.state.domains.access.policies import ANONYMOUS
+from raftos.state.domains.etcd.queries import read_transaction
+
+VERSION = "3.4.31"
+"""The etcd version reported to clients, which choose features by it. Kubernetes serves consistent lists from
+its cache only from this version, the first whose progress requests are reliable.
+"""
+RETRY_S = 0.05
+TOPIC, BEACON_MS = "raftos/etcd", 60_000
+ALARMS = {NO_SPACE: 1, CORRUPT: 2}
+"""The alarms that etcd has under the same names, mapped to its enum values."""
+OPEN_IDENTITY = Identity("etcd", "user", principal=ANONYMOUS)
+"""The identity of every client of a listener with `etcd_open`."""
+
+Answer = TypeVar("Answer", bound=msgspec.Struct)
+Handler = Callable[[Any, Identity, float], Awaitable[Message | Paged]]
+"""Takes the request, the client and a `time.monotonic()` deadline. Raises RaftosError."""
+
+
+class EtcdService:
+    """`url` is the address advertised to clients. With `is_open`, no login is required."""
+
+    def __init__(
+        self, member: Member, access: AccessService, refusals: AuthThrottle, url: str, *, is_open: bool
+    ) -> None:
+        self.member = member
+        self.refusals = refusals
+        self.is_open = is_open
+        self.watches = WatchHub(member, self._header)
+        self._access = access
+        self._url = url
+        self._known_urls: dict[str, str] = {}
+        self._has_caught_up = False
+        """Whether a linearizable read has succeeded since startup. Until then, as in etcd, no stale reads."""
+        self._term = 0
+        member.consensus.on_applied(self._forget_term)
+
+    def announce(self) -> None:
+        """Announce this listener's URL to the other members. Call this at least once a minute."""
+        self._known_urls |= self._urls()
+        self.member.beacons.announce(TOPIC, self.member.config.name, self._url, BEACON_MS)
+
+    async def identify(self, token: str, deadline: float) -> Identity:
+        """Raises InvalidInput without a token, Unauthorized, Unavailable."""
+        if self.is_open:
+            return self.member.credentials.with_grants(OPEN_IDENTITY)
+        if not (token := token.removeprefix("Bearer ")):
+            raise NoToken("etcdserver: user name is empty")
+        try:
+            return await self.member.identify(token, deadline)
+        except Unauthorized:
+            raise Unauthorized("etcdserver: invalid auth token") from None
+
+    async def current_revision(self, deadline: float) -> int:
+        """Return a revision that includes every acknowledged write. Raises Unavailable."""
+        self.member.trust.require()
+        await self.member.consensus.read_barrier(deadline)
+        return self.watches.latest
+
+    async def _commit(self, who: Identity, command: Command, kind: type[Answer], deadline: float) -> Answer:
+        """Commit a command and return its result, retrying under one request id until the deadline."""
+        consensus = self.member.consensus
+        request_id, is_first = new_request_id(consensus.cluster_time_ms()), True
+        while True:
+            [outcome] = await self.member.submit(who, [(request_id, command)], deadline)
+            if not isinstance(outcome, RaftosError):
+                return msgspec.convert(msgspec.msgpack.decode(outcome)["ok"], kind)
+            is_busy = isinstance(outcome, LimitReached) and outcome.message == etcd.BUSY
+            if isinstance(outcome, Expired) and is_first:
+                # This member's replicated clock has been stale since startup. Wait until it has applied the
+                # rejected entry, which updates that clock.
+                await consensus.read_barrier(deadline)
+                request_id = new_request_id(consensus.cluster_time_ms())
+            elif not (is_busy or isinstance(outcome, Unavailable)) or time.monotonic() + RETRY_S >= deadline:
+                raise outcome
+            else:
+                await asyncio.sleep(RETRY_S)
+                if is_busy:  # The rejection is the recorded result of this request id.
+                    request_id = new_request_id(consensus.cluster_time_ms())
+            is_first = False
+
+    async def _query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
+        is_stale = stale and self._has_caught_up
+        [found] = await self.member.query(who, [query], "stale" if is_stale else "linearizable", deadline)
+        if isinstance(found, RaftosError):
+            raise found
+        self._has_caught_up = True
+        return found
+
+    def _forget_term(self, _applied_index: int) -> None:
+        self._term = 0
+
+    def _header(self, revision: int) -> Message:
+        config = self.member.config
+        self._term = self._term or self.member.consensus.status().term
+        return {
+            "cluster_id": _etcd_id(config.cluster_id),
+            "member_id": _etcd_id(config.member_id),
+            "revision": revision,
+            "raft_term": self._term,
+        }
+
+    # Keys
+
+    async def range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Message | Paged:
+        query = ranges.paged(etcd.Range(**wire.range_fields(request)))
+        found = await self._query(who, query, deadline, stale=request.serializable)
+        read = partial(self._query, who, deadline=deadline, stale=True)
+        return ranges.response(query, found, self._header(found.revision), read)
+
+    async def put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Message:
+        return await self._run_single_op(who, wire.put_step(request), deadline)
+
+    async def delete(self, request: wire.DeleteRangeRequest, who: Identity, deadline: float) -> Message:
+        step = etcd.Remove(request.key, request.range_end, request.prev_kv)
+        return await self._run_single_op(who, step, deadline)
+
+    async def _run_single_op(self, who: Identity, step: etcd.Put | etcd.Remove, deadline: float) -> Message:
+        """Run a put or delete as a one-operation transaction, and return that operation's response."""
+        txn = etcd.Txn((etcd.Branch(success=(step,)),), alone=True)
+        done = await self._commit(who, txn, etcd.Done, deadline)
+        outcome: Any = done.branches[0].outcomes[0]
+        return responses.outcome(outcome, self._header(done.revision))[1]
+
+    async def txn(self, request: wire.TxnRequest, who: Identity, deadline: float) -> Message:
+        txn = wire.transaction(request)
+        if any(isinstance(step, etcd.Put | etcd.Remove) for step in txn.steps):
+            done = await self._commit(who, txn, etcd.Done, deadline)
+        else:
+            self.member.allow(who, RANGE)
+            for part in (*txn.steps, *(each for branch in txn.branches for each in branch.compare)):
+                if not isinstance(part, etcd.Nested | etcd.Put):
+                    self.member.allow(who, RANGE, etcd.Range(part.key, part.range_end))
+            txn.validate()
+            await self.current_revision(deadline)
+            _, done = await self.member.read_at_once(partial(read_transaction, txn=txn))
+        return responses.transaction(done, self._header(done.revision))
+
+    async def compact(self, request: wire.CompactionRequest, who: Identity, deadline: float) -> Message:
+        done = await self._commit(who, etcd.Compact(request.revision), etcd.Reached, deadline)
+        return {"header": self._header(done.revision)}
+
+    # Leases
+
+    async def grant(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
+        lease = request.ID or secrets.randbelow(2**62) + 1
+        made = await self._commit(who, etcd.Grant(lease, request.TTL), etcd.Lease, deadline)
+        return {"header": self._header(made.revision), "ID": made.id, "TTL": made.ttl_s}
+
+    async def renew(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
+        lease = await self._commit(who, etcd.Renew(request.ID), etcd.Lease, deadline)
+        return {"header": self._header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s}
+
+    async def revoke(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
+        done = await self._commit(who, etcd.Revoke(request.ID), etcd.Reached, deadline)
+        return {"header": self._header(done.revision)}
+
+    async def lease(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
+        now_ms = self.member.consensus.cluster_time_ms()
+        lease: etcd.Lease = await self._query(who, etcd.ShowLease(request.ID, now_ms), deadline)
+        return {
+            "header": self._header(lease.revision),
+            "ID": lease.id,
+            "TTL": lease.ttl_s,
+            "grantedTTL": lease.granted_s,
+            "keys": lease.keys if request.keys else None,
+        }
+
+    async def leases(self, _: object, who: Identity, deadline: float) -> Message:
+        found: etcd.Leases = await self._query(who, etcd.ListLeases(), deadline)
+        return {"header": self._header(found.revision), "leases": [{"ID": each} for each in found.ids]}
+
+    # Maintenance and membership
+
+    async def status(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
+        self.member.allow(who, "status")
+        status = self.member.consensus.status()
+        if status.leader_id is None:
+            raise NoLeader("etcdserver: no leader")
+        size_bytes = self.member.machine.tallies["state.bytes"]
+        return {
+            "header": self._header(self.watches.latest),
+            "version": VERSION,
+            "dbSize": size_bytes,
+            "leader": _etcd_id(status.leader_id),
+            "raftIndex": status.commit_index,
+            "raftTerm": status.term,
+            "raftAppliedIndex": status.applied_index,
+            "dbSizeInUse": size_bytes,
+        }
+
+    async def alarms(self, request: wire.AlarmRequest, who: Identity, _deadline: float) -> Message:
+        self.member.allow(who, "status")
+        if request.action not in {0, "GET"}:
+            raise InvalidInput("etcdserver: alarms can only be listed; raftos raises and clears them itself")
+        found = [
+            {"memberID": self._member_id(each.node or self.member.config.name), "alarm": each.alarm}
+            for each in self.member.alarms()
+            if each.alarm in ALARMS and request.alarm in {0, "NONE", each.alarm, ALARMS[each.alarm]}
+        ]
+        return {"alarms": found}
+
+    async def defragment(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
+        """Succeed, since the state reuses its free pages. `raftos node compact` shrinks the file."""
+        self.member.allow(who, "status")
+        return {"header": self._header(self.watches.latest)}
+
+    async def move_leader(self, request: wire.MoveLeaderRequest, who: Identity, deadline: float) -> Message:
+        self.member.allow(who, TRANSFER.name)
+        names = {_etcd_id(member_id): each.name for member_id, each in self.member.roster.records().items()}
+        if (target := names.get(request.targetID)) is None:
+            raise Conflict("etcdserver: bad leader transferee")
+        await self.member.roster.transfer(target, deadline)
+        self.member.writes.done(who, TRANSFER.name, Transfer(target), None)
+        return {"header": self._header(self.watches.latest)}
+
+    async def serving_members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Message:
+        """List this member and all others that have recently announced an etcd listener."""
+        members = [
+            {"ID": self._member_id(name), "name": name, "peerURLs": [url], "clientURLs": [url]}
+            for name, url in sorted(self._urls().items())
+        ]
+        return {"header": self._header(0), "members": members}
+
+    async def all_members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Message:
+        """List the cluster's members, each with the last etcd listener that it announced, if any."""
+        urls = self._known_urls | self._urls()
+        members = [
+            {
+                "ID": _etcd_id(member_id),
+                "name": each.name,
+                "peerURLs": [f"raftos://{each.peer_address}"],
+                "clientURLs": [urls[each.name]] if each.name in urls else [],
+            }
+            for member_id, each in sorted(self.member.roster.records().items(), key=lambda item: item[1].name)
+        ]
+        return {"header": self._header(0), "members": members}
+
+    def _urls(self) -> dict[str, str]:
+        announced = {each.name: each.state for each in self.member.beacons.listed(TOPIC)}
+        return announced | {self.member.config.name: self._url}
+
+    def _member_id(self, name: str) -> int:
+        ids = {record.name: member_id for member_id, record in self.member.roster.records().items()}
+        return _etcd_id(ids.get(name, name))
+
+    async def authenticate(
+        self, request: wire.Authenticate, who: Identity, deadline: float, *, is_shared: bool = False
+    ) -> Message:
+        """Log in. With `is_shared`, all such logins of a user get one token, so that they do not pile up."""
+        if self.is_open:
+            raise Conflict("etcdserver: authentication is not enabled")
+        login = LogIn(request.name, request.password)
+        try:
+            token = await (
+                self._access.shared_token_for(login, who.address, deadline)
+                if is_shared
+                else self._access.token_for(login, None, who.address, deadline)
+            )
+        except Unauthorized as error:
+            self.refusals.note("credential", who.address, error.message)
+            raise InvalidInput("etcdserver: authentication failed, invalid user ID or password") from None
+        self.member.writes.done(who, LOGIN.name, login, None)
+        return {"header": self._header(self.watches.latest), "token": str(token)}
+
+
+@lru_cache
+def _etcd_id(name: str) -> int:
+    """Derive an etcd-style id from a name: 64 bits, nonzero, and stable across restarts."""
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") | 1
