@@ -19,6 +19,8 @@ GIT_S = 120
 _SKIPPED = frozenset({".git", ".hg", ".tox", ".nox", "__pycache__", ".ipynb_checkpoints"})
 _MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 """Entries that identify an environment or a cache."""
+_GIT_LOCATIONS = frozenset({"GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"})
+"""Git sets these for hooks. With them, it would skip the ignore rules of parent directories."""
 
 
 def project_files(root: Path, excludes: Excludes) -> dict[str, os.stat_result]:
@@ -34,7 +36,9 @@ def project_files(root: Path, excludes: Excludes) -> dict[str, os.stat_result]:
             and not any(os.path.lexists(root / folder / marker) for marker in _MARKERS)
         )
 
-    in_git = any(os.path.lexists(each / ".git") for each in (root, *root.parents))
+    in_git = any(os.path.lexists(each / ".git") for each in (root, *root.resolve().parents))
+    if not in_git and (root / ".gitignore").exists():
+        warn(f"{root} is not in a git repository, so its .gitignore is not applied; use --exclude")
     found = {}
     for name in _git_files(root) if in_git else _all_files(root, "", is_wanted):
         if is_wanted(name.rpartition("/")[0]) and not excludes.match(f"/{name}", is_folder=False):
@@ -50,8 +54,9 @@ def project_files(root: Path, excludes: Excludes) -> dict[str, os.stat_result]:
 def _git_files(root: Path) -> Iterator[str]:
     """Tracked and untracked files, also of submodules. Any failure is an error: secrets might be sent."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    env = {name: value for name, value in os.environ.items() if name not in _GIT_LOCATIONS}
     try:
-        done = subprocess.run(command, cwd=root, capture_output=True, timeout=GIT_S, check=False)
+        done = subprocess.run(command, cwd=root, env=env, capture_output=True, timeout=GIT_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise InvalidInput(f"{root} is in a git repository, but git did not run: {error}") from error
     if done.returncode:

@@ -45,6 +45,22 @@ def test_repository_is_sent_as_git_sees_it():
     assert sent(exclude=["sub/", ".*", "/link"]) == {"kept.log", "new é"}
 
 
+@pytest.mark.parametrize("how", ["link", "hook"])
+def test_ignore_rules_of_the_enclosing_repository_apply(monkeypatch, how):
+    write({"repo/.gitignore": "*.pem", "repo/app/key.pem": "secret", "repo/app/a.py": ""})
+    git("init", "repo")
+    Path("link").symlink_to("repo/app")
+    if how == "hook":  # Git sets this for the programs that it starts.
+        monkeypatch.setenv("GIT_DIR", str(Path("repo/.git").absolute()))
+    package = Package(None, module="a", project="link" if how == "link" else "repo/app")
+    assert {*package.project_files} == {"a.py"}
+
+
+def test_gitignore_without_a_repository_draws_a_warning(caplog):
+    write({".gitignore": "*.pem", "key.pem": ""})
+    assert ("key.pem" in sent(), ".gitignore is not applied" in caplog.text) == (True, True)
+
+
 def read(content):
     return content.read_bytes() if isinstance(content, Path) else content
 
