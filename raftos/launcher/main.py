@@ -60,6 +60,8 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     staged.extract({**_item_inputs(staged, manifest["shards"]), **manifest["files"]}, work)
     if after := env.pop(layout.AFTER_VARIABLE, None):
         _fetch_steps(api, staged, root, json.loads(after), work / layout.STEPS_FOLDER)
+    if reused := env.pop(layout.REUSED_VARIABLE, None):
+        env.update(_position_among_all(staged.read_json(reused)))
     task, number = layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"])
     checkpoint = Checkpoint(api, result.with_name("checkpoint"), task, number)
     with ExitStack() as stack:
@@ -69,14 +71,16 @@ def launch(manifest_path: str, argv: list[str]) -> int:
             checkpoint.start()
         before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
-        code = run_program(argv, work, logs if manifest["keep_logs"] else None)
+        code, was_stopped = run_program(argv, work, logs if manifest["keep_logs"] else None)
     # A program that was killed may have been writing its checkpoint.
-    checkpoint.stop(store=code > 0 and code != KILLED)
+    checkpoint.stop(store=was_stopped if code == 0 else code > 0 and code != KILLED)
     attempt = f"{task}/{number}"
     store_tree(api, logs, attempt, follow_links=not in_container)
     if code == 0:
         warn_about_leftovers(work, before)
         store_tree(api, output, f"{attempt}/output", follow_links=not in_container)
+        if after and was_stopped:
+            api.upload(f"{attempt}/{layout.STOPPED_FILE}", BytesIO())
         if after:  # Written last: it marks the step's task as complete after the task has expired.
             api.upload(
                 f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result, follow_link=not in_container))
@@ -109,6 +113,12 @@ def _group_of_one() -> dict[str, str]:
         "RAFTOS_TASK_RANK": "0",
         **{name.replace("TASK", "TASK_HEAD", 1): os.environ[name] for name in own},
     }
+
+
+def _position_among_all(reused: list[str | None]) -> dict[str, str]:
+    """The index and count that the task would have if its step had reused no item."""
+    own = [at for at, task in enumerate(reused) if task is None][int(os.environ["RAFTOS_TASK_INDEX"])]
+    return {"RAFTOS_TASK_INDEX": str(own), "RAFTOS_TASK_COUNT": str(len(reused))}
 
 
 def _item_inputs(staged: StagedFiles, shards: list[str]) -> layout.FileTable:

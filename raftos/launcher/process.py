@@ -18,24 +18,30 @@ DRAIN_S = 1.0
 """How long background processes may keep the pipes open after the program has exited."""
 
 
-def run_program(argv: list[str], directory: Path, logs: Path | None) -> int:
-    """Return the exit code, or the negative number of the signal that ended the program."""
+def run_program(argv: list[str], directory: Path, logs: Path | None) -> tuple[int, bool]:
+    """Return the exit code, or the negative number of the fatal signal, and whether the stop signal came."""
+    received: set[int] = set()
     stop_signal, is_alone = map(int, os.environ.pop(STOP_VARIABLE, f"{signal.SIGTERM:d} 0").split())
     # The program decides when to exit.
-    signal.signal(stop_signal, lambda *_: None)
+    signal.signal(stop_signal, lambda number, _: received.add(number))
     pipe = subprocess.PIPE if logs else None
     try:
         process = subprocess.Popen(argv, cwd=directory, stdout=pipe, stderr=pipe)
     except OSError as error:
         sys.stderr.write(f"cannot run {argv[0]} on this node: {error.strerror}\n")
-        return 127 if isinstance(error, FileNotFoundError) else 126
+        return 127 if isinstance(error, FileNotFoundError) else 126, False
+
+    def forward(number: int, _: object) -> None:
+        received.add(number)
+        process.send_signal(number)
+
     forwarded = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, stop_signal}
     for each in forwarded if is_alone else forwarded - {stop_signal}:
-        signal.signal(each, lambda number, _: process.send_signal(number))
+        signal.signal(each, forward)
     with process:
         if logs:
             _copy_output(process, logs)
-    return process.returncode
+    return process.returncode, stop_signal in received
 
 
 def _copy_output(process: subprocess.Popen[bytes], logs: Path) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import hashlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -173,6 +173,7 @@ class AsyncFlows:
         """Run the tasks that did not succeed again, and the steps that depend on them. Raises as `resume`."""
         reader, manifest, status = await self._verify(run)
         repeated: set[str] = set()
+        kept: dict[str, Sequence[str | None]] = {}
         for stored, step, planned in zip(reader.record.steps, status.steps, manifest.steps, strict=True):
             is_outdated = bool(repeated.intersection(step.after))
             if step.state in UNSUCCESSFUL or is_outdated:
@@ -185,12 +186,18 @@ class AsyncFlows:
                     with suppress(Conflict, Denied):  # It is still being cancelled, or its token is gone.
                         await self._tasks.retry(task.id)
                         continue
+                if (
+                    is_ready
+                    and (planned.item_digests or planned.source)
+                    and "together" not in planned.arguments
+                ):
+                    kept[step.name] = await reader.successful_tasks(stored)
                 await self._cancel(step)
                 stored.task, stored.reused, stored.count = None, None, planned.count
                 stored.generation, reader.record.succeeded = stored.generation + 1, False
         if not repeated:
             raise Conflict(f"no step of run {run} failed or was cancelled")
-        return await self._complete(reader.record, manifest)
+        return await self._complete(reader.record, manifest, kept)
 
     async def cancel(self, run: str) -> FlowRun:
         """Cancel the steps that have not finished. Raises as `resume`."""
@@ -297,8 +304,13 @@ class AsyncFlows:
         if (task.owner, task.key, task.argv) != expected:
             raise _altered(record.id, f"task {task.id} of {task.owner} is not its step {step.name}")
 
-    async def _complete(self, record: Record, manifest: Manifest) -> FlowRun:
-        """Submit the steps that have no task, except those that still wait for their items."""
+    async def _complete(
+        self, record: Record, manifest: Manifest, kept: Mapping[str, Sequence[str | None]] = {}
+    ) -> FlowRun:
+        """Submit the steps that have no task, except those that still wait for their items.
+
+        `kept` has, by step, the tasks of this run that a retry does not repeat.
+        """
         reader, earlier = await self._reader(record), None
         results = {step.name: step.result for step in (await reader.read()).steps}
         expired = {step.task for step in record.steps if step.task} - reader.details.keys()
@@ -317,7 +329,9 @@ class AsyncFlows:
                 own = items.get(step.name) if step.source else planned.arguments.get("items", ())
                 is_ready = all(record.steps[each].is_submitted for each in step.after)
                 if is_ready and own is not None and not step.is_submitted:
-                    reused = await earlier.reusable(reader, step, planned, own) if earlier else []
+                    reused = kept.get(step.name, ())
+                    if earlier and not any(reused):
+                        reused = await earlier.reusable(reader, step, planned, own)
                     record.steps[at - 1] = await self._submit_step(
                         record, step, planned, own, reused, expired
                     )

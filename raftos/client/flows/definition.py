@@ -110,11 +110,17 @@ def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedS
     arguments = task_arguments(package, folder, step.options)
     count = _checked_count(arguments)
     relevant = {key: value for key, value in arguments.items() if key not in {*_PLACEMENT, "argv", "items"}}
+    if package.mentions("RAFTOS_TASK_COUNT"):
+        relevant["count"] = count
     digest = _digest(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
     if step.source:
         del arguments["items"]
         return PlannedStep(name, step.after, None, arguments, digest, (), step.source, tuple(package.command))
-    items = tuple(_digest(item, package.item_inputs.get(item)) for item in package.items or ())
+    uses_index = package.mentions("RAFTOS_TASK_INDEX")
+    items = tuple(
+        _digest(item, package.item_inputs.get(item), at if uses_index else None)
+        for at, item in enumerate(package.items or ())
+    )
     return PlannedStep(name, step.after, count, arguments, digest, items)
 
 
@@ -214,8 +220,7 @@ def _package(step: Step, file: Path, hashes: dict[Path, str], projects: dict[obj
         provided=tuple(f"{STEPS_FOLDER}/{name}" for name in step.after),
         project=step.project,
         module=step.module,
-        # Otherwise every edit of the flow would change the inputs of all its steps.
-        exclude=[*step.exclude, *([glob.escape(file.name)] if step.project else [])],
+        exclude=[*step.exclude, *_own_pattern(file, step.project)],
         projects=projects,
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}
@@ -223,6 +228,14 @@ def _package(step: Step, file: Path, hashes: dict[Path, str], projects: dict[obj
         if "/".join(name.split("/")[:2]) in reserved:
             raise InvalidInput(f"the input {name} is where an earlier step's outputs go; move it")
     return package
+
+
+def _own_pattern(file: Path, project: str | None) -> list[str]:
+    """Excludes the flow's file from its project, or else every edit would change the inputs of all steps."""
+    directory = file.parent.resolve()
+    if not project or not directory.is_relative_to(root := (directory / project).resolve()):
+        return []
+    return ["/" + glob.escape((directory.relative_to(root) / file.name).as_posix())]
 
 
 def _checked_count(arguments: dict[str, Any]) -> int | None:

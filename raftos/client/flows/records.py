@@ -104,11 +104,11 @@ def step_records(manifest: Manifest) -> list[StepRecord]:
 
 
 def has_steps(record: Record, manifest: Manifest) -> bool:
-    """Whether a record matches its manifest. Reuse and items from a result change the size of an array."""
+    """Whether a record matches its manifest. Reuse, a retry and items from a result resize an array."""
     planned = step_records(manifest)
     return len(record.steps) == len(planned) and all(
         (step.name, step.after, step.source) == (plan.name, plan.after, plan.source)
-        and (step.count == plan.count or plan.source or (step.reused and manifest.reuse))
+        and (step.count == plan.count or plan.source or (step.reused and (manifest.reuse or step.generation)))
         for step, plan in zip(record.steps, planned, strict=True)
     )
 

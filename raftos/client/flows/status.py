@@ -13,7 +13,7 @@ from raftos.client.jobs.outputs import has_outputs
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.errors import NotFound
-from raftos.launcher.layout import RESULT_FILE, merge_tasks, task_folder, task_ids
+from raftos.launcher.layout import RESULT_FILE, STOPPED_FILE, merge_tasks, task_folder, task_ids
 from raftos.state.domains.tasks.types import TaskDetail
 
 SHOWN_FAILURES = 10
@@ -114,11 +114,19 @@ class StatusReader:
             task: f"{task_folder(self._root, task)}/{attempts[task]}" for task in tasks if attempts.get(task)
         }
 
+    async def successful_tasks(self, step: StepRecord) -> list[str | None]:
+        """For each item, its task if that succeeded, or else None. Empty if the step's list has expired."""
+        with suppress(NotFound):
+            accepted = await self.accepted_attempts(step)
+            return [task if task in accepted else None for task in await self.tasks_of(step)]
+        return []
+
     async def _saved_attempt(self, task: str) -> int:
-        """The last attempt of an expired task if it saved a result, or else 0."""
+        """The last attempt of an expired task if it saved a result without being stopped, or else 0."""
         folder = task_folder(self._root, task)
         with suppress(NotFound):
             attempts = [int(each.name) async for each in self._files.ls(folder) if each.name.isdecimal()]
-            await self._files.status(f"{folder}/{max(attempts, default=0)}/{RESULT_FILE}")
-            return max(attempts)
+            names = {each.name async for each in self._files.ls(f"{folder}/{max(attempts, default=0)}")}
+            if RESULT_FILE in names and STOPPED_FILE not in names:
+                return max(attempts)
         return 0

@@ -11,7 +11,7 @@ from raftos.client.flows.records import PlannedStep, Record, StepRecord
 from raftos.client.jobs.submission import with_group_secret
 from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput
-from raftos.launcher.layout import AFTER_VARIABLE, V2_LABEL
+from raftos.launcher.layout import AFTER_VARIABLE, REUSED_VARIABLE, V2_LABEL
 from raftos.state.domains.tasks.spec import check_argument_size
 
 
@@ -40,7 +40,9 @@ def step_arguments(
         AFTER_VARIABLE: msgspec.json.encode(sources).decode(),
         "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
     }
-    if any(each.reused for each in earlier):
+    if step.reused:
+        arguments["env"][REUSED_VARIABLE] = step.reused
+    if any(each.reused for each in (step, *earlier)):
         arguments["where"] = {**arguments["where"], V2_LABEL: "yes"}
     if items:
         arguments["items"] = items

@@ -64,7 +64,7 @@ class Package:
         self._has_script = bool(script is not None or module or project)
         self._excludes = Excludes(exclude)
         self._project: Project | None = None
-        self._needs_v2 = bool(project) or any(layout.CHECKPOINT_VARIABLE in str(word) for word in args)
+        self._texts = [str(word).encode(errors="replace") for word in args]
         self.project_files: layout.FileTable = {}
         self.item_inputs: dict[str, layout.FileTable] = {}
         self._directory = directory.resolve()
@@ -109,7 +109,7 @@ class Package:
         if clashes := base.secret_files.keys() & {*self.sources, *self._manifest["files"]}:
             raise InvalidInput(f"the secret file {min(clashes)} has the name of an input; choose another")
         labels = [layout.LAUNCHER_LABEL, *([layout.UV_LABEL] if self._manifest["environment"] else [])]
-        if self._needs_v2 or layout.INTERVAL_VARIABLE in base.env:
+        if self._project or self.mentions(layout.CHECKPOINT_VARIABLE) or layout.INTERVAL_VARIABLE in base.env:
             labels.append(layout.V2_LABEL)
         spec = msgspec.structs.replace(
             base,
@@ -120,6 +120,10 @@ class Package:
             lost_after_ms=base.lost_after_ms or LOST_AFTER_MS,
         )
         return finished(spec)
+
+    def mentions(self, variable: str) -> bool:
+        """Whether the script or an argument contains this name."""
+        return any(variable.encode() in text for text in self._texts)
 
     def shared_digest(self) -> str:
         """A hash of everything that all tasks get."""
@@ -174,7 +178,7 @@ class Package:
             key: (self._add(each), False) for key, each in script.environment.items()
         }
         self._manifest["python"] |= script.is_python
-        self._needs_v2 |= layout.CHECKPOINT_VARIABLE.encode() in script.content
+        self._texts.append(script.content)
         if script.is_python and not script.environment and self._project and self._project.environment:
             return ["python3", f"./{name}"]  # Its `#!` line may name a Python outside the environment.
         return [*script.interpreter, f"./{name}"]

@@ -75,3 +75,14 @@ def test_checkpoint_is_stored_on_failure_but_not_after_a_kill(node, access):
     with node.client() as client:
         folder = f"{client.jobs.folder(done['id'])}/{done['id']}/1/checkpoint"
         assert client.files.status(folder).keep_ms == 0
+
+
+def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):
+    script = """
+        cp $RAFTOS_CHECKPOINT/n $RAFTOS_RESULT && exit
+        trap 'echo 7 > $RAFTOS_CHECKPOINT/n; exit 0' TERM
+        sleep 200 & wait
+    """
+    write({"job.sh": script})
+    ran = node.cli("run", "job.sh", "--retries", "1", "--time-limit", "5s", "-o", "json")
+    assert (ran.exit_code, json.loads(ran.stdout)["result"]) == (0, 7)

@@ -93,6 +93,51 @@ def test_reuse_runs_only_what_changed_or_failed(node, flow):
     assert node.cli("flow", "run", "flow.toml", "--reuse", "typo").exit_code == 3
 
 
+@pytest.mark.parametrize(("variable", "repeated"), [("INDEX", "bc"), ("COUNT", "abc")])
+def test_reuse_gives_the_index_and_count_of_a_complete_run(flow, variable, repeated):
+    command = f"echo {{}} >> {Path.cwd()}/ran; echo $RAFTOS_TASK_{variable} > $RAFTOS_RESULT"
+    text = f"""
+        steps.parts = {{ each = "in/[abc].txt", command = "{command}" }}
+        steps.total = {{ after = "parts", script = "total.sh" }}
+    """
+    write({"flow.toml": text.replace("abc", "ac")})
+    run, _ = flow("run", "flow.toml")
+    write({"flow.toml": text})
+    run, started = flow("run", "flow.toml", "--reuse", run["id"])
+    assert run["steps"][1]["result"] == ([0, 1, 2] if variable == "INDEX" else [3, 3, 3])
+    assert started == [f"in/{name}.txt" for name in repeated]
+
+
+def expire_first_step(node, run):
+    """Give the step's stored files the id of a task that the cluster does not have."""
+    old, new, runs = run["steps"][0]["task"], f"999999{run['steps'][0]['task']}", "/.jobs/admin/runs"
+    with node.client() as client:
+        for each in list(client.files.ls(f"{runs}/{old}")):
+            client.files.mv(f"{runs}/{old}/{each.name}", f"{runs}/{new}/{each.name.replace(old, new, 1)}")
+        record = client.kv.get_json(key := f".flows/admin/{run['id']}")
+        record["steps"][0]["task"] = new
+        client.kv.put_json(key, record)
+
+
+def test_retry_runs_only_the_failed_item_after_the_tasks_have_expired(node, flow):
+    write({"in/b.txt": "bad"})
+    failed, _ = flow("run", "flow.toml")
+    expire_first_step(node, failed)
+    assert flow("retry", failed["id"])[1] == ["in/b.txt"]
+    write({"gate": "9"})
+    done, started = flow("retry", failed["id"])
+    assert (done["steps"][1]["result"], started) == ([1, 9, 3], ["in/b.txt"])
+
+
+def test_step_that_exits_0_at_its_time_limit_is_not_reused_after_it_has_expired(node, flow):
+    text = '''[steps.a]\ncommand = "trap 'exit 0' TERM; sleep 200 & wait"\ntime-limit = "5s"'''
+    write({"flow.toml": text})
+    failed, _ = flow("run", "flow.toml")
+    expire_first_step(node, failed)
+    again, _ = flow("run", "flow.toml", "--reuse", failed["id"])
+    assert (failed["state"], again["state"]) == ("failed", "failed")
+
+
 @pytest.mark.parametrize(("items", "results"), [([7, '"a; b"'], [7, "a; b"]), ([], [])])
 def test_items_come_from_a_result(node, flow, items, results):
     write({"flow.toml": SPLIT, "list": json.dumps(items)})

@@ -50,6 +50,14 @@ def test_shared_input_is_hashed_once(monkeypatch):
     assert len(hashed) == 1
 
 
+def test_project_lacks_only_the_flow_itself():
+    text = 'project = ".."\n[steps.a]\ncommand = "true"'
+    write({"ci/main.toml": text, "main.toml": "a = 1", "lib/ci/main.toml": "a = 2"})
+    _, contents = plan_flow(Path("ci/main.toml"), "/.jobs/a/staged")
+    sent = {each.relative_to(Path.cwd()).as_posix() for each in contents.values() if isinstance(each, Path)}
+    assert sent == {"main.toml", "lib/ci/main.toml"}
+
+
 def test_step_has_an_output_limit():
     assert plan(f'{A}output-limit = "1GiB"')[0].arguments["output_limit_bytes"] == 1 << 30
 
