@@ -58,7 +58,8 @@ def test_bad_dependency_block(block):
 
 def test_catalog_lists_every_script():
     files = {job.file for job in JOBS.values()}
-    assert files == set(min(files).parent.glob("*.py"))
+    directory = min(files).parent
+    assert {*files, directory / "dask_node.py"} == set(directory.glob("*.py"))  # `client.dask` runs that one.
 
 
 def test_outputs_stay_in_their_directory_and_do_not_replace_each_other():
