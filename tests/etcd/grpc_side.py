@@ -1,7 +1,11 @@
 """A `Side` that sends the same requests over gRPC, with grpcio."""
 
 import base64
+import os
 import queue
+
+# grpcio's fork handlers can abort the daemons that a test starts.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
 import grpc
 from google.protobuf.json_format import MessageToDict, ParseDict
@@ -23,6 +27,12 @@ METHODS = {
     "watch": ("Watch/Watch", "WatchRequest", "WatchResponse"),
 }
 TIMEOUT_S = 30
+OPTIONS = [
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.initial_reconnect_backoff_ms", 200),
+    ("grpc.max_reconnect_backoff_ms", 200),
+]
 
 
 def _encode(kind, fields):
@@ -38,8 +48,7 @@ def _decode(kind, data):
 
 class GrpcSide(Side):
     def __init__(self, port, token=""):
-        options = [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1)]
-        self._channel = grpc.insecure_channel(f"127.0.0.1:{port}", options)
+        self._channel = grpc.insecure_channel(f"127.0.0.1:{port}", OPTIONS)
         self._metadata = [("token", token)] if token else []
         super().__init__(port, token)
 
