@@ -133,6 +133,10 @@ def test_large_deletes_of_one_entry_share_a_limit_and_stay_atomic(feeder: Feeder
     before = feeder.ask(etcd.ListLeases()).revision
     run_due(feeder)
     assert (len(keys(feeder)), feeder.ask(etcd.ListLeases()).revision) == (600, before + 1)
+    deleted = feeder.ask(etcd.Changes(before + 1)).changes
+    assert [(each.pair.key, each.prev.value) for each in deleted] == [
+        (b"d%05d" % n, b"v") for n in range(600)
+    ]
 
 
 def test_past_revisions_match_a_model(feeder: Feeder) -> None:
@@ -259,7 +263,7 @@ def test_ranges_history_and_leases_are_read_through_indexes(feeder: Feeder) -> N
         (queries._CHANGES, (1,)),
         (queries._PREVIOUS.format(value=rows.SEPARATE.value), (1, b"a")),
         (queries._LEASE, (1, 1)),
-        (apply._BOUND, (1, 1)),
+        (apply._BOUND, {"lease": 1, "limit": 1}),
         (select, values),
     ):
         steps = [step for step in plan(statement, parameters) if "etcd_rows" in step]

@@ -9,7 +9,7 @@ A delete of more than `MAX_DELETED` keys is a **bulk delete**. Those of one log 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from raftos.levels import ETCD_VALUES_SINCE, RESPONSE_LIMIT_SINCE
 from raftos.state.command import Ok, Rejected, Result
@@ -75,8 +75,13 @@ _SUPERSEDE = f"UPDATE etcd_rows SET until = ? WHERE key = ? AND until = {NEWEST}
 _INSERT = "INSERT INTO etcd_rows (mod, sub, key, created, version, lease, until, value"
 _WRITE = f"{_INSERT}) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, ?)"
 _WRITE_SEPARATE = f"{_INSERT}, value_id) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, x'', ?)"
+_WRITE_DELETIONS = f"""
+    {_INSERT}) SELECT ?1, row_number() OVER (ORDER BY key) - 1, key, 0, 0, 0, {NEWEST}, x''
+    FROM etcd_rows INDEXED BY etcd_past WHERE until = ?1 AND until < {NEWEST}
+"""  # noqa: S608
 _LEASE = "SELECT ttl_ms, expires_ms FROM etcd_leases WHERE id = ?"
-_BOUND = f"SELECT key FROM etcd_rows WHERE lease = ? AND lease != 0 AND until = {NEWEST} ORDER BY key LIMIT ?"  # noqa: S608
+_LEASED = f"etcd_rows WHERE lease = :lease AND lease != 0 AND until = {NEWEST}"
+_BOUND = f"SELECT key FROM {_LEASED} ORDER BY key LIMIT :limit"  # noqa: S608
 _PAST = f"""
     SELECT mod, sub, length(key) + {{size}} FROM etcd_rows WHERE until < {NEWEST} AND until <= ?1
     UNION ALL
@@ -123,12 +128,17 @@ class _Writer:
         ).fetchone()
         return pair_of(row) if row else None
 
-    def delete(self, keys: Sequence[bytes]) -> None:
+    def delete(self, keys: Sequence[bytes], rows: str, values: Mapping[str, object]) -> None:
+        """Delete sorted keys. `rows` is `TABLE WHERE CONDITION` for their current rows."""
         mod = self.before + 1
-        self.db.executemany(_SUPERSEDE, [(mod, key) for key in keys])
-        self.db.executemany(
-            _WRITE, [(mod, sub, key, 0, 0, 0, b"") for sub, key in enumerate(keys, self.rows)]
-        )
+        table, _, where = rows.partition(" WHERE ")
+        self.context.run(f"UPDATE {table} SET until = {mod} WHERE {where}", values)  # noqa: S608
+        if self.rows or len(keys) <= MAX_DELETED:
+            self.db.executemany(
+                _WRITE, [(mod, sub, key, 0, 0, 0, b"") for sub, key in enumerate(keys, self.rows)]
+            )
+        else:  # A third of the time, but only right if this revision has superseded nothing else.
+            self.context.run(_WRITE_DELETIONS, (mod,))
         self.context.counts[STATE_BYTES] += ROW_BYTES * len(keys) + sum(map(len, keys))
         self.rows += len(keys)
 
@@ -151,9 +161,9 @@ class _Writer:
     def remove(self, step: Remove) -> Removed:
         prev = self.find(Find(step.key, step.range_end)).pairs if step.prev else []
         where, values = within(step.key, step.range_end)
-        select = f"SELECT key FROM {self.layout.current} WHERE {where} AND {CURRENT} ORDER BY key"  # noqa: S608
-        keys = [key for [key] in self.db.execute(select, values)]
-        self.delete(keys)
+        rows = f"{self.layout.current} WHERE {where} AND {CURRENT}"
+        keys = [key for [key] in self.db.execute(f"SELECT key FROM {rows} ORDER BY key", values)]  # noqa: S608
+        self.delete(keys, rows, values)
         return Removed(self.revision, len(keys), prev)
 
     def find(self, step: Find) -> Found:
@@ -307,9 +317,10 @@ def _revoke_lease(writer: _Writer, lease: int) -> None:
     If keys remain, mark the lease as expired instead, so that later `Expire` commands delete them.
     """
     limit = writer.delete_limit
-    keys = [key for [key] in writer.db.execute(_BOUND, (lease, limit + 1))]
-    if len(keys) <= limit or not writer.context.bulk_deleted:  # Otherwise a later entry may delete them all.
-        writer.delete(keys[:limit])
+    keys = [key for [key] in writer.db.execute(_BOUND, {"lease": lease, "limit": limit + 1})]
+    # After another bulk delete, a later entry may be able to delete all of them in one revision.
+    if keys and (len(keys) <= limit or not writer.context.bulk_deleted):
+        writer.delete(keys[:limit], f"{_LEASED} AND key <= :last", {"lease": lease, "last": keys[:limit][-1]})
     if len(keys) > limit:
         writer.context.run("UPDATE etcd_leases SET ttl_ms = 0, expires_ms = 0 WHERE id = ?", (lease,))
         return
