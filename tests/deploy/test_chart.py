@@ -8,6 +8,8 @@ import subprocess
 import pytest
 import yaml
 
+from raftos.config.env import read_overrides
+from raftos.node.hostnames import dns_forms
 from tests.deploy import manifests
 from tests.deploy.manifests import DEPLOY, chart, container, named, parsed
 from tests.deploy.manual import documented_block
@@ -54,6 +56,7 @@ def test_agent_image_inherits_what_it_does_not_set(values, image):
         "image.tga=1",
         "agent.tolerate=1",
         "etcd.port=4001",
+        "etcd.clientCertificates=true",
         "backup.enabled=true",
         "storage.size=50GB",
         "backup.schedule=daily",
@@ -159,6 +162,24 @@ def test_documented_outside_names_are_in_the_certificate(tmp_path):
     assert names in container(named(objects, "StatefulSet", "raftos"))["env"]
     assert named(objects, "Service", "raftos")["spec"]["type"] == "LoadBalancer"
     assert named(objects, "Ingress", "raftos")["spec"]["rules"][0]["host"] == "raftos.example.com"
+
+
+@pytest.mark.parametrize("wanted", [False, True])
+def test_etcd_client_certificates_are_a_setting(wanted):
+    variables = container(members(f"etcd.enabled=true,etcd.clientCertificates={str(wanted).lower()}"))["env"]
+    settings = read_overrides({each["name"]: each.get("value", "") for each in variables})
+    assert settings.get("etcd_client_certificates", False) is wanted
+
+
+def test_etcd_services_are_in_the_certificate():
+    """Go clients verify the name that they connect to."""
+    objects = parsed(chart("etcd.enabled=true"))
+    variables = container(named(objects, "StatefulSet", "raftos"))["env"]
+    (service,) = (each["value"] for each in variables if each["name"] == "RAFTOS_SERVICE")
+    names = set(dns_forms(service.replace("$(POD_NAMESPACE)", "shop"), ""))
+    for name in ("raftos", "raftos-members"):
+        assert "etcd" in [each["name"] for each in named(objects, "Service", name)["spec"]["ports"]]
+        assert {name, f"{name}.shop", f"{name}.shop.svc", f"{name}.shop.svc.cluster.local"} <= names
 
 
 def test_existing_service_account_is_not_created():

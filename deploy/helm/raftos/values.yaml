@@ -117,6 +117,8 @@ setup: {}
 etcd:
   enabled: false
   port: 2379
+  # Accept the certificates of `raftos token create --certificate`, and reject clients that present any other.
+  clientCertificates: false
 
 # Run an agent on every node. Agents run as root and use a hostPath volume.
 agents: false

@@ -56,6 +56,9 @@ app.kubernetes.io/component: {{ index . 1 }}
 {{- with $names }}
 RAFTOS_NAMES: {{ uniq . | join "," | quote }}
 {{- end }}
+{{- if (.Values.etcd).clientCertificates }}
+RAFTOS_ETCD_CLIENT_CERTIFICATES: "true"
+{{- end }}
 {{- if (.Values.dns).enabled }}
 RAFTOS_DNS_LISTEN: ":8600"
 {{- end }}

@@ -14,7 +14,7 @@
 {{- $settings := include "raftos.memberSettings" . | fromYaml }}
 {{- range .Values.extraEnv }}
 {{- if hasKey $settings .name }}
-{{- fail (printf "extraEnv sets %s, which service.hosts, ingress.hosts, dns, coldStorage or restoreFrom also sets; remove it from extraEnv" .name) }}
+{{- fail (printf "extraEnv sets %s, which service.hosts, ingress.hosts, etcd, dns, coldStorage or restoreFrom also sets; remove it from extraEnv" .name) }}
 {{- end }}
 {{- end }}
 {{- range (.Values.agent).extraEnv }}
@@ -63,6 +63,9 @@
 {{- end }}
 {{- if and (.Values.networkPolicy).from (not (dig "enabled" true .Values.networkPolicy)) }}
 {{- fail "networkPolicy.from has no effect with networkPolicy.enabled=false; remove one of them" }}
+{{- end }}
+{{- if and (.Values.etcd).clientCertificates (not .Values.etcd.enabled) }}
+{{- fail "etcd.clientCertificates needs etcd.enabled" }}
 {{- end }}
 {{- if and (.Values.dns).enabled (eq (include "raftos.etcdPort" .) "8600") }}
 {{- fail "etcd.port is 8600, which dns.enabled uses; choose another port" }}
