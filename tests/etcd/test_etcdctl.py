@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from raftos.gateways.etcd import errors
 from raftos.state.domains import etcd
 from raftos_cli.common.ports import hold_port
 from tests.cluster.harness.daemons import running_cluster, wait_until
@@ -222,7 +223,9 @@ def test_calls_end_without_a_leader(cluster, tmp_path):
     alone("put", "alone", "1")
     cluster.kill(*others)
     try:
-        assert alone.error("put", "alone", "2") == "Error: etcdserver: request timed out"
+        # A write that arrives in the first 3 s is started, and times out.
+        assert alone.error("put", "alone", "2").endswith((errors.TIMED_OUT, errors.NOT_STARTED))
+        assert alone.error("put", "alone", "2").endswith(errors.NOT_STARTED)
         assert alone("get", "alone", "--consistency=s").split() == ["alone", "1"]
     finally:
         cluster.start(*others)

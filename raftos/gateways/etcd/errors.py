@@ -31,6 +31,8 @@ _STATUS = {
     UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503, UNAUTHENTICATED: 401,
 }  # fmt: skip
 NO_LEADER, TIMED_OUT = "etcdserver: no leader", "etcdserver: request timed out"
+NOT_STARTED = "there is no connection available"
+"""After this message, unlike etcd's own, clientv3 retries a write at its next endpoint."""
 PERMISSION_DENIED = "etcdserver: permission denied"
 _EXACT = {
     DENIED: PERMISSION_DENIED,

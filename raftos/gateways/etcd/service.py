@@ -270,8 +270,9 @@ class EtcdService:
         ]
         return {"header": self._header(0), "members": members}
 
-    async def all_members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Message:
+    async def all_members(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
         """List the cluster's members, each with the last etcd listener that it announced, if any."""
+        self.member.allow(who, "status")
         urls = self._known_urls | self._urls()
         members = [
             {

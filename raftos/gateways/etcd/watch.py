@@ -34,7 +34,7 @@ RANGE = "etcd.range"
 PROGRESS_S = 10.0
 CHECK_INTERVAL_S = 1.0
 MAX_WATCHES = 100_000
-"""The limit on one member's watches."""
+"""The limit on one member's watches. A watch counts once more for each KiB of its keys."""
 MAX_LOOP_BYTES, MAX_LOOP_CHANGES = 4 * 1024 * 1024, 2 * etcd.MAX_PAGE
 """A revision with more to send is read on the reader thread."""
 FRAGMENT_BYTES = etcd.MAX_REQUEST_BYTES
@@ -61,6 +61,10 @@ class Sink(Protocol):
 
     def check(self) -> None:
         """Raise RaftosError if the stream should end. Called once a second."""
+
+
+def _weight(request: wire.WatchCreate) -> int:
+    return 1 + (len(request.key) + len(request.range_end)) // 1024
 
 
 @dataclass(eq=False)
@@ -133,12 +137,12 @@ class WatchHub:
         return self._revision if self._synced else self.latest
 
     def add(self, watch: _Watch) -> None:
-        self.count += 1
+        self.count += _weight(watch.request)
         if not self._try_sync(watch):
             self._unsync(watch)
 
     def remove(self, watch: _Watch) -> None:
-        self.count -= 1
+        self.count -= _weight(watch.request)
         self._synced.discard(watch, watch.request.key, watch.request.range_end)
         if watch.catching_up is not None:
             watch.catching_up.cancel()
@@ -311,12 +315,13 @@ class WatchStream:
     def create(self, request: wire.WatchCreate, revision: int) -> None:
         """Start an authorized watch. Without a start revision, it gets the changes after `revision`."""
         request.key = request.key or b"\0"  # The lowest possible key.
-        request.filters = [_FILTERS.get(str(each), each) for each in request.filters]
+        filters = {_FILTERS.get(str(each), each) for each in request.filters}
+        request.filters = [each for each in _FILTERS.values() if each in filters]
         if request.range_end not in {b"", b"\0"} and request.range_end <= request.key:
             self.reject(revision, "mvcc: watcher range is empty")
         elif request.watch_id and request.watch_id in self._watches:
             self.reject(revision, "mvcc: duplicate watch ID provided on the WatchStream")
-        elif self._hub.count >= MAX_WATCHES:
+        elif self._hub.count + _weight(request) > MAX_WATCHES:
             self.reject(revision, f"etcdserver: this member has reached its limit of {MAX_WATCHES} watches")
         elif self in self._hub.streams:
             request.watch_id = request.watch_id or next(self._free_ids)

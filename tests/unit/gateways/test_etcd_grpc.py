@@ -116,6 +116,19 @@ def test_large_revision_is_one_message_or_fragments(served, monkeypatch):
     served(scenario)
 
 
+def test_watches_hold_bounded_memory(served, monkeypatch):
+    monkeypatch.setattr(watch, "MAX_WATCHES", 40)
+
+    async def scenario(client, listener, _):
+        stream = await client.watch(key=bytes(20_000), filters=[1, 7] * 2_000)
+        (held,) = listener.gateway.service.watches.streams
+        assert [each.request.filters for each in held._watches.values()] == [[1]]
+        await client.send(stream, framed("WatchRequest", create_request={"key": bytes(30_000)}))
+        assert "limit of 40 watches" in (await client.receive(stream, "WatchResponse")).cancel_reason
+
+    served(scenario)
+
+
 def test_viewer_may_run_a_read_only_transaction(served):
     async def scenario(client, _, api):
         viewer = await token_of(api, "viewer")
@@ -127,6 +140,20 @@ def test_viewer_may_run_a_read_only_transaction(served):
         assert (await client.receive(reading, "TxnResponse")).responses[0].response_range.kvs[0].value == b"v"
         assert await client.ended(writing) == (7, "etcdserver: permission denied")
         assert api.member.machine.applied_index == applied
+
+    served(scenario)
+
+
+def test_every_method_rejects_a_token_that_may_only_join(served):
+    async def scenario(client, listener, api):
+        joining = await token_of(api, "member")
+        for name, method in gateway.GrpcGateway(listener.gateway.service).methods.items():
+            if name != "Auth/Authenticate":
+                key = {"key": b"k"} if name in {"KV/Range", "KV/Put", "KV/DeleteRange"} else {}
+                await client.send(
+                    stream := client.start(name, joining), framed(method.request, **key), end=True
+                )
+                assert (name, await client.ended(stream)) == (name, (7, "etcdserver: permission denied"))
 
     served(scenario)
 
@@ -145,6 +172,9 @@ def test_calls_and_streams_end_without_a_leader(served, monkeypatch):
         for stream in (strict, client.start("KV/Range", hasleader="true")):
             assert await client.ended(stream) == (14, "etcdserver: no leader")
         assert not listener.gateway.service.watches.count
+        await client.send(write := client.start("KV/Put"), framed("PutRequest", key=b"k"), end=True)
+        assert await client.ended(write) == (14, "there is no connection available")
+        assert (await client.call("Range", key=b"k", serializable=True)).kvs[0].version == 1
 
     served(scenario, names=["n1", "n2", "n3"])
 

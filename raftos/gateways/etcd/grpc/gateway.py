@@ -151,6 +151,8 @@ class GrpcGateway:
         if _may_return_much(request):
             await call.reserve_large_slot()
         async with call.connection.running_slots:
+            if self._has_lost_leader() and _needs_quorum(request):
+                raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
             result = await method.handler(request, who, deadline)
             if isinstance(result, Paged):
                 call.send(*await _encode_pages(result))
@@ -264,6 +266,12 @@ def _decode(name: str, data: bytes) -> Any:
         return convert(MESSAGES[name].FromString(data))
     except DecodeError:
         raise StatusError(INTERNAL, "grpc: error unmarshalling request") from None
+
+
+def _needs_quorum(request: object) -> bool:
+    if isinstance(request, wire.RangeRequest):
+        return not request.serializable
+    return not isinstance(request, wire.Nothing | wire.AlarmRequest)
 
 
 def _may_return_much(request: object) -> bool:
