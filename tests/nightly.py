@@ -241,6 +241,12 @@ PARTS = {
         packages=KUBERNETES,
         workers=0,
     ),
+    "store": Part(
+        "Kubernetes with raftos in place of etcd, while the leader is killed, frozen and partitioned",
+        ("tests/deploy/test_store.py",),
+        packages=(*KUBERNETES, "busybox-static"),
+        workers=0,
+    ),
     "helm": Part(
         "one `helm install`, then the first example of each how-to, a backup to S3 and a restore",
         ("tests/deploy/test_helm.py",),

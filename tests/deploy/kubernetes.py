@@ -94,15 +94,16 @@ class Kubernetes:
         self._names = names
         self._switch = switch
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._token = secrets.token_hex(16)
+        self.token = secrets.token_hex(16)
         self.kubeconfig = folder / "kubeconfig"
         self.address = switch.address(CONTROL)
 
     # Starting and stopping the components.
 
-    def start(self) -> None:
+    def start(self, *store: str) -> None:
+        """`store` are the API server's flags for a store that is already running; by default, run an etcd."""
         self._write_files()
-        self._start_control()
+        self._start_control(store or self._start_etcd())
         self.apply(*self._storage())
         for name in self.machines:
             self.start_machine(name)
@@ -115,12 +116,12 @@ class Kubernetes:
             "apiVersion": "v1",
             "kind": "Config",
             "clusters": [{"name": "c", "cluster": {"server": server, "insecure-skip-tls-verify": True}}],
-            "users": [{"name": "u", "user": {"token": self._token}}],
+            "users": [{"name": "u", "user": {"token": self.token}}],
             "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
             "current-context": "c",
         }
         self.kubeconfig.write_text(json.dumps(config))
-        (self.folder / "tokens").write_text(f"{self._token},admin,admin,system:masters\n")
+        (self.folder / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
         corefile = COREFILE.format(address=self.address, domain=DOMAIN, kubeconfig=self.kubeconfig)
         (self.folder / "Corefile").write_text(corefile)
         subprocess.run(
@@ -129,14 +130,17 @@ class Kubernetes:
             capture_output=True,
         )
 
-    def _start_control(self) -> None:
-        folder, config = self.folder, f"--kubeconfig={self.kubeconfig}"
+    def _start_etcd(self) -> Sequence[str]:
         self._run(
-            "etcd", f"--data-dir={folder / 'etcd'}", "--listen-client-urls=http://127.0.0.1:2379",
+            "etcd", f"--data-dir={self.folder / 'etcd'}", "--listen-client-urls=http://127.0.0.1:2379",
             "--advertise-client-urls=http://127.0.0.1:2379", "--listen-peer-urls=http://127.0.0.1:2380",
         )  # fmt: skip
+        return ["--etcd-servers=http://127.0.0.1:2379"]
+
+    def _start_control(self, store: Sequence[str]) -> None:
+        folder, config = self.folder, f"--kubeconfig={self.kubeconfig}"
         self._run(
-            "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--advertise-address={self.address}",
+            "kube-apiserver", *store, f"--advertise-address={self.address}",
             f"--service-cluster-ip-range={SERVICES}", f"--cert-dir={folder / 'certificates'}",
             f"--service-account-issuer=https://kubernetes.default.svc.{DOMAIN}",
             f"--service-account-key-file={folder / 'accounts.pem'}",
