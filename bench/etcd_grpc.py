@@ -6,6 +6,7 @@ Each figure is the CPU time of all three members for one operation.
 from __future__ import annotations
 
 import argparse
+import json
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
@@ -67,11 +68,10 @@ def main() -> None:
     ):
         subprocess.run([PEERS / "build.sh", program := Path(name) / "etcd_cpu", "etcd_cpu"], check=True)
         ours.set_variable("RAFTOS_ETCD_OPEN", "true")
-        started = ours.cli("dev", "start", "--detach", "--etcd")
-        ours.cli("kv", "put", "first", "1")
+        ours.start("--etcd")
         peer.start()
-        endpoints = started.partition("etcd endpoints: ")[2].splitlines()[0].split(", ")
-        endpoint = endpoints[ours.nodes()[0].number - 1]
+        leader_config = Path(name) / "raftos/dev/data" / ours.nodes()[0].name / "member.json"
+        endpoint = json.loads(leader_config.read_text())["etcd_listen"]
         run_ours = partial(cpu_ms, program, endpoint, ours.pids())
         print(HEAD)
         for row in rows(

@@ -77,6 +77,7 @@ def schema_in(folder):
 
 
 @each_release
+@pytest.mark.nightly
 def test_snapshot_file_is_restored(commit, home, tmp_path):
     with started(tmp_path / "new", "snapshot", "restore", home / "saved.snapshot", "--nodes", "1"):
         assert_contents(commit, stored_data.Api(tmp_path / "new"), with_files=False)

@@ -37,6 +37,7 @@ def pods(tmp_path: Path) -> Iterator[StatefulSet]:
     assert len(made.cluster_ids) <= 1
 
 
+@pytest.mark.nightly
 def test_pods_bootstrap_and_return_at_new_addresses(pods: StatefulSet) -> None:
     """Three new pods accept writes, and so do their replacements after all are deleted together."""
     pods.scale(pods.replicas)

@@ -86,6 +86,7 @@ def use_s3(client, monkeypatch, tmp_path):
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", keys.endpoint)
 
 
+@pytest.mark.nightly
 def test_encrypted_backup_restores_every_version(source, client, target, tmp_path, monkeypatch):
     assert client.backup.create(target, passphrase="pass phrase").complete
     before = objects(target)

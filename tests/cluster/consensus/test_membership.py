@@ -49,6 +49,7 @@ def test_growing_and_shrinking_under_load_loses_nothing(growing: Growing) -> Non
     writers.check()
 
 
+@pytest.mark.nightly
 def test_the_leader_is_removed_under_load(growing: Growing) -> None:
     """The leader transfers leadership and exits, no write is lost, and a restart suggests `dev rejoin`.
 

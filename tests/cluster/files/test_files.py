@@ -31,6 +31,7 @@ from tests.cluster.harness.disks import fill, mounted
 pytestmark = pytest.mark.timeout(150)
 
 
+@pytest.mark.nightly
 def test_files_survive_crashes_and_corruption(cluster: Cluster) -> None:
     """Each member is killed in turn under load; then one gets flipped bits and another loses its chunks."""
     wait_clean(cluster, cluster.members[0])

@@ -165,9 +165,10 @@ async def sweep_s3(api, token):
         response = await send(method, "/shared", part)
         if part == "delete":
             assert b"<Code>AccessDenied</Code>" in response.body
+        elif method == "GET" and part in {"cors", "lifecycle"}:
+            check(response, 404, (method, part))  # The bucket has no rules.
         else:
-            is_visible = method in {"GET", "HEAD"} and part not in {"cors", "lifecycle"}
-            check(response, 200 if is_visible else 403, (method, part))
+            check(response, 200 if method in {"GET", "HEAD"} else 403, (method, part))
     for method, part in OBJECT:
         check(await send(method, FILE, part), 403, (method, part))
         if part.startswith(("uploadId", "copy")):
