@@ -68,8 +68,8 @@ def run_scheduled(run: Invocation, task: str) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with run.client() as client:
         started = client.flows.submit_scheduled(task).id
-        run.output.say(f"Started run {started}; `raftos flow logs {started}` prints the output of its steps.")
         try:
+            run.output.say(f"Started run {started}; `raftos flow logs {started}` prints its steps' output.")
             _follow(run, client.flows, started)
         except KeyboardInterrupt:
             client.flows.cancel(started)
@@ -181,8 +181,8 @@ def _start(
                 run.output.warn(f"step {waiting[0]} takes its items from a result; {again} must submit it")
             run.output.record(started, started.id, lambda: started.id)
             return 0
-        run.output.say(f"Started run {started.id}.")
         try:
+            run.output.say(f"Started run {started.id}.")
             _follow(run, client.flows, started.id)
         except KeyboardInterrupt:
             run.output.warn(
