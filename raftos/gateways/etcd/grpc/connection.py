@@ -41,8 +41,13 @@ STALLED_S = 60.0
 TURN_S, SLICE_BYTES, FLUSH_BYTES = 0.01, 16 * 1024, 1024 * 1024
 """How much one connection parses and writes before the event loop serves others."""
 
+# Headers are only looked up by name and never passed on, so h2's checks of their characters are not needed.
 _CONFIG = H2Configuration(
-    client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
+    client_side=False,
+    validate_inbound_headers=False,
+    normalize_inbound_headers=False,
+    validate_outbound_headers=False,
+    normalize_outbound_headers=False,
 )
 _RESPONSE = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _CONTROL = (
@@ -63,6 +68,16 @@ class Application(Protocol):
 
 class _Server(H2Connection):
     MAX_CLOSED_STREAMS = 2 * MAX_STREAMS
+    _next_scan = 0
+
+    @property
+    def open_inbound_streams(self) -> int:
+        """An upper bound, exact near the limit. h2 would scan all streams for each new one."""
+        if len(self.streams) < self._next_scan:
+            return len(self.streams)
+        count = super().open_inbound_streams
+        self._next_scan = min(2 * count, MAX_STREAMS)
+        return count
 
 
 class Http2Connection:
