@@ -28,7 +28,7 @@ from raftos_cli.bench.tasks import ACTING, acting, report
 
 LABELS = {**ACTING, "isolated": "yes"}
 PRINCIPALS = 100
-ROUNDS = 3
+ROUNDS = 5
 LONG = Usage(wall_ms=60_000)
 
 

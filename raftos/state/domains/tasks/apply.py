@@ -35,7 +35,7 @@ from raftos.state.domains.tasks.lifecycle import (
     take_noted,
 )
 from raftos.state.domains.tasks.metering import meter
-from raftos.state.domains.tasks.owners import cancel_forbidden
+from raftos.state.domains.tasks.owners import LaunchCheck
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     MAX_ARRAY,
@@ -245,8 +245,9 @@ def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> R
         return rejected
     noted, token, now = context.noted, context.revision, context.time_ms
     changed: list[int] = []
+    check = LaunchCheck(db, context)
     for node, tasks, start in map(msgspec.structs.astuple, command.nodes):
-        cancel_forbidden(db, node, tasks, context)
+        check.cancel_forbidden(node, tasks)
         state = RUNNING if start else ASSIGNED
         db.executemany(_ASSIGN, [(state, token, node, now, task) for task in tasks])
         if noted:
@@ -274,8 +275,9 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
         (context.time_ms, encode(item.ports) if item.ports else None, item.task, item.attempt, item.node)
         for item in command.items
     ]
+    check = LaunchCheck(db, context)
     for item in command.items:
-        cancel_forbidden(db, item.node, (item.task,), context)
+        check.cancel_forbidden(item.node, (item.task,))
     db.executemany(_START, rows)
     started = take_noted(context.noted)
     nodes = {item.task: item.node for item in command.items}

@@ -47,22 +47,46 @@ class CancelRevoked(Command, frozen=True, tag="tasks.cancel_revoked"):
     principal: Annotated[int, described("Its number.")]
 
 
-def cancel_forbidden(db: sqlite3.Connection, node: str, tasks: Iterable[int], context: Context) -> None:
-    """Cancel the tasks, about to launch on a node, that their owner may no longer run there."""
-    if context.level < PRINCIPALS_SINCE:
-        return
-    for submission, numbers in by_submission(tasks):
-        row = db.execute(_NOT_OF_CLUSTER, (submission,)).fetchone()
-        if row is not None and (reason := _refusal(db, row[0], node)):
-            ended = Ended(db, context)
-            for task in numbers:
-                if db.execute(_REFUSE, (context.time_ms, reason, task)).rowcount:
-                    ended.note(task, CANCELLED)
-            ended.flush()
+class LaunchCheck:
+    """Checks the tasks that one command launches. It reads the rights behind each submission once."""
+
+    def __init__(self, db: sqlite3.Connection, context: Context) -> None:
+        self._db = db
+        self._context = context
+        self._permissions: dict[int, _Permission] = {}
+
+    def cancel_forbidden(self, node: str, tasks: Iterable[int]) -> None:
+        """Cancel the tasks, about to launch on a node, that their owner may no longer run there."""
+        db, context = self._db, self._context
+        if context.level < PRINCIPALS_SINCE:
+            return
+        for submission, numbers in by_submission(tasks):
+            if reason := self._refusal(submission, node):
+                ended = Ended(db, context)
+                for task in numbers:
+                    if db.execute(_REFUSE, (context.time_ms, reason, task)).rowcount:
+                        ended.note(task, CANCELLED)
+                ended.flush()
+
+    def _refusal(self, submission: int, node: str) -> str:
+        if (permission := self._permissions.get(submission)) is None:
+            permission = self._permissions[submission] = _permission_of(self._db, submission)
+        if permission.needs_isolated_node:
+            agent = found(self._db, node)
+            if agent is None or agent.labels.get(ISOLATED) != "yes":
+                return f"its owner is no longer an admin, and {node} is not isolated"
+        return permission.refusal
 
 
-def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
-    kept = decode_kept(blob)
+class _Permission(NamedTuple):
+    refusal: str = ""
+    needs_isolated_node: bool = False
+
+
+def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
+    if (row := db.execute(_NOT_OF_CLUSTER, (submission,)).fetchone()) is None:
+        return _Permission()
+    kept = decode_kept(row[0])
     assert kept.origin is not None
     origin, spec = kept.origin, kept.spec
     reason = principals.launch_refusal(db, origin, spec.image)
@@ -70,14 +94,10 @@ def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
     is_self_contained = not (spec.access or spec.has_launcher_token or spec.secret_names or kept.session)
     if reason and is_self_contained and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.
-        return principals.budget_refusal(db, origin)
+        return _Permission(principals.budget_refusal(db, origin))
     if reason:
-        return reason
-    if spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin):
-        agent = found(db, node)
-        if agent is None or agent.labels.get(ISOLATED) != "yes":
-            return f"its owner is no longer an admin, and {node} is not isolated"
-    return ""
+        return _Permission(reason)
+    return _Permission("", spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin))
 
 
 def apply_cancel_revoked(db: sqlite3.Connection, command: CancelRevoked, context: Context) -> Result:
