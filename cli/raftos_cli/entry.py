@@ -6,6 +6,8 @@ simple reads without them.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import os
 import select
@@ -57,6 +59,7 @@ def main() -> None:
         sys.stdout = io.TextIOWrapper(whole, sys.stdout.encoding, sys.stdout.errors, write_through=True)
     if sys.platform != "win32" and isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="surrogateescape")  # A local file's name need not be UTF-8.
+    atexit.register(gc.freeze)  # Collecting garbage at exit takes an eighth of a short command's time.
     try:
         from raftos_cli.fast_get import try_fast_get
 
