@@ -28,7 +28,7 @@ from tests.cluster.harness.daemons import wait_until
 from tests.deploy.configmaps import Record, recording
 from tests.deploy.containers import PAUSE, ROOT
 from tests.deploy.kubernetes import CONTROL, Kubernetes
-from tests.deploy.tools import program
+from tests.deploy.tools import install, program
 from tests.network.namespaces import Switch, cannot, inside
 
 CHURN_S = float(os.environ.get("CHURN_S", "20"))
@@ -161,6 +161,7 @@ def pause_image() -> bytes:
 def members(tmp_path: Path) -> Iterator[Members]:
     if reason := cannot():
         pytest.skip(reason)
+    install()
     with ExitStack() as stack:
         made = Members(tmp_path, stack.enter_context(Switch([CONTROL, *NODES, *MEMBERS])))
         stack.callback(made.close)
