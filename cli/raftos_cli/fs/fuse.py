@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import shutil
@@ -22,6 +23,7 @@ assert sys.platform == "linux"
 
 FUSE_DEVICE = Path("/dev/fuse")
 UNMOUNT_TIMEOUT_S = 30.0
+M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 1 << 20
 OPERATIONS = """
     getattr access opendir readdir releasedir readlink statfs chmod chown utimens mkdir symlink link rmdir
     unlink rename create open read write truncate fsync flush release
@@ -129,6 +131,9 @@ def serve(
             names = (each.decode(self.encoding, self.errors) for each in (old, new))
             return self.operations.rename(*names, flags)
 
+    # glibc would keep freed blocks and chunks in the arena of each thread, which doubles the peak memory.
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+        mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # libfuse handles only signals that have no handler.
             signal.signal(number, signal.SIG_DFL)
