@@ -208,7 +208,7 @@ def check_host(client, unit):
     assert (show("DevicePolicy", unit), show("DeviceAllow", unit)) == ("auto", "")
     assert printed(client, "cat /dev/nvidia3 && echo $CUDA_VISIBLE_DEVICES", gpu=1) == ["GPU-1234"]
     [name] = printed(client, "whoami")
-    assert re.fullmatch(r"raftos-\d+" if unit == AGENT else "nobody", name), name
+    assert re.fullmatch(r"raftos-\d+", name), name
 
 
 def check_restart(client, unit):

@@ -34,7 +34,7 @@ class Visit:
         page.on("console", lambda message: self.complaints.append(message.text))
         page.on("pageerror", lambda error: self.complaints.append(str(error)))
         page.goto(f"{self.endpoint}/docs")
-        page.locator(".opblock").first.wait_for()
+        page.locator(".opblock").first.wait_for(timeout=90_000)  # It renders some 300 operations.
 
 
 @pytest.fixture
