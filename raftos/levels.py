@@ -24,6 +24,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | removed user names, personal tokens, the policy `personal`, scoped secrets        |
 |       |         | limits in policies, fair share, charging used CPU, secrets and access in sessions |
 |       |         | the outcomes of trigger runs                                                      |
+|       |         | the names and kinds of tasks, token expiry in wall-clock time                     |
 |       |         | S3 object tags, CORS and lifecycle rules                                          |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
@@ -201,6 +202,12 @@ OUTCOMES_SINCE = 5
 """The feature level from which a trigger stores the outcomes of its runs, and a new definition cancels the
 runs that never started.
 """
+
+NAMES_SINCE = 5
+"""The feature level from which a submission can have a name, and is indexed by its name, kind and owner."""
+
+TOKEN_DATES_SINCE = 5
+"""The feature level from which a command's result gives a token's expiry in wall-clock time."""
 
 
 def unknown(level: int) -> str:

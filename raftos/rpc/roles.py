@@ -21,7 +21,7 @@ from raftos.state.domains.tasks import Submit
 _ADDED: dict[Role, str] = {
     "viewer": """
         whoami logout login.code login.jwt login.s3 status history leader cluster.members cluster.show events
-        metrics batch beacons login.certificate
+        metrics batch beacons login.certificate login.draft_token
         login.grants login.tokens login.password access.create_personal_token access.revoke_personal_token
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         ledger.balance ledger.accounts ledger.history ledger.head ledger.blocks ledger.contract
@@ -64,7 +64,7 @@ _ADDED: dict[Role, str] = {
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.set_limits access.policies access.check
         services.chown triggers.chown volumes.chown
-        access.belongings access.release_name access.set_secret_scope
+        access.belongings access.release_name access.set_secret_scope access.hash_password
         stores.has stores.keep stores.read stores.inspect stores.promote
         secrets.rotate secrets.unlock secrets.export_keys
     """,
@@ -104,7 +104,7 @@ NEEDS_PASSWORD_LOGIN = frozenset(
 """Requests that a personal token cannot authorize: it could outlive its revocation, or lock its user out."""
 
 _NOT_AUDITED = {
-    "access.policies", "access.check", "access.belongings", "services.sign_instance",
+    "access.policies", "access.check", "access.belongings", "access.hash_password", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
     "stores.promote",

@@ -43,6 +43,28 @@ class ChangePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ]
 
 
+class DraftToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Generate a token for a client that cannot, such as a browser. It is not valid until it is created."""
+
+
+class TokenDraft(msgspec.Struct, frozen=True):
+    """`id` and `hash` are for `access.create_token` or `access.create_personal_token`."""
+
+    id: str
+    hash: str
+    token: str
+
+
+class HashPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Hash a password for `access.put_user`, for a client without Argon2. Nothing is stored."""
+
+    password: Annotated[str, described("The password.", minLength=1, maxLength=MAX_PASSWORD_LENGTH)]
+
+
+class PasswordHash(msgspec.Struct, frozen=True):
+    hash: str
+
+
 class GetBelongings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """List what a current or removed user owns, and the data under the user's `{user}` write grants."""
 
@@ -87,5 +109,9 @@ BELONGINGS = Verb(
     method="GET",
     raises=(NotFound, NotEnabled, NoQuorum),
 )
+DRAFT_TOKEN = Verb(name="login.draft_token", request=DraftToken, answer=TokenDraft)
+HASH_PASSWORD = Verb(
+    name="access.hash_password", request=HashPassword, answer=PasswordHash, patience_s=PASSWORD_CHECK_S
+)
 
-VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS)
+VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DRAFT_TOKEN, HASH_PASSWORD)

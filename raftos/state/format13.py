@@ -1,6 +1,7 @@
 """The step from format 12 to 13, which belongs to level 5."""
 
 import sqlite3
+from collections.abc import Callable
 
 
 def _move_etcd_values(db: sqlite3.Connection) -> None:
@@ -13,7 +14,7 @@ def _move_etcd_values(db: sqlite3.Connection) -> None:
         db.execute(f"UPDATE etcd_rows SET value = x'', value_id = ?1 {where}", (number, *row))  # noqa: S608
 
 
-ACTIONS = (
+ACTIONS: tuple[str | Callable[[sqlite3.Connection], None], ...] = (
     # Chat: the index for all scripts, with the merge settings of the first one, and deleted rooms
     """CREATE VIRTUAL TABLE chat_terms
         USING fts5 (part, text, content = '', columnsize = 0, tokenize = 'ascii')""",
@@ -42,4 +43,10 @@ ACTIONS = (
     "CREATE TABLE policy_limits (policy TEXT PRIMARY KEY, body BLOB NOT NULL) STRICT, WITHOUT ROWID",
     "CREATE INDEX submissions_unfinished ON submissions (principal) WHERE principal > 0 AND ended_ms IS NULL",
     "ALTER TABLE prices ADD COLUMN used_cpu INTEGER NOT NULL DEFAULT 0",
+    # The filters of task lists. Earlier submissions keep null in these columns.
+    *(f"ALTER TABLE submissions ADD COLUMN {column} TEXT" for column in ("kind", "name", "owner")),
+    *(f"CREATE INDEX submissions_{column} ON submissions ({column})" for column in ("kind", "name", "owner")),
+    "CREATE INDEX submissions_open ON submissions (id) WHERE ended_ms IS NULL",
+    "CREATE INDEX submissions_failed ON submissions (id) WHERE failed > 0",
+    "CREATE INDEX submissions_cancelled ON submissions (id) WHERE cancelled > 0",
 )

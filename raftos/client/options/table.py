@@ -46,6 +46,8 @@ class Option(NamedTuple):
 
 OPTIONS = (
     Option("count", whole_number(1), "count", None, _FINITE, "N", "Run it N times, as an array."),
+    Option("name", str, "name", None, _TASK,
+           "NAME", "A name for lists and `raftos logs`.  [default: that of the program]"),
     Option("parallel", whole_number(1), "parallel", None, _BATCH, "N", "Run at most N tasks concurrently."),
     Option("after", str, "after", None, _TASK,
            "ID", "Start only after task ID succeeds; repeatable.", "list"),
@@ -64,7 +66,7 @@ OPTIONS = (
     Option("port", str, "ports", "ports", (*_BATCH, "session"),
            "NAME", "Allocate a port, passed as RAFTOS_TASK_PORT_NAME.", "list"),
     Option("together", whole_number(1), "together", None, _BATCH,
-           "N", "Start tasks in placement groups of N: all together or none."),
+           "N", "Start tasks in groups of N: all together or none."),
     Option("env", str, "env", "env", _ALL,
            "K=V", "Set an environment variable; its value is never shown.", "pairs"),
     Option("secret", str, "secrets", "secrets", _ALL,

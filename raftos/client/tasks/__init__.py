@@ -12,10 +12,12 @@ it writes to the file `$RAFTOS_RESULT` is its `result`.
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 
 import msgspec
+from msgspec import UNSET
 
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
@@ -39,12 +41,16 @@ from raftos.state.domains.tasks.types import (
     Cancel,
     Cancelled,
     Extend,
+    Kind,
     List,
+    ListSubmissions,
     Page,
     Retried,
     Retry,
     Show,
     State,
+    SubmissionPage,
+    SubmissionRow,
     Submit,
     Submitted,
     Task,
@@ -56,6 +62,7 @@ MAX_PAGE = 1_000
 _decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
 _decode_detail = msgspec.msgpack.Decoder(TaskDetail).decode
 _decode_page = msgspec.msgpack.Decoder(Page).decode
+_decode_submissions = msgspec.msgpack.Decoder(SubmissionPage).decode
 _decode_cancelled = msgspec.msgpack.Decoder(Cancelled).decode
 _decode_retried = msgspec.msgpack.Decoder(Retried).decode
 
@@ -98,6 +105,7 @@ class AsyncTasks:
         stop_signal: str | None = None,
         stop_timeout_s: float | None = None,
         stop_target: StopTarget | None = None,
+        name: str | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -108,6 +116,7 @@ class AsyncTasks:
         Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
         Each of `secret_files`, `NAME=PATH`, writes one to a file. A task is stopped with `stop_signal`, sent
         to `all` its processes or the `main` one (`stop_target`), and with SIGKILL after `stop_timeout_s`.
+        `name` replaces the program's name in lists; it needs feature level 5.
         With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
@@ -126,6 +135,8 @@ class AsyncTasks:
         spec = finished(build_spec("task", Spec(tuple(argv), large_output=large_output), arguments))
         parts = _parts(count, items, together or 1)
         command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))
+        if name is not None:
+            command = msgspec.structs.replace(command, name=name)
         return await self._send(command, parts)
 
     async def _create(self, command: Submit) -> Submitted:
@@ -202,14 +213,16 @@ class AsyncTasks:
         submission: str | None = None,
         limit: int | None = None,
         stale: bool = False,
+        kind: Kind | None = None,
+        name: str | None = None,
+        owner: str | None = None,
     ) -> AsyncIterator[Sequence[Task]]:
         """List tasks, the latest submission first, a page at a time, at most `limit` of them."""
         left, cursor = limit, None
         while left is None or left > 0:
             size = MAX_PAGE if left is None else min(left, MAX_PAGE)
-            page = await self._core.query(
-                List(state, node, submission, size, cursor), _decode_page, stale=stale
-            )
+            query = List(state, node, submission, size, cursor, kind or UNSET, name or UNSET, owner or UNSET)
+            page = await self._core.query(query, _decode_page, stale=stale)
             yield page.items
             cursor = page.cursor
             if cursor is None:
@@ -224,11 +237,42 @@ class AsyncTasks:
         submission: str | None = None,
         limit: int | None = None,
         stale: bool = False,
+        kind: Kind | None = None,
+        name: str | None = None,
+        owner: str | None = None,
     ) -> AsyncIterator[Task]:
         """List tasks, the latest submission first, at most `limit` of them."""
-        async for page in self.pages(state=state, node=node, submission=submission, limit=limit, stale=stale):
+        async for page in self.pages(
+            state=state,
+            node=node,
+            submission=submission,
+            limit=limit,
+            stale=stale,
+            kind=kind,
+            name=name,
+            owner=owner,
+        ):
             for task in page:
                 yield task
+
+    async def submissions(
+        self,
+        *,
+        state: State | None = None,
+        kind: Kind | None = None,
+        name: str | None = None,
+        limit: int = 100,
+        stale: bool = False,
+    ) -> Sequence[SubmissionRow]:
+        """List the latest `limit` submissions, at most 1,000. An array is one item."""
+        query = ListSubmissions(state, limit=limit, kind=kind or UNSET, name=name or UNSET)
+        items: builtins.list[SubmissionRow] = []
+        while True:
+            page = await self._core.query(query, _decode_submissions, stale=stale)
+            items += page.items
+            if page.cursor is None or len(items) >= limit:
+                return items[:limit]
+            query = msgspec.structs.replace(query, cursor=page.cursor)
 
     async def wait(self, task: str) -> TaskDetail:
         """Wait for a task or a whole submission to finish, and return it. Raises NotFound."""
@@ -423,6 +467,7 @@ class BlockingTasks(Blocking):
     show = blocking(AsyncTasks.show)
     show_many = blocking(AsyncTasks.show_many)
     list = blocking_pages(AsyncTasks.pages)
+    submissions = blocking(AsyncTasks.submissions)
     wait = blocking(AsyncTasks.wait)
     map = blocking_pages(AsyncTasks.map_pages)
     as_completed = blocking_pages(AsyncTasks.completed_pages)
@@ -442,7 +487,7 @@ def _check_array(count: int | None, items: Sequence[str] | None, together: int |
         raise InvalidInput("there are no items, so no task was submitted")
     total = count if items is None else len(items)
     if together and (total or 1) % together:
-        raise InvalidInput(f"the count must be a multiple of the placement group size, {together}")
+        raise InvalidInput(f"the count must be a multiple of the group size, {together}")
     if (total or 1) > MAX_ARRAY:
         raise LimitReached(f"an array has at most {MAX_ARRAY} tasks; submit several arrays")
     for number, item in enumerate(items or (), 1):

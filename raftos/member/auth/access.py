@@ -28,6 +28,7 @@ from raftos.rpc.access import (
     LOGOUT,
     MAX_JWT_SECRETS,
     MAX_JWT_TTL_MS,
+    MAX_PASSWORD_LENGTH,
     S3_KEYS,
     WHOAMI,
     Code,
@@ -46,7 +47,16 @@ from raftos.rpc.access import (
 )
 from raftos.rpc.agents import ENROLL, Enroll, Enrolled
 from raftos.rpc.base import MEMBER, Identity
-from raftos.rpc.users import PASSWORD, ChangePassword
+from raftos.rpc.users import (
+    DRAFT_TOKEN,
+    HASH_PASSWORD,
+    PASSWORD,
+    ChangePassword,
+    DraftToken,
+    HashPassword,
+    PasswordHash,
+    TokenDraft,
+)
 from raftos.security import keys, passwords
 from raftos.state.command import Command, created_ms, new_request_id
 from raftos.state.domains.access import CreateToken, DeriveToken, Revoked, RevokeToken, SetPassword, Use
@@ -75,6 +85,8 @@ class AccessService:
             S3_KEYS.by(self.s3_keys),
             LOGOUT.by(self.log_out),
             PASSWORD.by(self.change_password),
+            DRAFT_TOKEN.by(self.draft_token),
+            HASH_PASSWORD.by(self.hash_password),
             WHOAMI.by(self.who_am_i),
             ENROLL.by(self.enroll),
         )
@@ -143,7 +155,7 @@ class AccessService:
     async def _login_response(self, token: keys.Credential, deadline: float) -> LoggedIn:
         identity = await self._member.identify(str(token), deadline)
         assert identity.role is not None
-        return LoggedIn(str(token), identity.name, identity.role, identity.expires_ms)
+        return LoggedIn(str(token), identity.name, identity.role, self._expiry_of(identity))
 
     async def code(self, _: GetCode, who: Identity, _deadline: float) -> Code:
         """Create a single-use code that logs a browser in as the caller. Raises Denied."""
@@ -256,7 +268,21 @@ class AccessService:
 
     async def who_am_i(self, _: WhoAmI, who: Identity, _deadline: float) -> Myself:
         assert who.role is not None
-        return Myself(who.name, who.role, self._member.config.cluster, who.expires_ms)
+        return Myself(who.name, who.role, self._member.config.cluster, self._expiry_of(who))
+
+    def _expiry_of(self, who: Identity) -> int | None:
+        return who.expires_ms and who.expires_ms + self._member.machine.ahead_ms
+
+    async def draft_token(self, _: DraftToken, _who: Identity, _deadline: float) -> TokenDraft:
+        token = keys.mint(self._pin)
+        return TokenDraft(token.id, keys.hashed(token), str(token))
+
+    async def hash_password(self, request: HashPassword, who: Identity, _deadline: float) -> PasswordHash:
+        """Raises InvalidInput."""
+        check_count("characters in the password", len(request.password), 1, MAX_PASSWORD_LENGTH)
+        async with self._address_locks.setdefault(who.address, asyncio.Lock()):
+            loop = asyncio.get_running_loop()
+            return PasswordHash(await loop.run_in_executor(self._thread, passwords.hashed, request.password))
 
 
 def user_of(who: Identity) -> str:

@@ -49,7 +49,7 @@ def needs(mode: Mode, kind: Kind, field: str) -> Rule:
 
 _TABLE: dict[str, Rule] = {
     "whoami logout login.code login.jwt login.s3 batch events": PUBLIC,
-    "login.grants login.tokens login.password login.certificate": PUBLIC,
+    "login.grants login.tokens login.password login.certificate login.draft_token": PUBLIC,
     "access.create_personal_token access.revoke_personal_token": PUBLIC,
     "status history leader metrics quota.list cluster.members cluster.show cluster.seed": PUBLIC,
     "members.list members.get members.removed agents.list agents.get": PUBLIC,

@@ -8,7 +8,14 @@ from collections.abc import Iterator
 
 import msgspec
 
-from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import (
+    ACCESS_SINCE,
+    POLICIES_SINCE,
+    PRINCIPALS_SINCE,
+    TEAMS_SINCE,
+    TOKEN_DATES_SINCE,
+    TOKEN_NAMES_SINCE,
+)
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
@@ -105,6 +112,20 @@ _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
 
 
+def _dated(token: Token, ahead_ms: int) -> Token:
+    """The token with its expiry in wall-clock time."""
+    return msgspec.structs.replace(token, expires_ms=token.expires_ms and token.expires_ms + ahead_ms)
+
+
+def _result(token: Token, context: Context) -> Result:
+    return Ok(_dated(token, context.wall_of(0)) if context.level >= TOKEN_DATES_SINCE else token)
+
+
+def _listed(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
+    [(ahead_ms,)] = db.execute("SELECT ahead_ms FROM clock ORDER BY from_ms DESC LIMIT 1")
+    return [_dated(token, ahead_ms) for token in _read_tokens(db, statement, parameters)]
+
+
 def _invalidate_credentials(context: Context) -> None:
     """Make all members revalidate their cached credentials."""
     context.counts[CHANGES] += 1
@@ -158,7 +179,7 @@ def apply_create_token(
     context.counts[TOKENS] += 1
     if command.policies is not msgspec.UNSET:
         policies.set_attached(db, f"token:{command.id}", command.policies, context)
-    return Ok(Token(command.id, name, role, expires_ms, command.uses))
+    return _result(Token(command.id, name, role, expires_ms, command.uses), context)
 
 
 def _user_of(origin: OriginField) -> str | None:
@@ -182,7 +203,7 @@ def apply_create_personal(
     if isinstance(result := apply_create_token(db, token, context, is_login=False), Rejected):
         return result
     db.execute(_LABEL, (command.name, command.id))
-    return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
+    return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
 
 
 def apply_revoke_personal(
@@ -247,7 +268,7 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
     if personal := _personal(db, source):
         db.execute(_LABEL, (personal[0], command.id))
     context.counts[TOKENS] += 1
-    return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
+    return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
 
 
 def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Context) -> Result:
@@ -268,11 +289,11 @@ def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Co
         db.execute(_INSERT, row)
         context.counts[TOKENS] += 1
         _invalidate_credentials(context)
-        return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
+        return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
     if not found:
         return Rejected("not_found", f"there is no token {shown(command.id)}; `raftos token ls` lists them")
     _delete(db, command.id, context)
-    return Ok(found[0])
+    return _result(found[0], context)
 
 
 def apply_revoke_agent(db: sqlite3.Connection, command: RevokeAgent, context: Context) -> Result:
@@ -294,7 +315,7 @@ def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
                 "denied", reworded("token_used_up", "this token has no uses left; ask an admin for a new one")
             )
         db.execute(_USED, (" ".join((*names, command.by)), command.id))
-    return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
+    return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
@@ -354,11 +375,11 @@ def find(db: sqlite3.Connection, token_id: str) -> Credential | None:
 
 def tokens_of(db: sqlite3.Connection, user: str) -> list[Token]:
     """A user's logins and personal tokens, the newest first."""
-    return _read_tokens(db, _LISTED + " WHERE tokens.user = ? ORDER BY created DESC, tokens.id", (user,))
+    return _listed(db, _LISTED + " WHERE tokens.user = ? ORDER BY created DESC, tokens.id", (user,))
 
 
 def list_tokens(db: sqlite3.Connection, _query: ListTokens) -> Tokens:
-    found = _read_tokens(db, _NEWEST, (MAX_ROWS + 1,))
+    found = _listed(db, _NEWEST, (MAX_ROWS + 1,))
     return Tokens(found[:MAX_ROWS], len(found) > MAX_ROWS)
 
 

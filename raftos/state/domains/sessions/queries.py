@@ -22,6 +22,7 @@ from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS, PENDING, RUNNING, 
 from raftos.state.domains.tasks import queries as tasks
 from raftos.state.domains.tasks.instance import SessionOptions
 from raftos.state.domains.tasks.lifecycle import decode_kept
+from raftos.state.domains.tasks.naming import owned_by
 from raftos.state.limits import MAX_COLUMN
 from raftos.state.tally import enabled_level
 
@@ -126,7 +127,7 @@ def session_ids(db: sqlite3.Connection, query: ListSessions, principal: int | No
     if enabled_level(db) < SESSIONS_SINCE:
         return []
     values = query.closed, int(query.cursor or MAX_COLUMN), query.limit + 1
-    return [str(number) for (number,) in db.execute(_LIST.format(tasks.owned_by(principal)), values)]
+    return [str(number) for (number,) in db.execute(_LIST.format(owned_by(principal)), values)]
 
 
 def list_sessions(db: sqlite3.Connection, query: ListSessions, principal: int | None = None) -> SessionPage:

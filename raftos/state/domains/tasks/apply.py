@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftos.levels import TASK_OUTPUT_SINCE
+from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
@@ -35,6 +35,7 @@ from raftos.state.domains.tasks.lifecycle import (
     take_noted,
 )
 from raftos.state.domains.tasks.metering import meter
+from raftos.state.domains.tasks.naming import identity_of
 from raftos.state.domains.tasks.owners import LaunchCheck
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -76,6 +77,7 @@ INSERT INTO submissions (
 ) VALUES (0, 0, 0, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?{})
 """
 _NEW, _NEW_OWNED = _INSERT.format("", ""), _INSERT.format(", principal", ", ?")
+_NEW_NAMED = _INSERT.format(", principal, kind, name, owner", ", ?, ?, ?, ?")
 _NEW_TASK = """
 INSERT INTO tasks (id, state, attempt, token, since_ms, not_before_ms, failures, losses, item)
 VALUES (?, 0, 0, 0, ?, 0, 0, 0, ?)
@@ -134,6 +136,7 @@ def apply_submit(
         origin,
         service,
         session,
+        command.name or "",
     )
     blob = encode_compact(kept)
     row = (
@@ -148,7 +151,9 @@ def apply_submit(
         command.key,
         blob,
     )
-    if origin is None:
+    if context.level >= NAMES_SINCE:
+        db.execute(_NEW_NAMED, (*row, origin and origin.number, *identity_of(kept, command.key), kept.owner))
+    elif origin is None:
         db.execute(_NEW, row)
     else:
         db.execute(_NEW_OWNED, (*row, origin.number))

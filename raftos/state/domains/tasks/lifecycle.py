@@ -107,6 +107,7 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     origin: Origin | None = None
     service: InstanceOptions | None = None
     session: SessionOptions | None = None
+    name: str = ""
 
 
 encode = msgspec.msgpack.Encoder().encode

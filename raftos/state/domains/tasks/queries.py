@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import sqlite3
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -19,6 +19,7 @@ from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import KEPT, Kept, decode_kept, demand_of, missing, range_of
+from raftos.state.domains.tasks.naming import STATE_RANGES, Candidate, identity_of, search
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     CANCELLED,
@@ -143,7 +144,7 @@ def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kep
         since_ms=ended_ms or created_ms,
         created_ms=created_ms,
         key=key,
-        **_submission_fields(kept),
+        **_submission_fields(kept, key),
     )
 
 
@@ -182,7 +183,7 @@ def _task(
         created_ms=created_ms,
         since_ms=since_ms,
         key=key,
-        **_submission_fields(kept),
+        **_submission_fields(kept, key),
     )
 
 
@@ -209,8 +210,9 @@ def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str | None:
     return f"{', '.join(names)} to succeed" if names else None
 
 
-def _submission_fields(kept: Kept) -> dict[str, Any]:
+def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:
     return {
+        **identity_of(kept, key)._asdict(),
         "argv": kept.spec.argv,
         "secrets": kept.spec.secrets,
         "image": kept.spec.image or msgspec.UNSET,
@@ -228,18 +230,12 @@ def _submission_fields(kept: Kept) -> dict[str, Any]:
 # Paged listing of tasks, filtered by state, node or owner
 
 _LIST = f"""
-SELECT tasks.id, state, node, attempt, exit_code, reason, {wall_of("since_ms")}, kept
-FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
-WHERE tasks.id BETWEEN ? AND ? AND state BETWEEN ? AND ? AND (?5 IS NULL OR node = ?5 AND state > {PENDING})
-AND {{}} ORDER BY tasks.id DESC LIMIT ?6
+SELECT tasks.id, state, node, attempt, exit_code, reason, {wall_of("since_ms")}, item, explained
+FROM submissions CROSS JOIN tasks
+WHERE submissions.id = ?1 >> {NUMBER_BITS} AND tasks.id BETWEEN ?1 AND ?2 AND state BETWEEN ?3 AND ?4
+    AND (?5 IS NULL OR node = ?5 AND state > {PENDING})
+ORDER BY tasks.id DESC LIMIT ?6
 """
-_RANGES = {"running": (RUNNING, STOPPING)}
-_NUMBERS = {name: number for number, name in STATES.items()}
-
-
-def owned_by(principal: int | None) -> str:
-    """An SQL condition that selects one principal's submissions, or all submissions if None."""
-    return "TRUE" if principal is None else f"principal = {principal:d} AND principal > 0"
 
 
 def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None) -> Page:
@@ -251,23 +247,28 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
             raise InvalidInput(
                 reworded("cursor", "the cursor is malformed; pass the cursor of the previous page unchanged")
             ) from error
-    states = (PENDING, CANCELLED)
-    if query.state is not None:
-        states = _RANGES.get(query.state, (_NUMBERS[query.state],) * 2)
-    statement = _LIST.format(owned_by(principal))
-    rows = db.execute(statement, (first, last, *states, query.node, query.limit + 1))
-    commands: dict[int, str] = {}
-    items = []
-    # Each row holds its whole submission, so they are read one at a time.
-    for task, state, node, attempt, exit_code, reason, since_ms, kept in islice(rows, query.limit):
-        command = commands.get(task >> NUMBER_BITS)
-        if command is None:
-            command = commands[task >> NUMBER_BITS] = shlex.join(decode_kept(kept).spec.argv)[
-                :MAX_COMMAND_CHARACTERS
-            ]
-        where = node if state else None
-        items.append(Task(name_of(task), STATES[state], where, attempt, exit_code, reason, since_ms, command))
-    return Page(items, items[-1].id if rows.fetchone() else None)
+    items: list[Task] = []
+    with closing(search(db, query, first >> NUMBER_BITS, last >> NUMBER_BITS, principal)) as found:
+        for each in found:
+            if isinstance(each, Candidate):
+                start = each.number << NUMBER_BITS
+                bounds = (max(first, start), min(last, start | MAX_ARRAY), *STATE_RANGES[query.state])
+                rows = db.execute(_LIST, (*bounds, query.node, query.limit + 1 - len(items))).fetchall()
+                items += _listed(each, rows) if rows else ()
+            if len(items) > query.limit:
+                return Page(items[:-1], items[-2].id)
+    return Page(items, None)
+
+
+def _listed(submission: Candidate, rows: Iterable[tuple[Any, ...]]) -> Iterator[Task]:
+    command = shlex.join(submission.kept.spec.argv)[:MAX_COMMAND_CHARACTERS]
+    for task, state, node, attempt, exit_code, reason, since_ms, item, explained in rows:
+        yield Task(
+            name_of(task), STATES[state], node if state else None, attempt, exit_code, reason, since_ms,
+            command, *submission.identity, submission.kept.owner,
+            item=None if item is None else item.decode()[:MAX_COMMAND_CHARACTERS],
+            waits_for=explained if state == PENDING else None,
+        )  # fmt: skip
 
 
 # Maintenance commands that the leader proposes

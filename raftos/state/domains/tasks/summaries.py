@@ -4,56 +4,35 @@ from __future__ import annotations
 
 import shlex
 import sqlite3
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import closing
 from typing import Annotated
 
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.state.command import MAX_ROWS, Answers, Query, described
+from raftos.state.command import Answers, Query, described
 from raftos.state.domains.tasks.lifecycle import decode_kept, demand_of, missing, range_of
-from raftos.state.domains.tasks.queries import MAX_COMMAND_CHARACTERS, STATES, owned_by, show, submission_of
+from raftos.state.domains.tasks.naming import Candidate, owned_by, search
+from raftos.state.domains.tasks.queries import MAX_COMMAND_CHARACTERS, STATES, show, submission_of
 from raftos.state.domains.tasks.spec import (
     MAX_COUNT,
     MAX_TEXT_BYTES,
     NUMBER_BITS,
-    NUMBER_MASK,
     PENDING,
     SUCCEEDED,
     Id,
     Spec,
     check_id,
 )
-from raftos.state.domains.tasks.types import Show, State
-from raftos.state.limits import check_number, check_text
+from raftos.state.domains.tasks.types import ListSubmissions as ListSubmissions
+from raftos.state.domains.tasks.types import Show
+from raftos.state.domains.tasks.types import SubmissionPage as SubmissionPage
+from raftos.state.domains.tasks.types import SubmissionRow as SubmissionRow
+from raftos.state.limits import check_text
 
 MAX_SEARCHED = 20_000
 """Submissions that one request searches before it returns a cursor."""
-
-
-class ListSubmissions(Query, frozen=True, tag="tasks.submissions"):
-    """Submissions, the latest first: one item for a single task or a whole array.
-
-    A search can return a short or empty page with a cursor; continue until the cursor is null.
-    """
-
-    state: Annotated[State | None, described("Only those with a task in this state.")] = None
-    search: Annotated[
-        str,
-        described(
-            "Only those with this text in their id, command, owner or key; case is ignored.",
-            maxLength=MAX_TEXT_BYTES,
-        ),
-    ] = ""
-    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
-    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
-
-    def validate(self) -> None:
-        check_number("limit", self.limit, 1, MAX_ROWS)
-        check_text("search text", self.search, MAX_TEXT_BYTES)
-        if self.cursor is not None:
-            check_id(self.cursor, whole=True)
 
 
 class Summarize(Query, frozen=True, tag="tasks.summary"):
@@ -63,7 +42,7 @@ class Summarize(Query, frozen=True, tag="tasks.summary"):
 class GetReservations(Query, frozen=True, tag="tasks.reservations"):
     """The resources requested by the unfinished tasks on a node."""
 
-    node: Annotated[str, described("The name of the node.", maxLength=MAX_TEXT_BYTES)]
+    node: Annotated[str, described("The name of the node; empty for all.", maxLength=MAX_TEXT_BYTES)] = ""
 
     def validate(self) -> None:
         check_text("node name", self.node, MAX_TEXT_BYTES)
@@ -78,24 +57,6 @@ class GetDefinition(Query, frozen=True, tag="tasks.definition"):
         check_id(self.id)
 
 
-class SubmissionRow(msgspec.Struct, frozen=True):
-    """A submission as it is listed. Only an array has `states`, and only a single task has a `node`."""
-
-    id: Id
-    state: State
-    node: str | None
-    since_ms: int
-    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
-    states: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
-
-
-class SubmissionPage(msgspec.Struct, frozen=True):
-    """Submissions, and the cursor of the next page, if there is one."""
-
-    items: list[SubmissionRow]
-    cursor: str | None
-
-
 class TaskSummary(msgspec.Struct, frozen=True):
     """Task counts by state."""
 
@@ -107,6 +68,9 @@ class Reservations(msgspec.Struct, frozen=True):
 
     running: dict[str, int]
     assigned: dict[str, int]
+    nodes: Annotated[
+        dict[str, dict[str, int]] | msgspec.UnsetType, described("For all nodes: `running`, by node.")
+    ] = msgspec.UNSET
 
 
 class TaskDefinition(msgspec.Struct, frozen=True):
@@ -123,19 +87,11 @@ class TaskDefinition(msgspec.Struct, frozen=True):
 
 
 SUMMARY_ANSWERS: Answers = {
-    ListSubmissions: SubmissionPage,
     Summarize: TaskSummary,
     GetReservations: Reservations,
     GetDefinition: TaskDefinition,
 }
 
-_SUBMISSIONS = f"""
-SELECT id, ifnull(key, ''), kept FROM submissions WHERE {{}} AND id < ?1 AND (?2 IS NULL OR EXISTS (
-    SELECT 1 FROM tasks WHERE tasks.id BETWEEN submissions.id << {NUMBER_BITS} AND submissions.id << \
-{NUMBER_BITS} | {NUMBER_MASK}
-    AND state BETWEEN ?2 AND ?3
-)) ORDER BY id DESC
-"""
 # While a large array is being trimmed, its `count` can fall below its other counters.
 _ENDED = """
 SELECT total(max(count - open - failed - cancelled, 0)), total(failed), total(cancelled) FROM submissions
@@ -147,8 +103,8 @@ SELECT state, count(*) FROM tasks JOIN submissions ON submissions.id = tasks.id 
 WHERE state < {SUCCEEDED} AND {{}} GROUP BY state
 """
 _ON_NODE = f"""
-SELECT state, count(*), kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
-WHERE state < {SUCCEEDED} AND state > {PENDING} AND node = ? GROUP BY submissions.id, state
+SELECT state, node, count(*), kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE state < {SUCCEEDED} AND state > {PENDING} AND ? IN (node, '') GROUP BY submissions.id, state, node
 """
 _COUNT = "SELECT count(*) FROM tasks WHERE id BETWEEN ? AND ?"
 _ITEMS = "SELECT item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id LIMIT ?"
@@ -157,22 +113,23 @@ _ITEMS = "SELECT item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id LIMIT ?"
 def list_submissions(
     db: sqlite3.Connection, query: ListSubmissions, principal: int | None = None
 ) -> SubmissionPage:
-    codes = [code for code, name in STATES.items() if name == query.state]
-    bounds = (int(query.cursor or 2**63 - 1), min(codes, default=None), max(codes, default=None))
-    search = query.search.casefold()
+    text = query.search.casefold()
     items: list[SubmissionRow] = []
-    with closing(db.execute(_SUBMISSIONS.format(owned_by(principal)), bounds)) as rows:
-        for searched, (number, key, blob) in enumerate(rows):
+    with closing(search(db, query, 0, int(query.cursor or 2**63) - 1, principal)) as found:
+        for searched, each in enumerate(found):
             if len(items) == query.limit or searched == MAX_SEARCHED:
-                return SubmissionPage(items, str(number + 1))
-            kept = decode_kept(blob)
-            if search in " ".join((str(number), *kept.spec.argv, kept.owner, key)).casefold():
-                task = show(db, Show(str(number)))
+                return SubmissionPage(items, str((each if isinstance(each, int) else each.number) + 1))
+            if isinstance(each, Candidate) and _contains(each, text):
+                task = show(db, Show(str(each.number)))
                 command = shlex.join(task.argv)[:MAX_COMMAND_CHARACTERS]
-                items.append(
-                    SubmissionRow(task.id, task.state, task.node, task.since_ms, command, task.states)
-                )
+                head = (task.id, task.state, task.node, task.since_ms, command, task.states)
+                items.append(SubmissionRow(*head, *each.identity, task.owner, task.reason, task.waits_for))
     return SubmissionPage(items, None)
+
+
+def _contains(found: Candidate, text: str) -> bool:
+    words = (str(found.number), *found.kept.spec.argv, found.kept.owner, found.key or "", found.identity.name)
+    return text in " ".join(words).casefold()
 
 
 def summarize(db: sqlite3.Connection, _query: Summarize, principal: int | None = None) -> TaskSummary:
@@ -186,10 +143,13 @@ def summarize(db: sqlite3.Connection, _query: Summarize, principal: int | None =
 
 def get_reservations(db: sqlite3.Connection, query: GetReservations) -> Reservations:
     totals: dict[str, Counter[str]] = {"running": Counter(), "assigned": Counter()}
-    for state, count, blob in db.execute(_ON_NODE, (query.node,)):
+    nodes: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for state, node, count, blob in db.execute(_ON_NODE, (query.node,)):
         for name, amount in demand_of(decode_kept(blob)).needs.items():
             totals[STATES[state]][name] += amount * count
-    return Reservations(dict(totals["running"]), dict(totals["assigned"]))
+            nodes[node][name] += amount * count * (STATES[state] == "running")
+    by_node = msgspec.UNSET if query.node else {node: dict(each) for node, each in nodes.items()}
+    return Reservations(dict(totals["running"]), dict(totals["assigned"]), by_node)
 
 
 def get_definition(db: sqlite3.Connection, query: GetDefinition) -> TaskDefinition:

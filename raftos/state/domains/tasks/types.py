@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
@@ -38,7 +38,9 @@ from raftos.state.domains.tasks.spec import (
     check_spec,
 )
 from raftos.state.features import since
-from raftos.state.limits import check_count, check_name, check_number
+from raftos.state.limits import check_count, check_name, check_number, check_text
+
+MAX_NAME_BYTES = 64
 
 
 def _check_id(request: Cancel | Retry | Show) -> None:
@@ -100,8 +102,15 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
     ] = ()
     owner: Annotated[str, described("The submitter. The member sets it and ignores any given value.")] = ""
     origin: OriginField = msgspec.UNSET
+    name: Annotated[
+        str | msgspec.UnsetType,
+        described("A name for lists and logs; by default that of the program.", maxLength=MAX_NAME_BYTES),
+        since(NAMES_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
+        if self.name is not msgspec.UNSET:
+            check_name("name", self.name, MAX_NAME_BYTES)
         check_spec(self.spec)
         check_items(self.count, self.items)
         if self.key is not None:
@@ -400,6 +409,22 @@ class Show(Query, frozen=True, tag="tasks.show"):
     validate = _check_id
 
 
+Kind = Literal["task", "job", "step", "service", "trigger", "session"]
+KindFilter = Annotated[Kind | msgspec.UnsetType, described("Only work of this kind.")]
+NameFilter = Annotated[
+    str | msgspec.UnsetType, described("Only work with this name.", maxLength=MAX_TEXT_BYTES)
+]
+OwnerFilter = Annotated[
+    str | msgspec.UnsetType, described("Only the work of this owner.", maxLength=MAX_TEXT_BYTES)
+]
+
+
+def _check_filters(query: List | ListSubmissions) -> None:
+    check_number("limit", query.limit, 1, MAX_ROWS)
+    check_text("name", query.name or "", MAX_TEXT_BYTES)
+    check_text("owner", query.owner or "", MAX_TEXT_BYTES)
+
+
 class List(Query, frozen=True, tag="tasks.list"):
     """Tasks, the latest submission first, a page at a time."""
 
@@ -408,11 +433,41 @@ class List(Query, frozen=True, tag="tasks.list"):
     id: Annotated[str | None, described("Only tasks of this submission.")] = None
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
     cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
+    kind: KindFilter = msgspec.UNSET
+    name: NameFilter = msgspec.UNSET
+    owner: OwnerFilter = msgspec.UNSET
 
     def validate(self) -> None:
-        check_number("limit", self.limit, 1, MAX_ROWS)
+        _check_filters(self)
         if self.id is not None:
             check_id(self.id)
+
+
+class ListSubmissions(Query, frozen=True, tag="tasks.submissions"):
+    """Submissions, the latest first: one item for a single task or a whole array.
+
+    A search can return a short or empty page with a cursor; continue until the cursor is null.
+    """
+
+    state: Annotated[State | None, described("Only those with a task in this state.")] = None
+    search: Annotated[
+        str,
+        described(
+            "Only those with this text in their id, name, command, owner or key; case is ignored.",
+            maxLength=MAX_TEXT_BYTES,
+        ),
+    ] = ""
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
+    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
+    kind: KindFilter = msgspec.UNSET
+    name: NameFilter = msgspec.UNSET
+    owner: OwnerFilter = msgspec.UNSET
+
+    def validate(self) -> None:
+        _check_filters(self)
+        check_text("search text", self.search, MAX_TEXT_BYTES)
+        if self.cursor is not None:
+            check_id(self.cursor, whole=True)
 
 
 class TaskAttempt(msgspec.Struct, frozen=True):
@@ -438,6 +493,11 @@ class Task(msgspec.Struct, frozen=True):
     reason: str | None
     since_ms: int
     command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
+    kind: Kind = "task"
+    name: str = ""
+    owner: str = ""
+    item: Annotated[str | None, described("Its item, truncated to 200 characters.")] = None
+    waits_for: str | None = None
 
 
 class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
@@ -475,12 +535,37 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     since_ms: int
     secrets: dict[str, str] = {}
     image: str | msgspec.UnsetType = msgspec.UNSET
+    kind: Kind = "task"
+    name: str = ""
 
 
 class Page(msgspec.Struct, frozen=True):
     """Tasks, and the cursor of the next page, if there is one."""
 
     items: list[Task]
+    cursor: str | None
+
+
+class SubmissionRow(msgspec.Struct, frozen=True):
+    """A submission as it is listed. Only an array has `states`, and only a single task has a `node`."""
+
+    id: Id
+    state: State
+    node: str | None
+    since_ms: int
+    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
+    states: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    kind: Kind = "task"
+    name: str = ""
+    owner: str = ""
+    reason: str | None = None
+    waits_for: str | None = None
+
+
+class SubmissionPage(msgspec.Struct, frozen=True):
+    """Submissions, and the cursor of the next page, if there is one."""
+
+    items: list[SubmissionRow]
     cursor: str | None
 
 
@@ -586,5 +671,6 @@ ANSWERS: Answers = {
     Trim: Done,
     Show: TaskDetail,
     List: Page,
+    ListSubmissions: SubmissionPage,
 }
 """Maps each command and query about tasks to its response type."""

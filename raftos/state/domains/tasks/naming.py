@@ -1,0 +1,141 @@
+"""The kind and name of a submission, and the search for submissions by them.
+
+From `NAMES_SINCE`, both are stored in indexed columns, so `identity_of` is part of that feature level.
+Earlier submissions have no such columns, and are matched by decoding them.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Generator
+from contextlib import closing
+from typing import NamedTuple
+
+from raftos.launcher.layout import PROGRAM
+from raftos.levels import NAMES_SINCE
+from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
+from raftos.state.domains.tasks.spec import (
+    ASSIGNED,
+    CANCELLED,
+    FAILED,
+    NUMBER_BITS,
+    NUMBER_MASK,
+    PENDING,
+    RUNNING,
+    STOPPING,
+    SUCCEEDED,
+)
+from raftos.state.domains.tasks.types import MAX_NAME_BYTES, Kind, List, ListSubmissions, State
+from raftos.state.tally import enabled_level
+
+_STEP_KEY = re.compile(r"flow/[0-9a-f]{64}/([^/]+)/")
+_SHELLS = {"sh", "bash"}
+_INTERPRETER = re.compile(r"python[0-9.]*|sh|bash|node|perl|ruby|Rscript")
+_WORD = re.compile(r"[\w./+-]+", re.ASCII)
+_IS_OPEN = "INDEXED BY submissions_open WHERE ended_ms IS NULL"
+_ANY = "WHERE TRUE"
+_BY_STATE = {
+    "pending": _IS_OPEN,
+    "assigned": _IS_OPEN,
+    "running": f"""NOT INDEXED WHERE id IN (
+        SELECT id >> {NUMBER_BITS} FROM tasks INDEXED BY tasks_running WHERE state IN ({RUNNING}, {STOPPING})
+    )""",
+    "failed": "INDEXED BY submissions_failed WHERE failed > 0",
+    "cancelled": "INDEXED BY submissions_cancelled WHERE cancelled > 0",
+}
+_HAS_TASK = f"""EXISTS (
+    SELECT 1 FROM tasks
+    WHERE tasks.id BETWEEN submissions.id << {NUMBER_BITS} AND submissions.id << {NUMBER_BITS} | {NUMBER_MASK}
+        AND state BETWEEN :low AND :high AND (:node IS NULL OR node = :node)
+)"""
+STATE_RANGES: dict[State | None, tuple[int, int]] = {
+    None: (PENDING, CANCELLED),
+    "pending": (PENDING, PENDING),
+    "assigned": (ASSIGNED, ASSIGNED),
+    "running": (RUNNING, STOPPING),
+    "succeeded": (SUCCEEDED, SUCCEEDED),
+    "failed": (FAILED, FAILED),
+    "cancelled": (CANCELLED, CANCELLED),
+}
+
+
+class Identity(NamedTuple):
+    kind: Kind
+    name: str
+
+
+def identity_of(kept: Kept, key: str | None) -> Identity:
+    argv = kept.spec.argv
+    if kept.service:
+        return Identity("service", kept.service.name)
+    if kept.session:
+        return Identity("session", kept.session.app)
+    if step := _STEP_KEY.match(key or ""):
+        return Identity("step", step[1])
+    if trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME"):
+        return Identity("trigger", trigger[: 4 * MAX_NAME_BYTES])
+    if argv[:1] == (PROGRAM,):
+        script = next((word for word in argv[2:] if word.startswith("./")), None)
+        return Identity("job", kept.name or _program_name((script,) if script else argv[2:]))
+    return Identity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))
+
+
+def _program_name(argv: tuple[str, ...]) -> str:
+    """The file name of the program, or of the script or module that an interpreter runs."""
+    names = [word.rpartition("/")[2] for word in argv[:3]] or [""]
+    if names[0] in _SHELLS and len(names) > 2 and names[1] == "-c":
+        words = [word for word in _WORD.findall(argv[2][:1024]) if word != "exec"]
+        return _program_name(tuple(words[:3])) if words else names[0]
+    if _INTERPRETER.fullmatch(names[0]) and len(names) > 1:
+        if not argv[1].startswith("-"):
+            return names[1][:MAX_NAME_BYTES]
+        if argv[1] in {"-m", "-u"}:
+            return names[-1][:MAX_NAME_BYTES]
+    return names[0][:MAX_NAME_BYTES]
+
+
+def owned_by(principal: int | None) -> str:
+    """An SQL condition that selects one principal's submissions, or all submissions if None."""
+    return "TRUE" if principal is None else f"principal = {principal:d} AND principal > 0"
+
+
+class Candidate(NamedTuple):
+    number: int
+    key: str | None
+    kept: Kept
+    identity: Identity
+
+
+def search(
+    db: sqlite3.Connection, query: List | ListSubmissions, first: int, last: int, principal: int | None
+) -> Generator[Candidate | int]:
+    """Yield the submissions from `last` down to `first`: as a Candidate if they match, or else their number.
+
+    Those that SQL rules out are skipped.
+    """
+    filters = {"name": query.name, "owner": query.owner, "kind": query.kind}
+    wanted = {column: value for column, value in filters.items() if value}
+    (low, high), node = STATE_RANGES[query.state], getattr(query, "node", None)
+    values = {**wanted, "first": first, "last": last, "low": low, "high": high, "node": node}
+    conditions = f"{owned_by(principal)} AND {_HAS_TASK if query.state or node else 'TRUE'}"
+    for source in _sources(query.state, list(wanted)) if enabled_level(db) >= NAMES_SINCE else [_ANY]:
+        statement = (
+            f"SELECT id, key, kept FROM submissions {source} AND {conditions} "
+            "AND id BETWEEN :first AND :last ORDER BY id DESC"
+        )
+        with closing(db.execute(statement, values)) as rows:
+            for number, key, blob in rows:
+                identity = identity_of(kept := decode_kept(blob), key)
+                found = {"name": identity.name, "owner": kept.owner, "kind": identity.kind}
+                yield Candidate(number, key, kept, identity) if wanted.items() <= found.items() else number
+
+
+def _sources(state: State | None, columns: list[str]) -> list[str]:
+    """The index and conditions for these filters, and then those for the older, unnamed submissions."""
+    by_state = _BY_STATE.get(state or "")
+    if not columns:
+        return [by_state or _ANY]
+    index = by_state if by_state and columns[0] != "name" else f"INDEXED BY submissions_{columns[0]} {_ANY}"
+    named = " AND ".join([index, *(f"{column} = :{column}" for column in columns)])
+    return [named, "INDEXED BY submissions_kind WHERE kind IS NULL"]
