@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos_cli.common.base import Command, Invocation, Moment, pass_invocation
+from raftos_cli.common.follow import local_time
 from raftos_cli.common.sanitizer import one_line
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ def _value(entry: Entry) -> dict[str, Any]:
 
 
 def _line(entry: Entry) -> str:
-    at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.at_ms / 1000))
+    at = local_time(entry.at_ms)
     return one_line(
         f"{at}  {entry.who or '-'}  {entry.address or '-'}  {entry.action} {entry.subject}  {entry.result}"
     )

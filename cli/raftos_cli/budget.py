@@ -9,6 +9,7 @@ import click
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import add_show
 
 if TYPE_CHECKING:
     from raftos.state.domains.usage import Prices
@@ -101,3 +102,6 @@ def ls(run: Invocation) -> None:
     ]
     values = [each.principal for each in items] if run.format == "name" else items
     run.output.data({"items": values}, lambda: print_table(columns, rows))
+
+
+add_show(budget, "budget of", "ann", lambda client, _: client.usage.budgets().items, "principal")

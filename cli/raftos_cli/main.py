@@ -67,6 +67,8 @@ SECTIONS = {
     },
     "Monitoring Commands": {
         "status": "raftos_cli.status",
+        "doctor": "raftos_cli.doctor.command",
+        "logs": "raftos_cli.logs.command",
         "dashboard": "raftos_cli.dashboard",
         "events": "raftos_cli.events",
         "ps": "raftos_cli.ps",

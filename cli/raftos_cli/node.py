@@ -13,7 +13,8 @@ from raftos.errors import Denied, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
-from raftos_cli.common.output import Column, cell, print_table
+from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import readable_size
 from raftos_cli.status import fetch_status, skew
 
@@ -89,7 +90,7 @@ def show(run: Invocation, name: str) -> None:
         names = ", ".join(each["name"] for each in value["nodes"])
         raise NotFound(f"the cluster has no member {name!r}; it has {names}")
     found = {**found, **_scheduling_info(run, found["name"])}
-    run.output.record(found, found["name"], lambda: _description(found))
+    run.output.record(found, found["name"], lambda: facts_text(found))
     if found.get("admin_only"):
         run.output.say(ADMIN_ONLY.format(name=found["name"]))
     for message in skew(value):
@@ -272,15 +273,3 @@ def undrain(run: Invocation, name: str) -> None:
 def _unfinished(client: Client, name: str) -> Iterator[Task]:
     yield from client.tasks.list(node=name, state="assigned")
     yield from client.tasks.list(node=name, state="running")
-
-
-def _description(found: dict[str, Any]) -> str:
-    """Format one line per field, flattening nested fields to `outer.inner`."""
-    facts: dict[str, Any] = {}
-    for name, value in found.items():
-        if isinstance(value, dict):
-            facts.update({f"{name}.{inner}": each for inner, each in value.items()})
-        else:
-            facts[name] = value
-    width = max(map(len, facts)) + 2
-    return "\n".join(f"{name:<{width}}{cell(value)}" for name, value in facts.items())

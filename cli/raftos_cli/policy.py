@@ -7,6 +7,7 @@ import click
 from raftos.errors import Denied
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import add_show
 from raftos_cli.policy_limits import limit, limits_text
 
 OPERATOR_NOTE = "Operators cannot be restricted: only a policy's secret grants and rate apply."
@@ -167,3 +168,6 @@ def check(run: Invocation, principal: str, mode: str, resource: str) -> None:
     if not decision.allowed:
         raise Denied(decision.reason)
     run.output.data(decision, lambda: decision.reason)
+
+
+add_show(policy, "policy", "team-a", lambda client, _: client.access.policies().items)

@@ -12,6 +12,7 @@ import click
 from raftos_cli.common.base import Command, Duration, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import machines
 from raftos_cli.common.output import Column, print_table, table_lines
+from raftos_cli.common.sizes import readable_size
 
 if TYPE_CHECKING:
     from raftos.rpc.cluster import Status
@@ -82,7 +83,9 @@ def in_order(items: Sequence[Process], sort: str) -> list[Process]:
 
 
 def _row(found: Process) -> list[Any]:
-    memory = f"{found.memory_bytes / 2**20:.0f}M"
+    memory = (
+        readable_size(found.memory_bytes) if sys.stdout.isatty() else f"{found.memory_bytes / 2**20:.0f}M"
+    )
     return [found.node, found.pid, found.user, f"{found.cpu_percent:.0f}%", memory, found.task, found.name]
 
 

@@ -11,6 +11,7 @@ from raftos.errors import InvalidInput
 from raftos_cli.common.base import Group, Invocation, Text, parsers, pass_invocation
 from raftos_cli.common.names import quotas
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import add_show
 from raftos_cli.common.sizes import readable_size
 
 MAX_AMOUNT = 2**53 - 1
@@ -102,3 +103,6 @@ def set_quota(run: Invocation, name: str, amount: str) -> None:
     run.output.data(changed, told)
     if changed.value >= changed.most:
         run.output.say("The quota is reached: delete data or raise it.")
+
+
+add_show(quota, "quota", "kv.keys", lambda client, _: client.quota.list())

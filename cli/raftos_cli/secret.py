@@ -13,6 +13,7 @@ from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import add_show
 from raftos_cli.common.sizes import counted
 from raftos_cli.kv.values import text_or_base64
 
@@ -171,3 +172,6 @@ def secret_scope(run: Invocation, scope: str | None) -> None:
     if scope is not None:
         which = "only the secrets that they name" if scope == "named" else "all of their owner's secrets"
         run.output.say(f"JWTs and task credentials can now use {which}.")
+
+
+add_show(secret, "secret", "db/password", lambda client, name: client.secrets.list(name))

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 import click
+import msgspec
 
+from raftos.errors import NotFound
 from raftos_cli import client_certificate
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.follow import local_time
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import facts_text
 from raftos_cli.policy import OPERATOR_NOTE
 
 if TYPE_CHECKING:
@@ -40,10 +43,10 @@ token = Group(
 
 
 def until(expires_ms: int | None) -> str:
-    """Format an expiry in local time, such as `, until 2027-01-16 09:30`; empty if there is none."""
+    """Format an expiry in local time, such as `, until 2027-01-16 09:30:00`; empty if there is none."""
     if expires_ms is None:
         return ""
-    return time.strftime(", until %Y-%m-%d %H:%M", time.localtime(expires_ms / 1000))
+    return f", until {local_time(expires_ms)}"
 
 
 def print_s3_keys(run: Invocation, client: Client) -> None:
@@ -239,16 +242,28 @@ def jwt(run: Invocation, ttl: float, secrets: tuple[str, ...] = ()) -> None:
         eval "$(raftos token show --s3)"
     """,
 )
+@click.argument("id", type=Text(), required=False)
 @click.option("--s3", is_flag=True, help="Print the token's S3 access key pair instead.")
 @pass_invocation
-def show(run: Invocation, *, s3: bool) -> None:
-    """Print the token of the current context. It grants your permissions, so keep it secret."""
+def show(run: Invocation, *, s3: bool, id: str | None = None) -> None:
+    """Print the token of the current context. It grants your permissions, so keep it secret.
+
+    With ID, show that token's name, role and expiry instead.
+    """
+    if id is not None:
+        if s3:
+            raise click.UsageError("--s3 is only for the token of the current context.")
+        with run.client() as client:
+            found = next((each for each in client.access.tokens() if each.id == id), None)
+        if found is None:
+            raise NotFound("there is no token with this id; `raftos token ls` lists them")
+        run.output.record(found, id, lambda: facts_text(msgspec.to_builtins(found)))
+        return
     if s3:
         with run.client() as client:
             print_s3_keys(run, client)
         return
     from raftos.client import contexts
-    from raftos.errors import NotFound
 
     secret = contexts.resolve(run.endpoints, run.context).token
     if not secret:
@@ -269,8 +284,6 @@ def ca(run: Invocation) -> None:
 
     For clients such as curl, boto3 and Patroni. The certificate is public.
     """
-    from raftos.errors import NotFound
-
     with run.client() as client:
         authority = client.access.authority()
     if not authority:

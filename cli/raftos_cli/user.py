@@ -11,6 +11,7 @@ from raftos.errors import NotEnabled, NotFound
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, read_line, yes_option
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import add_show
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -216,3 +217,6 @@ def rm(
 def _check_heir(client: Client, name: str) -> None:
     if not any(each.name == name and each.role != "viewer" for each in client.access.users()):
         raise NotFound(f"there is no user {name!r} that may run tasks; nothing was changed")
+
+
+add_show(user, "user", "ann", lambda client, _: client.access.users())

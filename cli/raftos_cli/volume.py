@@ -11,6 +11,7 @@ from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.show import add_show
 from raftos_cli.task.display import age_text
 
 if TYPE_CHECKING:
@@ -73,3 +74,6 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
         if remains
         else f"Deleted {name}."
     )
+
+
+add_show(volume, "volume", "data", lambda client, _: client.volumes.list())

@@ -33,6 +33,7 @@ from raftos_cli.common.confirm import Retention, confirm
 from raftos_cli.common.follow import read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
+from raftos_cli.common.show import add_show
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -494,3 +495,6 @@ def _time(sent_at: str) -> str:
     moment = datetime.fromisoformat(sent_at).astimezone()
     is_today = moment.date() == datetime.now(moment.tzinfo).date()
     return moment.strftime("%H:%M" if is_today else "%Y-%m-%d %H:%M")
+
+
+add_show(chat, "room", "general", lambda client, _: client.chat.rooms(), "room")

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import RaftosError
+from raftos_cli.common.grammar import aliases_of, creating
 from raftos_cli.common.hints import hint_for, suggest_command
 from raftos_cli.common.output import FORMATS, Output, report_error
 from raftos_cli.common.wait_notice import waiting
@@ -352,11 +353,17 @@ class Group(Command, click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
+        if verb := self._aliases(ctx).get(name):
+            command = self.commands[verb]
+            return verb, creating(self.name or "", command) if name == "create" else command, args[1:]
         if self.get_command(ctx, name) is None and not ctx.resilient_parsing:
-            likely = suggest_command(ctx.command_path, name, self.list_commands(ctx))
+            likely = suggest_command(ctx.command_path, name, self.list_commands(ctx), "".join(args[1:2]))
             suggestion = f" Did you mean {likely!r}?" if likely else ""
             raise click.UsageError(f"There is no command {name!r}.{suggestion}", ctx)
         return super().resolve_command(ctx, args)
+
+    def _aliases(self, ctx: click.Context) -> dict[str, str]:
+        return aliases_of(self.name or "", self.commands) if ctx.parent else {}
 
     def invoke(self, ctx: click.Context) -> Any:
         # Detect a missing subcommand in the same way as click.Group.invoke.
@@ -373,6 +380,9 @@ class Group(Command, click.Group):
                 if command is not None and not command.hidden:
                     records.append((name, command.get_short_help_str(64)))
             _write_section(formatter, title, records)
+        aliases = self._aliases(ctx)
+        common = [(name, aliases[name]) for name in ("ls", "show", "create", "rm") if name in aliases]
+        _write_section(formatter, "Aliases", common)
 
     def sections(self, ctx: click.Context) -> dict[str, list[str]]:
         """Return the command names under each heading of the help."""

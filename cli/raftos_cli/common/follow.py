@@ -7,6 +7,8 @@ on stdout.
 
 from __future__ import annotations
 
+import sys
+import time
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -65,7 +67,14 @@ def read_updates(run: Invocation, events: Follower[Value_co]) -> Iterator[list[V
         yield [item for item in updates if not isinstance(item, Interruption)]
 
 
+def local_time(time_ms: int) -> str:
+    """Format a time in the local zone, as the dashboard does: `2027-01-16 09:30:00`."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ms / 1000))
+
+
 def timestamp(time_ms: int) -> str:
-    """Format a cluster time as RFC 3339 in UTC, with milliseconds."""
+    """Format a time: as `local_time` on a terminal, and for programs as RFC 3339 in UTC."""
+    if sys.stdout.isatty():
+        return local_time(time_ms)
     moment = datetime.fromtimestamp(time_ms / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

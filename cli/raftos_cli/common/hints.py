@@ -100,7 +100,29 @@ EQUIVALENTS = {
     "raftos member": "node",
     "raftos members": "node ls",
     "raftos nodes": "node ls",
-    "raftos logs": "dev logs",
+    "raftos log": "logs",
+    "raftos job": "run",
+    "raftos jobs": "task ls --kind job",
+    "raftos alloc": "task",
+    "raftos pods": "task ls",
+    "raftos squeue": "task ls",
+    "raftos sbatch": "run --detach",
+    "raftos srun": "run",
+    "raftos scancel": "task cancel",
+    "raftos sinfo": "status",
+    "raftos sacct": "usage",
+    "raftos cron": "trigger",
+    "raftos ui": "dashboard",
+    **{f"raftos job {verb}": "task ls --kind job" for verb in ("ls", "list", "status")},
+    **{f"raftos job {verb}": "task cancel" for verb in ("stop", "cancel", "rm")},
+    "raftos job logs": "logs",
+    "raftos job show": "task show",
+    "raftos node create": "raftos join",
+    "raftos volume create": "raftos service run --volume",
+    "raftos backup rm": "prune",
+    "raftos backup show": "ls",
+    "raftos fs create": "put",
+    "raftos quota create": "set",
     "raftos health": "status --check",
     "raftos endpoint": "status --check",
     "raftos cluster": "status",
@@ -112,18 +134,17 @@ EQUIVALENTS = {
 }
 # A verb from other tools -> raftos verbs to suggest, if the group has them.
 VERBS = {
-    "rm": ("del", "remove", "archive"),
-    "delete": ("del", "rm", "remove"),
-    "del": ("rm", "remove"),
-    "remove": ("del", "rm"),
-    "list": ("ls", "rooms"),
-    "ls": ("rooms",),
+    **dict.fromkeys(("rm", "delete", "del", "remove", "kill"), ("cancel", "stop")),
+    "stop": ("cancel", "close", "pause"),
+    "status": ("show",),
+    "run": ("submit", "fire"),
+    "restart": ("retry",),
     "get": ("show", "get"),
     "describe": ("show",),
     "info": ("show", "inspect"),
     "set": ("put", "add"),
     "write": ("put", "send"),
-    "add": ("create", "put"),
+    "add": ("create", "put", "set", "run", "submit"),
     "up": ("start",),
     "down": ("stop",),
     "lock": ("acquire",),
@@ -143,6 +164,8 @@ def hint_for(error: RaftosError, command: str) -> str | None:
     """Return the hint for an error raised by `command`, such as "raftos kv get", or None."""
     if "`raftos " in error.message:
         return None
+    if command.startswith("raftos chat") and error.code == "not_found" and "cannot reply" in error.message:
+        return "`raftos chat history ROOM` shows the messages with their numbers"
     words = command.split()
     places = [" ".join(words[:length]) for length in range(len(words), 0, -1)]
     kinds = [kind for kind in type(error).__mro__ if issubclass(kind, RaftosError)]
@@ -158,9 +181,10 @@ def hint_for_usage(command: str, option: str | None = None) -> str:
     return OPTIONS.get((command, option or "")) or HINTS["invalid"]["raftos"].format(command=command)
 
 
-def suggest_command(path: str, word: str, known: Sequence[str]) -> str | None:
+def suggest_command(path: str, word: str, known: Sequence[str], following: str = "") -> str | None:
     """Suggest a command for an unknown `word` after `path`, which may be a typo or another tool's name."""
-    equivalent = EQUIVALENTS.get(f"{path} {word}") or next(
-        (verb for verb in VERBS.get(word, ()) if verb in known), None
-    )
-    return equivalent or next(iter(get_close_matches(word, known, n=1)), None)
+    if equivalent := EQUIVALENTS.get(f"{path} {word} {following}") or EQUIVALENTS.get(f"{path} {word}"):
+        return equivalent
+    if word in VERBS or word in {"create", "show", "ls", "list"}:  # A real verb is no typo of another.
+        return next((verb for verb in VERBS.get(word, ()) if verb in known), None)
+    return next(iter(get_close_matches(word, known, n=1)), None)

@@ -21,6 +21,13 @@ def readable_size(size_bytes: int) -> str:
     return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
 
 
+def amount_text(resource: str, amount: int) -> str:
+    """Format an amount in the units of a task's `needs`, such as `0.5 cores` or `4.0 MiB memory`."""
+    if resource == "cpu":
+        return "1 core" if amount == 1000 else f"{amount / 1000:g} cores"
+    return f"{readable_size(amount) if resource == 'memory' else amount} {resource}"
+
+
 def counted(number: int, thing: str) -> str:
     """Format a count with its noun, such as `1 file` or `2 files`."""
     return f"{number} {thing}" if number == 1 else f"{number} {thing}s"

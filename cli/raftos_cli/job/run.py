@@ -16,7 +16,7 @@ from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import JOB_OPTIONS, fan_out_of, fan_out_options, job_options, output_dir_option
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import submit_arguments, task_options
-from raftos_cli.task.submit import wait_for_task
+from raftos_cli.task.submit import wait_for_task, warn_of_unknown_node
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -79,6 +79,7 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
                 return _follow(invocation, client, id, rule, output_dir, may_retry=True)
             job = _submit(invocation, client, script[0] or None, words, arguments)
             id = job.id
+            warn_of_unknown_node(invocation, client, options["node"])
             if options["detach"]:
                 invocation.output.data(job, lambda: job.id)
                 return 0

@@ -6,6 +6,7 @@ import click
 
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.show import add_show
 from raftos_cli.ledger.common import load_wallet, print_accounts, unit_option, wallet_option
 
 account = Group("account", help="Create and list accounts.", examples="raftos ledger account create lab")
@@ -85,3 +86,6 @@ def show_wallet(run: Invocation, file: str) -> None:
 
     key = Wallet.load(file).public_key
     run.output.data({"key": key}, lambda: key)
+
+
+add_show(account, "account", "team-a", lambda client, name: [client.ledger.balance(name)])

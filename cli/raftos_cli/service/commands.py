@@ -216,21 +216,11 @@ def call(run: Invocation, /, targets: tuple[str, ...], data: str | None, **optio
 @pass_invocation
 def logs(run: Invocation, /, name: str, **options: Any) -> int:
     """Print the output of all instances. Exits 1 if that of one is unavailable."""
-    import asyncio
-
-    from raftos.client import AsyncClient
-    from raftos_cli.service.logs import Selection, print_logs
+    from raftos_cli.service.logs import Selection, print_service
     from raftos_cli.task.printer import Printer
 
     printer = Printer(run)
-
-    async def read() -> None:
-        async with AsyncClient(
-            list(run.endpoints) or None, context=run.context, timeout_s=run.timeout_s
-        ) as client:
-            await print_logs(client, printer, name, Selection(**options))
-
-    asyncio.run(read())
+    print_service(run, printer, name, Selection(**options))
     return 0 if printer.is_complete else 1
 
 

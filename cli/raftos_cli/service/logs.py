@@ -10,6 +10,7 @@ from raftos.client import AsyncClient
 from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.rpc.machines import Piece
 from raftos.state.domains.services import ServiceDetail
+from raftos_cli.common.base import Invocation
 from raftos_cli.task.printer import Printer
 
 POLL_S = 1.0
@@ -28,6 +29,14 @@ def _tasks_of(service: ServiceDetail) -> list[str]:
     failed = [service.failure.task] if service.failure is not None and service.state != "healthy" else []
     started = [each.id for each in service.instances if each.node and each.state != "pending"]
     return list(dict.fromkeys([*failed, *started, *filter(None, [service.before_task])]))
+
+
+def print_service(run: Invocation, printer: Printer, name: str, selection: Selection) -> None:
+    async def read() -> None:
+        async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
+            await print_logs(client, printer, name, selection)
+
+    asyncio.run(read())
 
 
 async def print_logs(client: AsyncClient, printer: Printer, name: str, selection: Selection) -> None:

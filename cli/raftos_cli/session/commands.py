@@ -13,6 +13,7 @@ import click
 
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.follow import local_time
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -227,7 +228,7 @@ def close(run: Invocation, session_id: str) -> None:
 
 
 def _closes(found: SessionDetail) -> str | None:
-    return time.strftime("%b %d %H:%M", time.localtime(found.closes_ms / 1000)) if found.closes_ms else None
+    return local_time(found.closes_ms) if found.closes_ms else None
 
 
 def _row(found: SessionDetail) -> Sequence[Any]:

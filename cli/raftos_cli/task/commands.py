@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 _ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
 STATES = ("pending", "assigned", "running", "succeeded", "failed", "cancelled")
+KINDS = ("task", "job", "step", "service", "trigger", "session")
 
 task = Group(
     "task",
@@ -80,26 +81,36 @@ def wait(run: Invocation, ids: Sequence[str]) -> int:
     examples="""
         raftos task ls
         raftos task ls 812 --state failed
+        raftos task ls --kind job --owner ann
         raftos task ls --node n2 --limit 1000 -o json
     """,
 )
 @click.argument("id", metavar="[ID]", type=TaskId(), required=False, shell_complete=task_ids)
 @click.option("--state", type=click.Choice(STATES), help="Only tasks in this state.")
 @click.option("--node", type=Text(), shell_complete=nodes, metavar="NODE", help="Only tasks on this node.")
+@click.option("--kind", type=click.Choice(KINDS), help="Only work of this kind.")
+@click.option("--name", type=Text(), metavar="NAME", help="Only work with this name.")
+@click.option("--owner", type=Text(), metavar="USER", help="Only the work of this owner.")
 @click.option(
     "--limit", type=WholeNumber(1), default=50, metavar="N", help="Maximum number of tasks.  [default: 50]"
 )
 @pass_invocation
-def ls(run: Invocation, id: str | None, state: str | None, node: str | None, limit: int) -> None:
-    """List tasks, newest first; with ID, the tasks of that array."""
+def ls(
+    run: Invocation, /, id: str | None, state: str | None, node: str | None, limit: int, **filters: Any
+) -> None:
+    """List tasks, newest first; with ID, the tasks of that array.
+
+    The table keeps the instances of a service together.
+    """
     with run.client() as client:
         chosen: Any = state
-        found = list(client.tasks.list(state=chosen, node=node, submission=id, limit=limit + 1))
+        found = list(client.tasks.list(state=chosen, node=node, submission=id, limit=limit + 1, **filters))
         tasks = found[:limit]
         in_arrays = [each.id for each in tasks if "." in each.id and run.format != "name"]
         items = {each.id: each.item for each in client.tasks.show_many(in_arrays)}
     values = [{**msgspec.structs.asdict(each), "item": items.get(each.id)} for each in tasks]
-    run.output.data({"items": values}, lambda: print_tasks(tasks, items))
+    shown = [each.id for each in tasks] if run.format == "name" else values
+    run.output.data({"items": shown}, lambda: print_tasks(tasks, items))
     if len(found) > limit:
         run.output.say(f"There are more; --limit {10 * limit} shows them.")
 

@@ -12,6 +12,7 @@ import msgspec
 
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sanitizer import one_line, sanitize_json
+from raftos_cli.common.sizes import amount_text, readable_size
 
 if TYPE_CHECKING:
     from raftos.state.domains.tasks.types import Task, TaskDetail
@@ -23,17 +24,25 @@ COLUMNS = (
     Column("TRY", number=True),
     Column("EXIT", number=True),
     Column("SINCE", number=True),
+    Column("KIND"),
+    Column("NAME"),
+    Column("OWNER"),
     Column("COMMAND"),
 )
 
 
 def print_tasks(tasks: Sequence[Task], items: Mapping[str, str | None]) -> None:
     """Print a table; it has the columns ITEM and REASON if any task has one."""
-    now_ms = time.time() * 1000
+    now_ms, groups = time.time() * 1000, dict[str, list["Task"]]()
+    for each in tasks:
+        groups.setdefault(f"service {each.name}" if each.kind == "service" else each.id, []).append(each)
+    tasks = [each for group in groups.values() for each in group]
     columns, rows = list(COLUMNS), [_row(each, now_ms) for each in tasks]
     optional = {
         "ITEM": [items.get(each.id) for each in tasks],
-        "REASON": [each.reason or None for each in tasks],
+        "REASON": [
+            f"waits for {each.waits_for}" if each.waits_for else each.reason or None for each in tasks
+        ],
     }
     for title, values in optional.items():
         if any(values):
@@ -67,8 +76,16 @@ def _row(found: Task, now_ms: float) -> list[Any]:
         found.attempt or None,
         ended,
         age_text(now_ms - found.since_ms),
-        re.sub(r"^raftos-job '?/\.jobs/.*?/[0-9a-f]{64}'? ", "", found.command),
+        found.kind,
+        found.name or None,
+        found.owner or None,
+        without_launcher(found.command),
     ]
+
+
+def without_launcher(command: str) -> str:
+    """A job's own command."""
+    return re.sub(r"^raftos-job '?/\.jobs/.*?/[0-9a-f]{64}'? ", "", command)
 
 
 def age_text(age_ms: float) -> str:
@@ -83,8 +100,11 @@ def age_text(age_ms: float) -> str:
 def description(found: TaskDetail) -> str:
     facts: dict[str, Any] = {
         "id": found.id,
+        "name": found.name or None,
+        "kind": found.kind,
+        "owner": found.owner or None,
         "state": found.state,
-        "command": shlex.join(found.argv),
+        "command": without_launcher(shlex.join(found.argv)),
         "item": found.item,
         "node": found.node,
         "exit code": found.exit_code,
@@ -92,7 +112,7 @@ def description(found: TaskDetail) -> str:
         "waits for": found.waits_for,
         "after": " ".join(found.after) or None,
         "tasks": state_text(found) if found.states else None,
-        "needs": " ".join(f"{name}={amount}" for name, amount in found.needs.items()),
+        "needs": ", ".join(amount_text(name, amount) for name, amount in found.needs.items()),
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,
         "environment": " ".join(found.env) or None,
@@ -116,4 +136,4 @@ def _usage_text(found: TaskDetail) -> str | None:
         return None
     used = found.usage
     times = f"{used.wall_ms / 1000:.1f} s, CPU {used.cpu_ms / 1000:.1f} s"
-    return f"{times}, memory {used.peak_memory >> 20} MiB"
+    return f"{times}, memory {readable_size(used.peak_memory)}"

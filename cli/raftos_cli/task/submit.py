@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -53,6 +55,7 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
     try:
         with run.client() as client:
             submitted = client.tasks.submit(words, **arguments, large_output=wait)
+            warn_of_unknown_node(run, client, options["node"])
             if options["key"] is not None and _differs(client, submitted.id, words, arguments):
                 run.output.warn(
                     f"the key {options['key']!r} belongs to task {submitted.id}, which has a different "
@@ -67,6 +70,13 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
             raise
         run.report(error)
         return FAILED
+
+
+def warn_of_unknown_node(run: Invocation, client: Client, node: str | None) -> None:
+    with suppress(RaftosError):  # The task is submitted, so this must not fail.
+        if node is not None and node not in (names := [each.name for each in client.machines.list()]):
+            close = "".join(f" Did you mean {name!r}?" for name in get_close_matches(node, names, 1, 0.5))
+            run.output.warn(f"no node {node!r} runs tasks, so the task waits until one joins.{close}")
 
 
 def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str, Any]) -> bool:

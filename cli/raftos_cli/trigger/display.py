@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.common.sanitizer import one_line
+from raftos_cli.task.display import without_launcher
 
 if TYPE_CHECKING:
     from raftos.state.domains.triggers import Trigger, TriggerDetail
@@ -42,7 +43,7 @@ def print_trigger(trigger: TriggerDetail) -> None:
         "succeeded": _time(trigger, trigger.succeeded_ms),
         "overlap": trigger.overlap,
         "catch-up": trigger.source.cron and trigger.source.catch_up,
-        "command": shlex.join(trigger.spec.argv),
+        "command": without_launcher(shlex.join(trigger.spec.argv)),
         "image": trigger.spec.image or "",
         "variables": ", ".join([*trigger.env, *trigger.spec.secrets]),
         "runs": f"{trigger.fired} submitted, {trigger.queued} queued, {trigger.skipped} skipped",

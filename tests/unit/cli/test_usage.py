@@ -81,8 +81,6 @@ def test_bad_usage_exits_2_with_the_usage_line(
         (["get", "a"], "kv get"),
         (["member", "list"], "node"),
         (["health"], "status --check"),
-        (["logs"], "dev logs"),
-        (["kv", "rm", "a"], "del"),
         (["node", "add"], "raftos join"),
     ],
 )

@@ -1,0 +1,1 @@
+"""`raftos doctor`: checks of this host and of the cluster. They only read."""

@@ -1,0 +1,201 @@
+"""Checks of the cluster. They use stale reads, so they work without a quorum."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from urllib.parse import urlsplit
+
+import msgspec
+
+from raftos.client import contexts
+from raftos.client.core import Core
+from raftos.client.machines import AsyncMachines
+from raftos.client.services import AsyncServices
+from raftos.client.tasks import AsyncTasks
+from raftos.client.triggers import AsyncTriggers
+from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
+from raftos.launcher.layout import LAUNCHER_LABEL
+from raftos.rpc.cluster import STATUS, ShowStatus, Status
+from raftos.state.domains import audit
+from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
+from raftos_cli.common.follow import local_time
+from raftos_cli.common.sizes import counted
+from raftos_cli.doctor.finding import Finding
+from raftos_cli.doctor.host import CGROUP_REMEDY
+from raftos_cli.status import skew
+from raftos_cli.task.display import age_text
+
+MAX_SKEW_MS = 2_000
+MAX_BACKUP_AGE_MS = 7 * 86_400_000
+MAX_WORK = 5
+"""How many waiting submissions, and how many failed ones, are named."""
+PAGE = 1_000
+_NAMED_BELOW = {"SERVICE_DOWN", "TRIGGER_FAILED"}
+"""Alarms that name no object, unlike the findings about work."""
+_BACKUP_REMEDY = "run `raftos backup create TARGET` regularly"
+
+Check = Callable[[Core], AsyncIterator[Finding]]
+
+
+async def check_cluster(target: contexts.Target, timeout_s: float) -> list[Finding]:
+    core = Core(target, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
+    try:
+        return [each async for each in _all(core, timeout_s)]
+    finally:
+        await core.close()
+
+
+async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
+    try:
+        status = await core.ask(STATUS, ShowStatus())
+    except RaftosError as error:
+        remedy = "check `raftos context show`, and start the members; a local cluster with `raftos dev start`"
+        is_login = isinstance(error, Unauthorized | Denied)
+        yield Finding("problem", "cluster", error.message, "run `raftos login HOST`" if is_login else remedy)
+        return
+    ahead_ms = round(time.time() * 1000) - core.open_pool().clock.wall_ms()
+    for finding in _members(status, ahead_ms):
+        yield finding
+    alive = [node for node in status.nodes if node.state == "alive" and node.role != "agent"]
+    reached = await asyncio.gather(*(_can_connect(node.endpoint, timeout_s) for node in alive))
+    for node, is_reached in zip(alive, reached, strict=True):
+        if not is_reached:
+            text = f"this host cannot connect to {node.endpoint}, so it cannot fail over to it"
+            yield Finding(
+                "note", f"member {node.name}", text, "check the firewall and the advertised address"
+            )
+    checks: dict[str, Check] = {
+        "nodes": _nodes,
+        "services": _services,
+        "triggers": _triggers,
+        "tasks": _tasks,
+        "backup": partial(_backup, has_leader=status.leader is not None),
+    }
+    for subject, check in checks.items():
+        try:
+            async for finding in check(core):
+                yield finding
+        except NotEnabled:
+            continue
+        except RaftosError as error:
+            remedy = "run this as an admin" if isinstance(error, Denied) else "run this again later"
+            yield Finding("note", subject, f"not checked: {error.message.partition(';')[0]}", remedy)
+
+
+def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
+    alive = sum(node.state == "alive" for node in status.nodes)
+    text = f"{status.cluster}: {alive} of {counted(len(status.nodes), 'node')} alive"
+    if status.leader is None:
+        yield Finding("problem", "cluster", f"{text}, and no leader", "start a majority of the members")
+    else:
+        yield Finding("ok", "cluster", f"{text}, leader {status.leader}")
+    for node in status.nodes:
+        if node.state in {"down", "unreachable"}:
+            remedy = f"start it, or if its host is gone run `raftos node remove {shlex.quote(node.name)}`"
+            yield Finding("problem", f"node {node.name}", f"it is {node.state}", remedy)
+    for alarm in status.alarms:
+        if alarm.alarm != "DOWN":
+            text, _, remedy = alarm.message.partition("; ")
+            remedy = remedy or f"see {alarm.alarm} in docs/operations/alarms.md"
+            level = "note" if alarm.alarm in _NAMED_BELOW else "problem"
+            yield Finding(level, f"{alarm.alarm} {alarm.node or ''}".strip(), text, remedy)  # type: ignore[arg-type]
+    if not status.alarms:
+        yield Finding("ok", "alarms", "none about disks, clocks, shared uids or anything else")
+    for message in skew(msgspec.to_builtins(status)):
+        yield Finding("note", "versions", message, "finish the upgrade; see docs/operations/upgrade.md")
+    if abs(ahead_ms) > MAX_SKEW_MS and status.leader:
+        direction = "ahead of" if ahead_ms > 0 else "behind"
+        text = f"this host is {abs(ahead_ms) / 1000:.0f} s {direction} the cluster"
+        yield Finding("problem", "clock", text, "turn on time synchronization: `timedatectl set-ntp true`")
+
+
+async def _can_connect(endpoint: str, timeout_s: float) -> bool:
+    with suppress(OSError, ValueError):
+        url = urlsplit(endpoint)
+        async with asyncio.timeout(timeout_s):
+            port = url.port or (443 if url.scheme == "https" else 80)
+            _, writer = await asyncio.open_connection(url.hostname, port)
+        writer.close()
+        return True
+    return False
+
+
+async def _nodes(core: Core) -> AsyncIterator[Finding]:
+    nodes = [node for node in await AsyncMachines(core).list(stale=True) if node.state == "alive"]
+    for node in nodes:
+        if (launcher := node.labels.get(LAUNCHER_LABEL, "yes")) != "yes":
+            text = f"it cannot run jobs: {launcher.removeprefix('no: ')}"
+            yield Finding("problem", f"node {node.name}", text, "install python3 there, and restart the node")
+    if unlimited := [node.name for node in nodes if node.labels.get(ENFORCES) != ALL_LIMITS]:
+        yield Finding("note", "limits", f"not all are enforced on {', '.join(unlimited)}", CGROUP_REMEDY)
+
+
+async def _services(core: Core) -> AsyncIterator[Finding]:
+    for each in await AsyncServices(core).list(stale=True):
+        cause = f"waits for {each.waits_for}" if each.waits_for else each.failure and each.failure.reason
+        if each.healthy < each.desired and (cause or each.state != "updating"):
+            text = f"{each.healthy} of {each.desired} instances are healthy; {cause or each.state}"
+            remedy = f"see `raftos logs {shlex.quote(f'service/{each.name}')}`"
+            yield Finding("problem", f"service {each.name}", text, remedy)
+
+
+async def _triggers(core: Core) -> AsyncIterator[Finding]:
+    for each in await AsyncTriggers(core).list(stale=True):
+        waits = each.last.reason if each.last and each.last.state == "pending" else ""
+        if each.failing or (waits and "waits for free capacity" not in waits):
+            text = "; ".join(filter(None, (each.warning, waits and f"its run {waits}")))
+            remedy = f"see `raftos trigger show {shlex.quote(each.name)}`"
+            yield Finding("problem", f"trigger {each.name}", text, remedy)
+
+
+async def _tasks(core: Core) -> AsyncIterator[Finding]:
+    tasks = AsyncTasks(core)
+    pending = await tasks.submissions(state="pending", limit=PAGE, stale=True)
+    blocked = [
+        row
+        for row in pending
+        if row.kind not in {"service", "trigger"} and row.waits_for and not _is_in_turn(row.waits_for)
+    ]
+    for row in blocked[:MAX_WORK]:
+        remedy = f"see `raftos task show {row.id}`; provide what it needs, or cancel it"
+        yield Finding("problem", f"{row.kind} {row.name}", f"{row.id} waits for {row.waits_for}", remedy)
+    failed = [
+        row
+        for kind in ("step", "job", "task")
+        for row in await tasks.submissions(state="failed", kind=kind, limit=MAX_WORK, stale=True)
+    ]
+    for row in sorted(failed, key=lambda row: -row.since_ms)[:MAX_WORK]:
+        cause = f"{row.states.get('failed', 0)} of its tasks failed" if row.states else row.reason or "failed"
+        yield Finding("note", f"{row.kind} {row.name}", f"{row.id}: {cause}", f"see `raftos logs {row.id}`")
+
+
+def _is_in_turn(waits_for: str) -> bool:
+    """Whether a wait ends without anyone's help."""
+    return waits_for.startswith(("free capacity", "its retry")) or waits_for.endswith(" to succeed")
+
+
+async def _backup(core: Core, *, has_leader: bool) -> AsyncIterator[Finding]:
+    """Every backup starts with a snapshot download, which the audit log records."""
+    decode, last_ms, after = msgspec.msgpack.Decoder(audit.Entries).decode, 0, 0
+    while True:
+        query = audit.List(after=after, limit=PAGE)
+        entries = (await core.query(query, decode, stale=not has_leader)).items
+        done = [each.at_ms for each in entries if each.action == "snapshot" and each.result == "ok"]
+        last_ms = max([last_ms, *done])
+        if len(entries) < PAGE:
+            break
+        after = entries[-1].number
+    if not last_ms:
+        yield Finding("note", "backup", "the audit log has no backup or snapshot", _BACKUP_REMEDY)
+        return
+    age_ms = time.time() * 1000 - last_ms
+    text = f"the last backup or snapshot started {age_text(age_ms)} ago, at {local_time(last_ms)}"
+    if age_ms > MAX_BACKUP_AGE_MS:
+        yield Finding("problem", "backup", text, _BACKUP_REMEDY)
+    else:
+        yield Finding("ok", "backup", text)

@@ -1,0 +1,1 @@
+"""`raftos logs`: the output of any kind of work."""

@@ -1,0 +1,67 @@
+"""Finds the work that a name or an id refers to."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from raftos.client import Client
+from raftos.errors import Denied, InvalidInput, NotEnabled, NotFound
+from raftos.state.domains.tasks import MAX_TEXT_BYTES, Kind
+
+TASK_ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
+SUBMISSION_KINDS: tuple[Kind, ...] = ("job", "task", "step", "session")
+KINDS = ("service", "trigger", "flow", *SUBMISSION_KINDS)
+MAX_RUNS = 100
+
+
+class Work(NamedTuple):
+    kind: str
+    name: str
+    owner: str
+    runs: list[str]
+    """The ids of its submissions or flow runs, the latest first. A service has none."""
+
+    def __str__(self) -> str:
+        owner = f" of {self.owner}" if self.owner else ""
+        return f"{self.kind}/{self.name}{owner}" + "".join(f" ({run})" for run in self.runs[:1])
+
+
+def resolve(client: Client, text: str) -> Work:
+    """`text` is ID, NAME or KIND/NAME. Raises NotFound, and InvalidInput if it is ambiguous."""
+    if TASK_ID.fullmatch(text):
+        task = client.tasks.show(text)
+        return Work("id", task.name, task.owner, [text])
+    kind, _, name = text.partition("/")
+    kinds, name = ((kind,), name) if kind in KINDS and name else (KINDS, text)
+    if not name or len(name.encode()) > MAX_TEXT_BYTES:
+        raise InvalidInput(f"a name has 1 to {MAX_TEXT_BYTES} bytes")
+    found: list[Work] = []
+    for each in kinds:
+        with suppress(NotEnabled, Denied):
+            found += _named(client, each, name)
+    if not found:
+        raise NotFound(f"there is no work named {text!r}; `raftos task ls` lists the names")
+    if len(found) > 1:
+        matches = "".join(f"\n  {each}" for each in found)
+        raise InvalidInput(f"{text!r} is ambiguous; give `raftos logs` one of these names or ids:{matches}")
+    return found[0]
+
+
+def _named(client: Client, kind: str, name: str) -> Iterator[Work]:
+    if kind == "service":
+        yield from (Work(kind, name, each.owner, []) for each in client.services.list() if each.name == name)
+    elif kind == "trigger":
+        if any(each.name == name for each in client.triggers.list()):
+            trigger = client.triggers.show(name)
+            yield Work(kind, name, trigger.owner, [run.task for run in trigger.runs])
+    elif kind == "flow":
+        if runs := [each.id for each in client.flows.list() if name in {each.name, each.id}]:
+            yield Work(kind, name, "", runs)
+    else:
+        [known] = [each for each in SUBMISSION_KINDS if each == kind]
+        rows = client.tasks.submissions(kind=known, name=name, limit=MAX_RUNS)
+        for owner in dict.fromkeys(row.owner for row in rows):
+            yield Work(kind, name, owner, [row.id for row in rows if row.owner == owner])
