@@ -276,9 +276,14 @@ PARTS = {
         modules=(("tests.simulation", "--seeds", "500", "--fresh"),),
     ),
     "terminal": Part(
-        "shells, the terminal chat, the browser, and what the documentation shows of a terminal",
-        ("tests/cluster/data/test_chattui.py", "tests/docs", "tests/unit/cli", "tests/web"),
-        packages=("chromium", "fonts-dejavu-core", "fish", "zsh"),
+        "shells, the terminal chat, and what the documentation shows of a terminal",
+        ("tests/cluster/data/test_chattui.py", "tests/docs", "tests/unit/cli"),
+        packages=("fish", "zsh"),
+    ),
+    "browser": Part(
+        "the dashboard and the API's page in Chromium, and finding problems with them and the CLI",
+        ("tests/web",),
+        packages=("chromium", "fonts-dejavu-core"),
     ),
     "deploy": Part(
         "the image, a cluster of containers, systemd's, Prometheus' and Kubernetes' view of `deploy/`",

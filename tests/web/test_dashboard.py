@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
@@ -34,10 +35,28 @@ PLACES = (
     "more",
     "more/cluster",
     "more/quota",
-    "more/secrets",
-    "more/access",
+    "nodes",
+    "services",
+    "services/web",
+    "flows",
+    "flows/{flow}",
+    "tasks/{task}",
+    "triggers",
+    "triggers/report",
+    "sessions",
+    "usage",
+    "accounts",
+    "accounts/team",
+    "users",
+    "users/ann",
+    "tokens",
+    "policies",
+    "policies/team",
+    "secrets",
     "nodes/n1",
 )
+OVERFLOWS = """[document.documentElement, ...document.querySelectorAll(".table, nav")]
+    .some(each => each.scrollWidth > each.clientWidth)"""
 HOSTILE = "<img src=x onerror=alert(1)>/../a?b#c% 😀"
 
 
@@ -49,7 +68,26 @@ def used(home: Path) -> Path:
     printed("raftos chat send general welcome", home)
     printed("raftos task submit --wait -- echo done", home)
     printed("echo hello | raftos fs put - /docs/README.md", home)
+    (home / "flow.toml").write_text('steps.fetch.command = "echo fetched"')
+    for command in (
+        "flow run flow.toml",
+        "service run web --cpu 0.1 -- sh -c 'echo listening; sleep 999'",
+        "trigger add report --cron @yearly -- echo reported",
+        "trigger fire report",
+        "ledger account create team",
+        "policy set team --write kv:team/",
+        "user put ann --role viewer --keep --policy team",
+        "secret set db/password x",
+    ):
+        printed(f"raftos {command}", home)
     return home
+
+
+@pytest.fixture(scope="module")
+def places(used: Path) -> list[str]:
+    flow = printed("raftos kv ls .flows/ -o name", used).removeprefix(".flows/")
+    task = printed("raftos task ls --name echo -o name", used)
+    return [place.format(flow=quote(flow, safe=""), task=task) for place in PLACES]
 
 
 @pytest.fixture
@@ -72,28 +110,31 @@ def number_of(home: Path, endpoint: str) -> int:
     return 1 + next(place for place, node in enumerate(nodes) if endpoint.startswith(node["endpoint"]))
 
 
-def test_pages_load_without_errors_or_overflow(page: Page) -> None:
-    """No resource fails to load, no security policy is violated, and nothing overflows on a phone."""
-    errors: list[str] = []
-    page.on("console", lambda message: errors.append(message.text))
-    page.on("pageerror", lambda error: errors.append(str(error)))
-    for width in (1280, 390):
-        page.set_viewport_size({"width": width, "height": 844})
-        for place in PLACES:
-            at(page, place)
-            assert page.evaluate("document.documentElement.scrollWidth") <= width, (width, place)
-    assert not errors
-
-
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_pages_have_no_accessibility_violations(page: Page, scheme: str) -> None:
-    """axe-core checks contrast, accessible names, headings and keyboard access."""
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
+def test_pages_load_without_errors_overflow_or_accessibility_violations(
+    page: Page, places: list[str], tmp_path: Path, width: int, scheme: str
+) -> None:
+    """axe-core checks contrast, names, headings and keyboard access. Screenshots are left in `tmp_path`."""
+    problems: list[object] = []
+    # A job without output files has no folder for them.
+    page.on(
+        "console", lambda message: "%2Foutput" in message.location["url"] or problems.append(message.text)
+    )
+    page.on("pageerror", lambda error: problems.append(str(error)))
     page.emulate_media(color_scheme="dark" if scheme == "dark" else "light", reduced_motion="reduce")
-    for place in PLACES:
+    page.set_viewport_size({"width": width, "height": 844})
+    sidebar = page.locator("nav a:not(.brand)").evaluate_all("links => links.map(link => link.hash.slice(2))")
+    assert set(sidebar) <= set(places)
+    for number, place in enumerate(places):
         at(page, place)
-        found = Axe().run(page).response["violations"]
-        violations = [(each["id"], [node["html"][:200] for node in each["nodes"]]) for each in found]
-        assert not violations, place
+        page.locator(".loading").first.wait_for(state="detached")
+        page.screenshot(path=tmp_path / f"{number:02}.png")
+        if page.evaluate(OVERFLOWS):
+            problems.append(f"{place} scrolls sideways")
+        violations = Axe().run(page).response["violations"]
+        problems += [(place, each["id"], each["nodes"][0]["html"][:200]) for each in violations]
+    assert not problems
 
 
 def test_user_input_is_escaped(page: Page, used: Path) -> None:

@@ -22,11 +22,11 @@ def test_flow_is_drawn_with_its_states_and_links_to_tasks(home):
     printed("raftos kv put .flows/other/bad '[1]' && raftos flow run flow.toml --detach", home)
     with browser.page() as page:
         page.goto(printed("raftos dashboard --print", home))
-        page.get_by_role("link", name="Tasks", exact=True).click()
         page.get_by_role("link", name="Flows", exact=True).click()
         page.get_by_role("link", name="<b>daily</b>").click()
         states = ["fetch: succeeded", "clean: succeeded", "check: failed", "report: skipped"]
         expect(page.locator(".flow title")).to_have_text(states, timeout=60_000)
         expect(page.locator(".flow path")).to_have_count(5)
+        expect(page.locator(".list li")).to_contain_text("failed")
         page.locator(".flow .failed").click()
         expect(page.get_by_role("log")).to_contain_text("broken", timeout=60_000)

@@ -51,7 +51,7 @@ def test_overview_counts_tasks_and_links_to_failures(page):
     submit(page, "false", "broken", count=5)
     submit(page, "unplaceable", spec={"where": {"pool": "absent"}})
     summary = page.get_by_label("Task summary")
-    expect(summary).to_contain_text("false broken")
+    expect(page.get_by_label("Needs attention")).to_contain_text("false 5 of its tasks failed")
     expect(summary).to_contain_text(f"{before['pending'] + 1} pending")
     summary.get_by_role("link", name=f"{before['failed'] + 5} failed", exact=True).click()
     expect(page.locator(".list")).to_contain_text("false broken")
@@ -93,7 +93,10 @@ def test_events_page_back_to_an_old_failure(page):
     expect(failure).to_be_visible()
     expect(older).to_have_count(0)
     page.get_by_label("Filter events").fill("bulk/")
-    expect(page.locator(".feed li")).to_have_text([re.compile("1,100 keys written")])
+    # Each minute of writes is one line.
+    expect(page.locator(".feed li:not(:has-text('bulk/'))")).to_have_count(0)
+    lines = page.locator(".feed li span").all_inner_texts()
+    assert sum(int(line.split()[0].replace(",", "")) if " keys " in line else 1 for line in lines) == 1100
 
 
 def test_task_shows_colours_progress_requests_and_usage(page):
@@ -102,7 +105,7 @@ def test_task_shows_colours_progress_requests_and_usage(page):
     log = page.get_by_role("log")
     expect(log).to_have_text("green <b>\n100%")
     expect(log.get_by_text("green")).to_have_css("color", "rgb(23, 128, 77)")
-    expect(fact(page, "Requested")).to_have_text("0.25 cores, 100 MB memory")
+    expect(fact(page, "Requested")).to_have_text("0.25 cores, 95.4 MiB memory")
     expect(fact(page, "CPU time")).to_have_text(re.compile(r"\d m?s"))
     expect(fact(page, "Peak memory")).to_be_visible()
 
@@ -198,12 +201,14 @@ def test_offered_commands_survive_the_shell(page, home):
     assert words.splitlines() == ["raftos", "fs", "put", "photo.jpg", f"/{name}/"]
 
 
-def test_phone_has_legend_date_headings_and_sign_out(page, home):
+def test_phone_has_legend_menu_dates_and_sign_out(page, home):
     page.set_viewport_size({"width": 360, "height": 740})
     assert page.locator(".legend").evaluate("legend => parseFloat(getComputedStyle(legend).fontSize)") >= 10
     printed("raftos token create --role viewer --ttl 1h", home)
-    visit(page, "more/access")
-    expect(page.locator("th", has_text="expires").first).to_have_text("expires")
+    page.get_by_role("button", name="Menu").click()
+    page.get_by_role("link", name="Tokens").click()
+    expect(page.get_by_role("row", name="viewer-")).to_contain_text(re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d"))
+    page.get_by_role("button", name="Menu").click()
     button = page.get_by_role("button", name="Sign out")
     expect(button).to_be_in_viewport(ratio=1)
     button.click()

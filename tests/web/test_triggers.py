@@ -18,4 +18,4 @@ def test_triggers_show_next_and_last_runs(home):
         page.get_by_role("button", name="Run now").click()
         expect(page.locator("tbody")).to_contain_text("succeeded", timeout=60_000)
         page.get_by_role("link", name="All triggers").click()
-        expect(page.locator("td")).to_contain_text(["report", "active", "Jun", "succeeded"], timeout=60_000)
+        expect(page.locator("td")).to_contain_text(["report", "active", "-06-1", "succeeded"], timeout=60_000)

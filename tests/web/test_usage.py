@@ -18,11 +18,10 @@ def test_usage_and_accounts_follow_the_cluster(home):
         printed(f"raftos {command}", home)
     with browser.page() as page:
         page.goto(printed("raftos dashboard --print", home))
-        page.get_by_role("link", name="More", exact=True).click()
-        page.get_by_role("link", name="Reserved and used").click()
+        page.get_by_role("link", name="Usage", exact=True).click()
         expect(page.locator("td")).to_contain_text(["admin"], timeout=60_000)
         for name in ("Accounts", "a/b"):
-            page.get_by_role("link", name=name, exact=True).click()
+            page.get_by_role("link", name=name, exact=True).first.click()
         printed("raftos ledger transfer mint a/b 7 --memo '<b>text</b>'", home)
         expect(page.locator("td")).to_contain_text(["transfer", "mint", "7", "<b>text</b>"], timeout=60_000)
         page.evaluate("location.hash = '#/nodes/n1'")

@@ -1,8 +1,9 @@
 // The frame: who is signed in, which page, and the keys that lead there.
 
-import { Command, Icon, html, render, signal, useEffect, useRef, useState } from "./lib.js";
-import { me, query, signIn, signOut, start, status, streaming, trouble, useCode, via } from "./live.js";
+import { Command, Icon, html, render, signal, useEffect, useState } from "./lib.js";
+import { may, me, signIn, signOut, start, status, streaming, trouble, useCode, via } from "./live.js";
 import { followTasks } from "./lanes.js";
+import { Palette } from "./palette.js";
 import { Chat } from "./pages/chat.js";
 import { Events } from "./pages/events.js";
 import { Files } from "./pages/files.js";
@@ -10,51 +11,62 @@ import { Flows } from "./pages/flows.js";
 import { Keys } from "./pages/keys.js";
 import { More } from "./pages/more.js";
 import { Accounts, Usage } from "./pages/usage.js";
-import { Node } from "./pages/node.js";
+import { Nodes } from "./pages/nodes.js";
 import { Overview, verdict } from "./pages/overview.js";
+import { Policies } from "./pages/policies.js";
+import { Secrets } from "./pages/secrets.js";
 import { Services } from "./pages/services.js";
 import { Tasks } from "./pages/tasks.js";
+import { Tokens } from "./pages/tokens.js";
 import { Sessions } from "./pages/sessions.js";
 import { Triggers } from "./pages/triggers.js";
+import { Users } from "./pages/users.js";
 
-// One line a page. `g` and its first letter go there; its domains have no page made from the API's description.
+// `section` starts a part of the sidebar, and `g` then `key` opens the page. A phone's bar has the `main` pages.
+// The API's domains that no page names get a generated page under More.
 const PAGES = {
-  overview: { title: "Overview", view: Overview },
-  nodes: { title: "Nodes", view: Node, hidden: true, domains: ["members", "agents"] },
-  tasks: { title: "Tasks", view: Tasks, domains: ["tasks"] },
-  sessions: { title: "Sessions", view: Sessions, hidden: true, domains: ["sessions"] },
-  triggers: { title: "Triggers", view: Triggers, hidden: true, domains: ["triggers", "definitions"] },
-  flows: { title: "Flows", view: Flows, hidden: true },
-  services: { title: "Services", view: Services, domains: ["services"] },
-  files: { title: "Files", view: Files, domains: ["files"] },
-  chat: { title: "Chat", view: Chat, domains: ["chat"] },
-  keys: { title: "Keys", view: Keys, domains: ["kv"] },
-  events: { title: "Events", view: Events },
-  usage: { title: "Usage", view: Usage, hidden: true, domains: ["usage"] },
-  accounts: { title: "Accounts", view: Accounts, hidden: true, domains: ["ledger", "contracts"] },
-  more: { title: "More", view: More },
+  overview: { title: "Overview", view: Overview, key: "o", main: true },
+  tasks: { title: "Tasks", view: Tasks, key: "t", main: true, section: "Run", domains: ["tasks"] },
+  services: { title: "Services", view: Services, key: "s", main: true, domains: ["services"] },
+  flows: { title: "Flows", view: Flows },
+  triggers: { title: "Triggers", view: Triggers, domains: ["triggers", "definitions"] },
+  sessions: { title: "Sessions", view: Sessions, domains: ["sessions"] },
+  files: { title: "Files", view: Files, key: "f", main: true, section: "Store", domains: ["files"] },
+  keys: { title: "Keys", view: Keys, key: "k", domains: ["kv"] },
+  secrets: { title: "Secrets", view: Secrets, domains: ["secrets"] },
+  chat: { title: "Chat", view: Chat, key: "c", domains: ["chat"] },
+  nodes: { title: "Nodes", view: Nodes, key: "n", section: "Monitor", domains: ["members", "agents"] },
+  events: { title: "Events", view: Events, key: "e" },
+  usage: { title: "Usage", view: Usage, domains: ["usage"] },
+  accounts: { title: "Accounts", view: Accounts, domains: ["ledger", "contracts"] },
+  tokens: { title: "Tokens", view: Tokens, section: "Manage" },
+  users: { title: "Users", view: Users, role: "admin", domains: ["access", "login"] },
+  policies: { title: "Policies", view: Policies, role: "admin" },
+  more: { title: "More", view: More, key: "m" },
 };
 const OWN = Object.values(PAGES).flatMap((page) => page.domains ?? []);
-const shown = Object.entries(PAGES).filter(([, page]) => !page.hidden);
+const permitted = () => Object.entries(PAGES).filter(([, page]) => !page.role || may(page.role));
 
 const place = signal(location.hash);
 const palette = signal(false);
-const shortcut = (name) => (name === "more" ? "m" : name[0]);
+const menu = signal(false);
 
 function Frame() {
   const [page, ...rest] = (place.value.replace(/^#\//, "") || "overview").split("/").map(decoded);
-  const name = PAGES[page] ? page : "overview", { title, view: View } = PAGES[name];
+  const name = Object.hasOwn(PAGES, page) ? page : "overview", { title, view: View } = PAGES[name];
   const now = status.value, is = now && verdict(now);
   useEffect(followTasks, []);
   useEffect(() => { document.title = `${is && is.level !== "ok" ? "● " : ""}${title} · ${now?.cluster ?? "raftos"}`; });
   return html`
     <a class="skip" href="#main" onClick=${(event) => { event.preventDefault(); document.getElementById("main").focus(); }}>Skip to content</a>
-    <nav aria-label="Pages">
+    <nav aria-label="Pages" class=${menu.value ? "open" : ""} onClick=${({ target }) => { menu.value = !menu.value && Boolean(target.closest(".menu")); }}>
       <a class="brand" href="#/overview"><img src="/page/icon.svg" alt="" width="26" height="26" /><span>${now?.cluster ?? "raftos"}</span></a>
-      ${shown.map(([each, { title: label }]) => html`
-        <a href=${`#/${each}`} aria-current=${each === name ? "page" : null}><${Icon} name=${each} /><span>${label}</span></a>`)}
+      <button class="quiet main search" onClick=${() => { palette.value = true; }}><${Icon} name="search" /><span>Go to <kbd>Ctrl K</kbd></span></button>
+      ${permitted().map(([each, { title: label, section, main }]) => html`
+        ${section && html`<p class="section">${section}</p>`}
+        <a href=${`#/${each}`} class=${main && "main"} aria-current=${each === name ? "page" : null}><${Icon} name=${each} /><span>${label}</span></a>`)}
       <span class="grow"></span>
-      <button class="quiet" onClick=${() => { palette.value = true; }}><${Icon} name="search" /><span>Go to <kbd>Ctrl K</kbd></span></button>
+      <button class="quiet main menu" aria-expanded=${menu.value}><${Icon} name="menu" /><span>Menu</span></button>
       <button class="quiet sign-out" onClick=${signOut} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
       <p class=${`link ${trouble.value ? "bad" : streaming.value ? "ok" : ""}`}><i></i><span>${trouble.value ? "waiting" : `live, via ${via.value}`}</span></p>
     </nav>
@@ -64,48 +76,11 @@ function Frame() {
         <a class="banner bad" href="#/overview" role="alert"><${Icon} name="warn" /><span><strong>${is.title}.</strong> ${is.text}</span></a>`}
       <${View} rest=${rest} own=${OWN} />
     </main>
-    ${palette.value && html`<${Palette} />`}`;
+    ${palette.value && html`<${Palette} pages=${permitted().map(([each, { title: label }]) => [each, label])} close=${() => { palette.value = false; }} />`}`;
 }
 
 function decoded(part) {
   try { return decodeURIComponent(part); } catch { return part; }
-}
-
-/** Leads to any page, node, key or room by some of its letters. */
-function Palette() {
-  const box = useRef(), [text, setText] = useState(""), [found, setFound] = useState([]);
-  useEffect(() => { box.current.showModal(); }, []);
-  useEffect(() => {
-    let gone = false;
-    (async () => {
-      const fits = ([, name]) => name.toLowerCase().includes(text.toLowerCase());
-      const places = [
-        ...shown.map(([name, page]) => [name, page.title, `#/${name}`]),
-        ...(status.value?.nodes ?? []).map((node) => ["nodes", node.name, `#/nodes/${encodeURIComponent(node.name)}`]),
-      ].filter(fits);
-      const none = { items: [] }, offered = (name, fields) => (text ? query(name, fields).catch(() => none) : none);
-      const [keys, rooms] = await Promise.all([
-        offered("kv/list", { prefix: text, limit: 6, keys_only: true }), offered("chat/rooms", { limit: 500 }),
-      ]);
-      if (gone) return;
-      setFound([
-        ...places,
-        ...rooms.items.map((room) => ["chat", room.room, `#/chat/${encodeURIComponent(room.room)}`]).filter(fits).slice(0, 4),
-        ...keys.items.map((key) => ["keys", key.key, `#/keys/${encodeURIComponent(key.key)}`]),
-      ].slice(0, 12));
-    })();
-    return () => { gone = true; };
-  }, [text]);
-  const go = (address) => { palette.value = false; location.hash = address; };
-  return html`
-    <dialog ref=${box} class="palette" aria-label="Go to" onClose=${() => { palette.value = false; }}
-      onClick=${(event) => { if (event.target === box.current) box.current.close(); }}>
-      <form onSubmit=${(event) => { event.preventDefault(); if (found[0]) go(found[0][2]); }}>
-        <input autofocus placeholder="A page, a node, a room, a key …" aria-label="Go to" value=${text} onInput=${(event) => setText(event.target.value)} />
-      </form>
-      <ul class="rows">${found.map(([icon, name, address], at) => html`
-        <li key=${address}><a href=${address} class=${at ? "" : "first"} onClick=${() => go(address)}><${Icon} name=${icon} /><span>${name}</span></a></li>`)}</ul>
-    </dialog>`;
 }
 
 let late = null; // Why an address that signs in did not.
@@ -159,7 +134,7 @@ addEventListener("keydown", (event) => {
     after = Date.now();
     return;
   }
-  const found = Date.now() - after < 1500 && shown.find(([name]) => shortcut(name) === event.key);
+  const found = Date.now() - after < 1500 && permitted().find(([, page]) => page.key === event.key);
   if (found) {
     after = 0;
     location.hash = `#/${found[0]}`;
@@ -169,13 +144,14 @@ addEventListener("hashchange", () => { place.value = location.hash; });
 
 // `#enter=CODE/place`: signed in by a terminal, or by the page of another member. The code is good once.
 const [, code, wanted] = location.hash.match(/^#enter=([^/]*)(.*)$/) ?? [];
+const resumed = new URLSearchParams(location.search).get("resume");
 if (code !== undefined) {
-  window.history.replaceState(null, "", `#${wanted || "/overview"}`);
+  window.history.replaceState(null, "", `${location.pathname}#${wanted || "/overview"}`);
   place.value = location.hash;
 }
 try {
-  if (code) await useCode(code);
-} catch { // Whoever is signed in stays so, all others are asked.
+  if (code) await useCode(code, resumed);
+} catch { // An existing login stays.
   late = "This link was already used or has expired: run the command again, or sign in.";
 }
 if (me.value !== null) start();

@@ -13,34 +13,35 @@ export { batch, computed, effect, render, signal, useEffect, useLayoutEffect, us
 export const number = (value) => (value == null ? "–" : value.toLocaleString("en"));
 export const percent = (value) => (value == null ? "–" : `${Math.round(value)}%`);
 
+/** A size in binary units, as the command line prints it. */
 export function bytes(value) {
   if (value == null) return "–";
-  const units = ["B", "kB", "MB", "GB", "TB"];
+  const units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
   let at = 0;
-  while (value >= 1000 && at < units.length - 1) {
-    value /= 1000;
+  while (value >= 1024 && at < units.length - 1) {
+    value /= 1024;
     at += 1;
   }
-  return `${value < 10 && at ? value.toFixed(1) : Math.round(value)} ${units[at]}`;
+  return `${value.toFixed(at ? 1 : 0)} ${units[at]}`;
 }
 
-/** How far this clock is ahead of cluster time, which stands still while the whole cluster is off. */
-export const ahead = signal(0);
+/** How far the browser's clock is ahead of the members' wall clock, which the times in responses refer to. */
+export const skew = signal(0);
 export const clock = signal(Date.now());
 setInterval(() => {
   if (!document.hidden) clock.value = Date.now();
 }, 1000);
 
-/** The date of a moment in cluster time. */
-export const wall = (ms) => new Date(ms + ahead.value);
+/** A time in the browser's zone, as the command line prints it: 2027-01-16 09:30:00. */
+export const date = (ms) => (ms == null ? "–" : new Date(ms).toLocaleString("sv-SE"));
 
 export function ago(ms) {
-  const seconds = Math.max(0, Math.round((clock.value - wall(ms)) / 1000));
+  const seconds = Math.max(0, Math.round((clock.value - skew.value - ms) / 1000));
   if (seconds < 5) return "now";
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
   if (seconds < 86400) return `${Math.floor(seconds / 3600)} h`;
-  return wall(ms).toLocaleDateString();
+  return date(ms).slice(0, 10);
 }
 
 /** The same as part of a sentence. */
@@ -60,6 +61,16 @@ export const shell = (program, operand) => `${program} ${operand.startsWith("-")
 /** A task's command in shell syntax. */
 export const typed = (argv) => (argv.length === 3 && argv[0] === "sh" && argv[1] === "-c" ? argv[2] : argv.map(quoted).join(" "));
 
+/** A listed command without the job launcher and the shell around it. */
+export const ownCommand = (text) => text.replace(/^raftos-job '?\/\.jobs\/.*?\/[0-9a-f]{64}'? /, "").replace(/^sh -c '([^']*)'$/, "$1");
+
+/** Let the browser save a Blob. A link cannot send the page's half of the login, so downloads go through this. */
+export function saveFile(content, name) {
+  const link = Object.assign(document.createElement("a"), { href: URL.createObjectURL(content), download: name });
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+}
+
 /** An address of this page; each part may hold anything. */
 export const to = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 
@@ -76,6 +87,16 @@ const PATHS = {
   chat: "M4 5h16v11H9l-5 4z",
   keys: "M14.5 9.5a4 4 0 1 1-3.2 3.9L5 19.5M7.5 17l2 2",
   events: "M4 6h3M4 12h3M4 18h3M10 6h10M10 12h10M10 18h10",
+  flows: "M3 9h6v6H3zM15 3h6v6h-6zM15 15h6v6h-6zM9 12h3V6h3M12 12v6h3",
+  triggers: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18zM12 7v5l3 2",
+  sessions: "M3 5h18v14H3zM7 10l3 2-3 2M13 15h4",
+  usage: "M5 20v-8M12 20V4M19 20V9",
+  accounts: "M3 6h18v12H3zM3 10h18",
+  users: "M12 4a4 4 0 1 0 0 8 4 4 0 0 0 0-8zM4 20c1-6 15-6 16 0",
+  tokens: "M3 7h18v10H3zM7 12h.01M12 12h.01M17 12h.01",
+  policies: "M12 3l8 3v6c0 5-4 8-8 9-4-1-8-4-8-9V6z",
+  secrets: "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3",
+  menu: "M4 6h16M4 12h16M4 18h16",
   more: "M5 12h.01M12 12h.01M19 12h.01",
   search: "M11 4a7 7 0 1 0 0 14 7 7 0 0 0 0-14zM16 16l4 4",
   crown: "M4 17h16M4 14l-1-8 5 4 4-6 4 6 5-4-1 8z",

@@ -10,10 +10,11 @@
 //
 // Reads are stale: they work without a majority. Writes name the version that was seen, so they harm nobody.
 
-import { ahead, batch, computed, signal, useEffect, useState } from "./lib.js";
+import { batch, computed, signal, skew, useEffect, useState } from "./lib.js";
+import { loginFinished, withLoginLock } from "./login-lock.js";
 
 const TOKEN = "raftos-token";
-const POLL_MS = 2000, HIDDEN_MS = 10_000, SILENT_MS = 5000, GATHER_MS = 300, CODE_MS = 40_000;
+const POLL_MS = 2000, HIDDEN_MS = 10_000, SILENT_MS = 5000, GATHER_MS = 300, CODE_MS = 15_000;
 const MOST_LINES = 200, MOST_ROWS = 450;
 
 export const me = signal(localStorage.getItem(TOKEN) ? undefined : null); // undefined: not known yet, null: nobody
@@ -38,14 +39,18 @@ export class Refused extends Error {
   }
 }
 
-let wallOffset = 0;
+let offsetMs = 0;
 /** The members' wall clock in milliseconds, which the times in responses refer to. */
-export const clusterWallMs = () => Date.now() + wallOffset;
+export const clusterWallMs = () => Date.now() - skew.value;
+/** The wall-clock time of a recent moment in cluster time, which stands still while all members are stopped. */
+export const wallOf = (clusterMs) => clusterMs + offsetMs;
 
 export const credential = () => ({ Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` });
 
-export async function ask(path, { body, method, headers, signal: aborted, wait_ms = 5000 } = {}) {
-  const limit = AbortSignal.timeout(wait_ms);
+/** With `isLogin`, a rejection concerns the credentials in the request, and does not end the current login. */
+export async function ask(path, options = {}) {
+  const { body, method, headers, signal: aborted, wait_ms = 5000, isLogin } = options;
+  const limit = AbortSignal.timeout(wait_ms), token = localStorage.getItem(TOKEN);
   const answer = await fetch(path, {
     method: method ?? (body === undefined ? "GET" : "POST"),
     body: body === undefined ? undefined : JSON.stringify(body),
@@ -53,9 +58,13 @@ export async function ask(path, { body, method, headers, signal: aborted, wait_m
     signal: aborted ? AbortSignal.any([aborted, limit]) : limit,
   });
   const now = Number(answer.headers.get("raftos-time"));
-  if (now && Math.abs(Date.now() - now - ahead.value) > 1500) ahead.value = Date.now() - now;
-  if (now) wallOffset = now + Number(answer.headers.get("raftos-ahead-ms")) - Date.now();
-  if (answer.status === 401 && localStorage.getItem(TOKEN)) forget();
+  if (now) offsetMs = Number(answer.headers.get("raftos-ahead-ms"));
+  if (now && Math.abs(clusterWallMs() - wallOf(now)) > 1500) skew.value = Date.now() - wallOf(now);
+  if (answer.status === 401 && !isLogin) {
+    await loginFinished(); // Another tab may have replaced the cookie while this request was in flight.
+    if (![token, null].includes(localStorage.getItem(TOKEN))) return ask(path, options);
+    forget();
+  }
   const value = await answer.json();
   if (!answer.ok) throw new Refused(value.error, answer.status);
   return value;
@@ -66,8 +75,8 @@ const filled = (fields) => Object.entries(fields).filter(([, value]) => value !=
 export const query = (name, fields = {}) => ask(`/v1/${name}?${new URLSearchParams(filled({ consistency: "stale", ...fields }))}`);
 export const command = (name, body) => ask(`/v1/${name}`, { body, wait_ms: 15_000 });
 
-/** What a query answers, asked again when something of `topic` happens. */
-export function useAnswer(name, fields, topic) {
+/** A query's result. It is renewed after each event of `topic`, and when `version` changes. The topic "poll" occurs every few seconds. */
+export function useAnswer(name, fields, topic, version) {
   const [found, setFound] = useState({});
   useEffect(() => {
     let gone = false, timer = null;
@@ -85,26 +94,40 @@ export function useAnswer(name, fields, topic) {
     renew();
     const stops = [topic || []].flat().map((each) => on(each, () => { timer ??= setTimeout(renew, GATHER_MS); }));
     return () => { gone = true; clearTimeout(timer); stops.forEach((stop) => stop()); };
-  }, [name, JSON.stringify(fields)]);
+  }, [name, JSON.stringify(fields), version]);
   return found;
 }
 
 // Who is signed in
 
-function enter(known) {
-  localStorage.setItem(TOKEN, known.token);
+async function enter(path, body) {
+  localStorage.setItem(TOKEN, (await ask(path, { body: { ...body, cookie: true }, isLogin: true })).token);
   me.value = undefined;
-  start();
 }
 
 /** With a name and a password, or with a token, which is exchanged for a login of this page's own. */
 export async function signIn({ user, password, token }) {
-  if (!token) return enter(await ask("/v1/login", { body: { user, password, cookie: true } }));
-  const { code } = await ask("/v1/login/code", { body: {}, headers: { Authorization: `Bearer ${token.trim()}` } });
-  return useCode(code);
+  if (token) await useCode((await ask("/v1/login/code", { body: {}, headers: { Authorization: `Bearer ${token.trim()}` }, isLogin: true })).code);
+  else await withLoginLock(() => enter("/v1/login", { user, password }));
+  start();
 }
 
-export const useCode = async (code) => enter(await ask("/v1/login/enter", { body: { code, cookie: true } }));
+const identityOf = (who) => `${who?.role}:${who?.name}`;
+
+/** Exchange a code for a login. After a failover of the identity `resumed`, another tab's login is used if it is the same. */
+export const useCode = (code, resumed) => withLoginLock(async () => {
+  const current = resumed && localStorage.getItem(TOKEN) && await ask("/v1/whoami", { isLogin: true }).catch(() => null);
+  if (current && identityOf(current) === resumed) me.value = current;
+  else await enter("/v1/login/enter", { code });
+});
+
+// Another tab has signed in or out.
+addEventListener("storage", ({ key, newValue }) => {
+  if (key !== TOKEN) return;
+  me.value = newValue ? undefined : null;
+  if (newValue) start();
+  else stop();
+});
 
 export async function signOut() {
   try { await command("logout", {}); } finally { forget(); }
@@ -170,6 +193,7 @@ async function poll(aborted) {
         me.value || ask("/v1/whoami").then((who) => { me.value = who; }),
       ]);
       await renewCode(status.value);
+      if (!document.hidden) for (const [topic, heard] of listeners) if (topic === "poll") heard();
     } catch (error) {
       if (aborted.aborted || error.status === 401) return;
       misses += 1;
@@ -178,13 +202,13 @@ async function poll(aborted) {
         await moveOn();
       }
     }
-    await rest(document.hidden ? HIDDEN_MS : POLL_MS, aborted);
+    await rest(document.hidden && !misses ? HIDDEN_MS : POLL_MS, aborted);
   }
 }
 
 /** A code that lets this page in at another member, should this one go. It is good for a minute. */
 async function renewCode(now) {
-  if (document.hidden || now.nodes.length < 2 || Date.now() - codeAt < CODE_MS) return;
+  if (now.nodes.length < 2 || Date.now() - codeAt < CODE_MS) return;
   codeAt = Date.now();
   ({ code } = await command("login/code", {}));
 }
@@ -238,7 +262,7 @@ async function moveOn() {
       await fetch(`${endpoint}/livez`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
       return endpoint;
     }));
-    if (mayLeave()) location.replace(`${next}/#enter=${code ?? ""}${location.hash.replace(/^#/, "")}`);
+    if (mayLeave()) location.replace(`${next}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`);
   } catch {
     trouble.value = "No member is reachable";
   }
@@ -353,9 +377,9 @@ export function lines(known, events) {
   const found = [...known];
   for (const event of events) {
     if (SMALL.test(event.type)) continue;
-    const many = /^(kv|tasks|files)\./.test(event.type);
+    const many = /^(kv|tasks|files|services)\./.test(event.type);
     // Each failed submission keeps its own line.
-    const alike = (line) => line.type === event.type && line.state === event.state && (event.state !== "failed" || line.id === event.id);
+    const alike = (line) => line.type === event.type && line.state === event.state && (event.type !== "services.changed" || line.name === event.name) && (event.state !== "failed" || line.id === event.id);
     const at = many ? found.findLastIndex((line) => alike(line) && event.time_ms - line.began < 60_000) : -1;
     const [before] = at < 0 ? [] : found.splice(at, 1);
     found.push({ ...event, began: before?.began ?? event.time_ms, count: (before?.count ?? 0) + (event.tasks?.length ?? 1) });

@@ -5,7 +5,7 @@ const TOKENS = /\x1b\[([0-?]*)[ -/]*([@-~])|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)|
 const UNFINISHED = /\x1b(?:\[[0-?]{0,64}|\][^\x07\x1b\n]{0,2048}\x1b?|[ -/]?)$/;
 const COLOUR_SPACE = /([345]8:2):\d*(?=(?::\d+){3})/g;
 const MAX_CHARACTERS = 400_000, MAX_RUNS = 10_000, MAX_COLUMNS = 20_000;
-const TRUNCATED = { text: "… for earlier output, use `raftos task logs` …\n", stream: "gap", style: {} };
+const TRUNCATED = { text: "… for earlier output, search or download the log …\n", stream: "gap", style: {} };
 const ATTRIBUTES = {
   1: { fontWeight: "bold" }, 3: { fontStyle: "italic" }, 4: { textDecoration: "underline" },
   22: { fontWeight: "" }, 23: { fontStyle: "" }, 24: { textDecoration: "" }, 39: { color: "" }, 49: { backgroundColor: "" },

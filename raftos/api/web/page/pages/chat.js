@@ -1,6 +1,6 @@
 // Chat: rooms whose order everybody shares. Messages are fetched by sequence, so none is missed or doubled.
 
-import { Back, Command, Empty, Icon, Split, html, to, useEffect, useLayoutEffect, useRef, useState } from "../lib.js";
+import { Back, Command, Empty, Icon, Split, date, html, to, useEffect, useLayoutEffect, useRef, useState } from "../lib.js";
 import { command, may, me, on, query, useAnswer } from "../live.js";
 
 const FIRST = 100, MOST = 500, SAME_MS = 300_000, NEAR_END = 40;
@@ -94,7 +94,7 @@ function Room({ room }) {
     const before = items[at - 1], goesOn = before?.sender === each.sender && before.login === each.login && Date.parse(each.sent_at) - Date.parse(before.sent_at) < SAME_MS;
     return html`
       <li key=${each.sequence} class=${goesOn ? "goes-on" : ""}>
-        ${!goesOn && html`<p class="by"><b class=${`hue${hue(each.sender)}`}>${each.sender}</b>${each.login !== each.sender && html`<span class="quiet"> (${each.login ? `via ${each.login}` : "unverified"})</span>`} <time>${new Date(each.sent_at).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" })}</time></p>`}
+        ${!goesOn && html`<p class="by"><b class=${`hue${hue(each.sender)}`}>${each.sender}</b>${each.login !== each.sender && html`<span class="quiet"> (${each.login ? `via ${each.login}` : "unverified"})</span>`} <time>${date(each.sent_at)}</time></p>`}
         <p>${each.redacted ? html`<em>redacted</em>` : each.text}</p>
       </li>`;
   };

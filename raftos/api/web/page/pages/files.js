@@ -1,7 +1,8 @@
 // Files: a folder's entries, put there by dragging, fetched by a click, with their versions and where the copies are.
 
-import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, shell, since, to, useState } from "../lib.js";
+import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState } from "../lib.js";
 import { command, credential, may, useAnswer } from "../live.js";
+import { Pager } from "../table.js";
 
 const PAGE = 500;
 const under = (folder, name) => (folder === "/" ? `/${name}` : `${folder}/${name}`);
@@ -34,7 +35,8 @@ const Trail = ({ path }) => {
 };
 
 function Folder({ path }) {
-  const { answer, problem } = useAnswer("files/list", { path, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
+  const [after, setAfter] = useState(null);
+  const { answer, problem } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
   const put = async (files) => {
     setOver(false);
     let done = 0;
@@ -72,7 +74,7 @@ function Folder({ path }) {
         ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { put([...event.target.files]); event.target.value = ""; }} /></label>`}</header>
       <${Said} said=${said} />${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
-      ${answer?.next && html`<p class="hint">There are more: <${Command}>${shell("raftos fs ls", path)}<//></p>`}
+      <${Pager} position=${after} next=${answer?.next} set=${setAfter} />
       ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>`;
 }
@@ -80,17 +82,12 @@ function Folder({ path }) {
 function File({ path, stat }) {
   const { answer: log } = useAnswer("files/log", { path, limit: 50 }, "files."), { answer: where } = useAnswer("chunks/replicas", { path, consistency: null }, "files.");
   const [said, setSaid] = useState(null), name = path.split("/").at(-1);
-  // A link can not send the page's half of the login, so the browser keeps what comes and then saves it.
   const fetchIt = (version) => async () => {
     setSaid({ ok: "Downloading …" });
     try {
       const answer = await fetch(`${contents(path)}${version ? `?version=${version}` : ""}`, { headers: credential() });
       if (!answer.ok) throw new Error((await answer.json()).error.message);
-      const link = document.createElement("a");
-      link.href = URL.createObjectURL(await answer.blob());
-      link.download = name;
-      link.click();
-      setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+      saveFile(await answer.blob(), name);
       setSaid(null);
     } catch (error) {
       setSaid({ bad: error.message });

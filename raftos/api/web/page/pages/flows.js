@@ -3,27 +3,41 @@
 import { Back, Command, Empty, Split, ago, html, shell, to, useState } from "../lib.js";
 import { useAnswer } from "../live.js";
 
-const PREFIX = ".flows/", WIDTH = 150, HEIGHT = 46, COLUMN = 200, ROW = 64, LETTERS = 16;
+export const FLOW_PREFIX = ".flows/";
+const WIDTH = 150, HEIGHT = 46, COLUMN = 200, ROW = 64, LETTERS = 16;
 
 function recordOf(item) {
   try {
-    const { name, manifest, created_ms, steps } = JSON.parse(item.value);
+    const { name, manifest, created_ms, steps, succeeded } = JSON.parse(item.value);
     const valid = [name, manifest].every((text) => typeof text === "string")
       && steps.every((step, at) => typeof step.name === "string" && step.after.every((each) => steps[each] && each < at));
-    return valid ? { name, manifest, created_ms, steps, path: item.key.slice(PREFIX.length) } : null;
+    return valid ? { name, manifest, created_ms, steps, succeeded, path: item.key.slice(FLOW_PREFIX.length) } : null;
   } catch { return null; }
 }
 
+/** The runs in a list of keys, the latest first. */
+export const runsOf = (items) => items.map(recordOf).filter(Boolean).sort((a, b) => b.created_ms - a.created_ms);
+
+/** The state of a run, from those of recent tasks by id; empty if its tasks are older. */
+function stateOf(run, states) {
+  const own = layOut(run.steps, states).map((step) => step.state), has = (...wanted) => own.some((state) => wanted.includes(state));
+  if (has("pending", "assigned", "running")) return "running";
+  if (has("failed", "cancelled")) return "failed";
+  if (has("expired")) return run.succeeded ? "succeeded" : "";
+  return has("unsubmitted") ? "incomplete" : "succeeded";
+}
+
 export function Flows({ rest: [chosen] }) {
-  const [cursor, setCursor] = useState(), { answer, problem } = useAnswer("kv/list", { prefix: PREFIX, limit: 1000, cursor }, "tasks.submitted");
-  const runs = (answer?.items ?? []).map(recordOf).filter(Boolean).sort((a, b) => b.created_ms - a.created_ms);
+  const [cursor, setCursor] = useState(), { answer, problem } = useAnswer("kv/list", { prefix: FLOW_PREFIX, limit: 1000, cursor }, ["tasks.submitted", "tasks.ended"]);
+  const runs = runsOf(answer?.items ?? []), steps = useAnswer("tasks/submissions", { kind: "step", limit: 1000 }, "tasks.").answer;
+  const states = new Map(steps?.items.map((each) => [each.id, each.state]));
   const list = html`
     <section class="card list">
       <header><h1>Flows</h1></header>
       ${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !runs.length && html`<${Empty} title="No flows yet"><${Command}>raftos flow run flow.toml<//><//>`}
       <ul class="rows">${runs.map((run) => html`
-        <li key=${run.path}><a href=${to("flows", run.path)} aria-current=${chosen === run.path}><span><b>${run.name}</b> ${run.path}</span><small>${ago(run.created_ms)}</small></a></li>`)}</ul>
+        <li key=${run.path}><a href=${to("flows", run.path)} aria-current=${chosen === run.path}><i class=${`state ${stateOf(run, states)}`}></i><span><b>${run.name}</b> <small class="line">${run.path}</small></span><small>${stateOf(run, states)} ${ago(run.created_ms)}</small></a></li>`)}</ul>
       ${(answer?.cursor || cursor) && html`<button class="quiet wide" onClick=${() => setCursor(answer.cursor)}>More flows</button>`}
     </section>`;
   const pane = html`<section class="card pane">${chosen ? html`<${Run} key=${chosen} path=${chosen} />` : html`<${Empty} title="Choose a flow" />`}</section>`;
@@ -31,7 +45,7 @@ export function Flows({ rest: [chosen] }) {
 }
 
 function Run({ path }) {
-  const { answer, problem } = useAnswer("kv/get", { key: PREFIX + path }, "kv."), run = recordOf(answer);
+  const { answer, problem } = useAnswer("kv/get", { key: FLOW_PREFIX + path }, "kv."), run = recordOf(answer);
   return html`
     <header><${Back} page="flows" /><h2>${run?.name ?? path}</h2></header>
     ${problem && html`<p class="problem">${problem}</p>`}
@@ -54,7 +68,7 @@ function layOut(steps, states) {
 
 /** Renders itself with the next page of submissions until it has seen the run's oldest task. */
 function Graph({ run, cursor, found = [] }) {
-  const { answer, problem } = useAnswer("tasks/submissions", { search: `flow/${run.manifest}`, limit: 1000, cursor }, "tasks.");
+  const { answer, problem } = useAnswer("tasks/submissions", { kind: "step", search: `flow/${run.manifest}`, limit: 1000, cursor }, "tasks.");
   if (!answer) return problem && html`<p class="problem">${problem}</p>`;
   const states = [...found, ...answer.items.map((each) => [each.id, each.state])];
   if (run.steps.some((step) => Number(step.task) < Number(answer.cursor))) return html`<${Graph} run=${run} cursor=${answer.cursor} found=${states} />`;

@@ -1,6 +1,6 @@
 // Keys: found by the beginning of their name, changed without overwriting anybody.
 
-import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useRef, useState, wall } from "../lib.js";
+import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useRef, useState, date } from "../lib.js";
 import { clusterWallMs, command, may, on, query } from "../live.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
@@ -124,7 +124,7 @@ function Key({ name, fresh }) {
       setSaid({ bad: error.message });
     }
   };
-  const facts = known === ABSENT ? "does not exist" : known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${wall(known.expires_ms).toLocaleTimeString()}` : ""}`;
+  const facts = known === ABSENT ? "does not exist" : known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${date(known.expires_ms)}` : ""}`;
   return html`
     <form class="card pane" onSubmit=${save} data-saved=${String(text === (known?.value ?? ""))}>
       <header><${Back} page="keys" /><h2>${isNew ? "A new key" : name}</h2>${known && html`<small>${facts}</small>`}</header>

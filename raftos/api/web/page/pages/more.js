@@ -1,8 +1,9 @@
 // A page for every domain that has none of its own, made of the description that the member serves: its lists are
 // tables that renew themselves, its commands forms. A new domain is there as soon as its file is.
 
-import { Empty, Icon, Loading, Said, html, number, signal, to, useEffect, useState } from "../lib.js";
+import { Empty, Icon, Loading, Said, date, html, number, signal, to, useEffect, useState } from "../lib.js";
 import { ask, command, may, query, useAnswer } from "../live.js";
+import { Table } from "../table.js";
 
 const MOST = 500;
 
@@ -39,8 +40,6 @@ export function More({ own, rest: [name] }) {
     return html`
       <section class="card"><header><h1>More</h1><a class="quiet" href="/docs">The API</a></header>
         <ul class="rows about">
-          <li><a href=${to("usage")}><span><b>usage</b> <small>Reserved and used resources, and budgets.</small></span></a></li>
-          <li><a href=${to("accounts")}><span><b>accounts</b> <small>The ledger's balances and history.</small></span></a></li>
           ${tags.filter((tag) => !own.includes(tag.name)).map((tag) => html`
           <li><a href=${to("more", tag.name)}><span><b>${tag.name}</b> <small>${about(tag)}</small></span></a></li>`)}</ul></section>`;
   }
@@ -50,7 +49,7 @@ export function More({ own, rest: [name] }) {
     <section class="card"><header><h2>${title}</h2></header>${found.map(([path, does]) => html`<${Form} key=${path} api=${api} path=${path} does=${does[how]} />`)}</section>`;
   return html`
     <header class="verdict"><a class="back shown" href=${to("more")} aria-label="Back"><${Icon} name="back" /></a><div><h1>${name}</h1><p>${about(tags.find((tag) => tag.name === name))}</p></div></header>
-    ${asking.filter(([, { get }]) => asksNothing(api, get)).map(([path, { get }]) => html`<${Table} key=${path} name=${name} path=${path} get=${get} />`)}
+    ${asking.filter(([, { get }]) => asksNothing(api, get)).map(([path, { get }]) => html`<${Listing} key=${path} name=${name} path=${path} get=${get} />`)}
     ${forms("Look up", asking.filter(([, { get }]) => !asksNothing(api, get)), "get")}
     ${forms("Change", posts, "post")}`;
 }
@@ -61,7 +60,7 @@ const heading = (name) => words(name.replace(/_ms$/, ""));
 
 function shown(name, value) {
   if (value == null || value === "") return "–";
-  if (isDate(name, value)) return new Date(value).toLocaleString();
+  if (isDate(name, value)) return date(value);
   if (typeof value === "number") return `${number(value)}${name.endsWith("_ms") ? " ms" : ""}`;
   return typeof value === "object" ? JSON.stringify(value) : String(value);
 }
@@ -75,16 +74,13 @@ function Answer({ answer }) {
   if (!items.length) return html`<${Empty} title="Nothing here" />`;
   const rows = items.slice(0, MOST).map((item) => (item && typeof item === "object" ? item : { item })), columns = Object.keys(Object.assign({}, ...rows));
   return html`
-    <div class="scroll" tabindex="0"><table>
-      <thead><tr>${columns.map((column) => html`<th>${heading(column)}</th>`)}</tr></thead>
-      <tbody>${rows.map((row) => html`<tr>${columns.map((column) => html`<td>${shown(column, row[column])}</td>`)}</tr>`)}</tbody>
-    </table></div>${(items.length > MOST || answer.cursor) && html`<p class="hint">There are more.</p>`}`;
+    <${Table} items=${rows} columns=${Object.fromEntries(columns.map((column) => [heading(column), (row) => shown(column, row[column])]))} />${(items.length > MOST || answer.cursor) && html`<p class="hint">There are more.</p>`}`;
 }
 
 /** Questions about the state may be answered by this member alone; those to the member take no such word. */
 const consistency = (get) => ((get.parameters ?? []).some((each) => each.$ref?.endsWith("consistency")) ? {} : { consistency: null });
 
-function Table({ name, path, get }) {
+function Listing({ name, path, get }) {
   const { answer, problem } = useAnswer(path.slice("/v1/".length), consistency(get), `${name}.`);
   return html`
     <section class="card"><header><h2>${get.summary}</h2></header>
@@ -92,6 +88,7 @@ function Table({ name, path, get }) {
     </section>`;
 }
 
+const SECRET_FIELD = /^(password|current|token|value|cluster_secrets|store_keys)$/;
 const HIDDEN = new Set(["request_id", "type"]);
 
 /** What a command or a question takes: names with their schema, and which of them have to be there. */
@@ -125,7 +122,7 @@ function Form({ api, path, does }) {
   };
   const field = ([label, each]) => html`
     <label><span>${words(label)}</span>
-      <input name=${label} type=${{ boolean: "checkbox", integer: "number", number: "number" }[kind(each)] ?? "text"} required=${required.includes(label) && kind(each) !== "boolean"}
+      <input name=${label} type=${{ boolean: "checkbox", integer: "number", number: "number" }[kind(each)] ?? (SECRET_FIELD.test(label) ? "password" : "text")} required=${required.includes(label) && kind(each) !== "boolean"}
         defaultChecked=${each.default === true} min=${each.minimum} max=${each.maximum} placeholder=${typeof each.default === "object" ? "" : each.default ?? ""} />
       <small>${each.description}</small></label>`;
   return html`

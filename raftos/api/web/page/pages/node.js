@@ -3,6 +3,7 @@
 import { Command, Empty, Icon, Loading, amount, bytes, html, labels, number, percent, shell, to, useState } from "../lib.js";
 import { command, may, status, useAnswer } from "../live.js";
 import { Chart, Figure } from "../lanes.js";
+import { Table } from "../table.js";
 import { Lead, STATES } from "./overview.js";
 import { Rows } from "./tasks.js";
 
@@ -13,7 +14,7 @@ const forecastText = (forecast) => `${percent(forecast.cpu_percent)} in ${foreca
 export function Node({ rest: [name] }) {
   const now = status.value, node = now?.nodes.find((each) => each.name === name);
   if (!now) return html`<${Loading} />`;
-  if (!node) return html`<section class="card"><${Empty} title=${`There is no node ${name ?? ""}`}><a href="#/overview">All nodes</a><//></section>`;
+  if (!node) return html`<section class="card"><${Empty} title=${`There is no node ${name ?? ""}`}><a href="#/nodes">All nodes</a><//></section>`;
   const late = node.applied_index == null ? null : now.commit_index - node.applied_index;
   const chart = (title, figure, write, most) => html`
     <div><h2>${title}<b><${Figure} key=${name} name=${name} figure=${figure} write=${write} /></b></h2><${Chart} write=${write} name=${name} figure=${figure} most=${most} /></div>`;
@@ -31,6 +32,7 @@ export function Node({ rest: [name] }) {
       <span class="grow"></span><${Lead} node=${node} /><${Drain} name=${name} />
     </header>
     ${node.trouble && html`<div class="alarm"><${Icon} name="warn" /><p>${node.trouble}</p></div>`}
+    ${now.alarms.filter((alarm) => alarm.node === name).map((alarm) => html`<div class="alarm"><${Icon} name="warn" /><p><strong>${alarm.alarm}</strong> ${alarm.message}</p></div>`)}
     <section class="card charts">
       ${chart("CPU", "cpu_percent", percent, 100)}
       ${chart("Memory", "memory_percent", percent, 100)}
@@ -49,11 +51,12 @@ function Resources({ name }) {
   if (!agent || !answer) return null;
   return html`
     <section class="card"><header><h2>Resources</h2></header>
-      <div class="scroll" tabindex="0"><table>
-        <thead><tr><th>Resource</th><th>Capacity</th><th>Reserved</th><th>Queued</th></tr></thead>
-        <tbody>${Object.keys(agent.capacity).map((resource) => html`
-          <tr><td>${resource}</td>${[agent.capacity, answer.running, answer.assigned].map((totals) => html`<td>${amount(resource, totals[resource] ?? 0)}</td>`)}</tr>`)}</tbody>
-      </table></div>
+      <${Table} items=${Object.keys(agent.capacity)} columns=${{
+        Resource: (resource) => resource,
+        Capacity: (resource) => amount(resource, agent.capacity[resource]),
+        Reserved: (resource) => amount(resource, answer.running[resource] ?? 0),
+        Queued: (resource) => amount(resource, answer.assigned[resource] ?? 0),
+      }} />
       <dl class="facts"><div><dt>Labels</dt><dd>${labels({ node: name, ...agent.labels })}</dd></div></dl>
     </section>`;
 }

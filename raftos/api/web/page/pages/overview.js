@@ -1,9 +1,9 @@
 // The answer to "is all well?", in words first; then who carries what; then what happened.
 
-import { Command, Empty, Icon, Loading, ago, bytes, html, number, percent, shell, to, useInView, useState, wall } from "../lib.js";
+import { Command, Empty, Icon, Loading, ago, bytes, date, html, number, percent, shell, to, useInView, useState } from "../lib.js";
 import { command, feed, history, may, status } from "../live.js";
 import { Figure, Lane, Pointer, Spark, processor, shares, span } from "../lanes.js";
-import { DownServices } from "./services.js";
+import { Attention } from "./attention.js";
 import { TaskSummary } from "./tasks.js";
 
 const FEW = 12; // More nodes have lower rows.
@@ -31,17 +31,13 @@ export function verdict(now) {
   return { level: "ok", title: "Cluster healthy", text: `${up.length} of ${voters.length} members are up. ${may_fail}` };
 }
 
-const TOLD_ABOVE = ["DOWN", "NO_SPARE", "NO_QUORUM"];
-
 export function Overview() {
   const now = status.value;
   if (!now) return html`<${Loading} />`;
   const is = verdict(now);
   return html`
     <div class=${`verdict ${is.level}`} role="status"><span class="lamp"></span><div><h1>${is.title}</h1><p>${is.text}</p></div></div>
-    ${now.alarms.filter((alarm) => is.level === "ok" || !TOLD_ABOVE.includes(alarm.alarm)).map((alarm) => html`
-      <div class="alarm"><${Icon} name="warn" /><p><strong>${alarm.alarm}</strong> ${alarm.node && html`<b>${alarm.node}</b> `}${alarm.message}</p></div>`)}
-    ${now.alarms.some((alarm) => alarm.alarm === "SERVICE_DOWN") && html`<${DownServices} />`}
+    <${Attention} isHeadingOk=${is.level === "ok"} />
     <${TaskSummary} />
     <${Figures} />
     <${Nodes} nodes=${now.nodes} />
@@ -128,6 +124,7 @@ const key = (event) => html`<a href=${to("keys", event.key)}>${event.key}</a>`;
 const room = (event) => html`<a href=${to("chat", event.room)}>${event.room}</a>`;
 const file = (path) => html`<a href=${to("files", ...path.split("/").filter(Boolean))}>${path}</a>`;
 const task = (event) => html`<a href=${to("tasks", event.tasks?.at(-1) ?? event.id)}>${event.tasks?.at(-1) ?? event.id}</a>`;
+const object = (page, event) => html`<a href=${to(page, event.name)}>${event.name}</a>`;
 const named = (event) => status.value?.nodes.find((node) => node.id === event.id)?.name ?? event.id;
 
 const SENTENCES = {
@@ -155,15 +152,16 @@ const SENTENCES = {
   "tasks.started": (event) => many(event, html`task ${task(event)} runs on <b>${event.node}</b>`, (count) => html`${count} tasks started, last ${task(event)}`),
   "tasks.ended": (event) => many(event, html`task ${task(event)} ${event.state}`, (count) => html`${count} tasks ${event.state}, last ${task(event)}`),
   "tasks.returned": (event) => many(event, html`task ${task(event)} is pending again: ${event.why.replaceAll("_", " ")}`, (count) => `${count} tasks are pending again`),
+  "services.changed": (event) => many(event, html`service ${object("services", event)} changed`, (count) => html`service ${object("services", event)} changed ${count} times`),
   "cluster.enabled": (event) => `feature level ${event.level} enabled`,
 };
-const ICONS = { kv: "keys", chat: "chat", members: "nodes", agents: "nodes", tasks: "tasks", files: "files" };
+const ICONS = { kv: "keys", chat: "chat", members: "nodes", agents: "nodes", tasks: "tasks", files: "files", services: "services", triggers: "triggers" };
 
 export const Line = ({ event }) => html`
   <li class=${event.state === "down" || event.state === "failed" ? "bad" : ""}>
     <${Icon} name=${ICONS[event.type.split(".")[0]] ?? "events"} />
-    <span>${SENTENCES[event.type]?.(event) ?? event.type.replace(".", ": ").replaceAll("_", " ")}</span>
-    <time title=${wall(event.time_ms).toLocaleString()}>${ago(event.time_ms)}</time>
+    <span>${SENTENCES[event.type]?.(event) ?? `${event.type.replace(".", ": ").replaceAll("_", " ")} ${event.name ?? ""}`}</span>
+    <time title=${date(event.time_ms)}>${ago(event.time_ms)}</time>
   </li>`;
 
 function Activity() {

@@ -1,7 +1,9 @@
 // Services: instances, health, rollout progress and scaling.
 
-import { Back, Command, Empty, Icon, Said, Split, html, shell, to, typed, useState } from "../lib.js";
+import { Back, Command, Empty, Said, Split, html, ownCommand, shell, to, typed, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
+import { LogOfTasks } from "../log.js";
+import { Table } from "../table.js";
 
 const MARKS = {
   healthy: "succeeded", updating: "running", starting: "running", stopped: "cancelled",
@@ -12,15 +14,6 @@ const endpoint = ({ address, port }) => (!port ? address : address.includes(":")
 const words = (name) => name.replaceAll("_", " ");
 // A node that goes down changes the health of its instances without an event of their service.
 const TOPICS = ["services.", "agents."];
-
-/** The services that should run and have no healthy instance, for the overview. */
-export function DownServices() {
-  const { answer } = useAnswer("services/list", {}, TOPICS);
-  const down = answer?.items.filter((each) => each.desired && !each.healthy) ?? [];
-  return down.map((each) => html`
-    <div class="alarm" key=${each.name}><${Icon} name="warn" /><p><a href=${to("services", each.name)}><u><b>${each.name}</b></u></a> has no healthy instance. ${
-      each.waits_for ? `It waits for ${each.waits_for}.` : each.failure ? `Last failure: ${each.failure.reason}` : ""}</p></div>`);
-}
 
 export function Services({ rest: [chosen] }) {
   const { answer, problem } = useAnswer("services/list", {}, TOPICS);
@@ -64,11 +57,6 @@ function Service({ name }) {
     </footer>`;
 }
 
-const Table = ({ title, columns, rows }) => rows.length > 0 && html`
-  <table><caption>${title}</caption>
-    <thead><tr>${columns.map((column) => html`<th>${column}</th>`)}</tr></thead>
-    <tbody>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell ?? "–"}</td>`)}</tr>`)}</tbody></table>`;
-
 function Details({ service }) {
   const { rollout, failure, settings: { autoscale, mode, routes } } = service;
   const facts = {
@@ -79,15 +67,21 @@ function Details({ service }) {
     Routes: routes.map(({ host, path }) => host + path).join(", ") || "none",
     Volumes: Object.keys(service.versions.find((each) => each.version === service.version)?.volumes ?? {}).join(", ") || "none",
   };
-  const instances = service.instances.map((each) => [
-    each.node ? html`<a href=${to("tasks", each.id)}>${each.id}</a>` : "external",
-    each.node && html`<a href=${to("nodes", each.node)}>${each.node}</a>`,
-    endpoint(each) + (each.tls ? " (TLS)" : ""),
-    each.version,
-    html`<${Mark} state=${each.state} /> ${each.state}${each.detail && `: ${each.detail}`}`,
-  ]);
-  const versions = service.versions.map(({ version, spec }) => [
-    version === service.version ? `${version} (current)` : version, html`<code>${typed(spec.argv)}</code>`,
+  const instanceColumns = {
+    Instance: (each) => (each.node ? html`<a href=${to("tasks", each.id)}>${each.id}</a>` : "external"),
+    Node: (each) => each.node && html`<a href=${to("nodes", each.node)}>${each.node}</a>`,
+    Address: (each) => endpoint(each) + (each.tls ? " (TLS)" : ""),
+    Version: (each) => each.version,
+    State: (each) => html`<${Mark} state=${each.state} /> ${each.state}${each.detail && `: ${each.detail}`}`,
+  };
+  const versionColumns = {
+    Version: ({ version }) => (version === service.version ? `${version} (current)` : version),
+    Command: ({ spec }) => html`<code>${ownCommand(typed(spec.argv))}</code>`,
+  };
+  const logs = new Map([
+    ...(failure && service.state !== "healthy" ? [[failure.task, `Output of ${failure.task}, the last failure`]] : []),
+    ...service.instances.filter((each) => each.node).map((each) => [each.id, `Output of ${each.id} on ${each.node}`]),
+    ...service.previous.toReversed().map((id) => [id, `Output of ${id}, which has ended`]),
   ]);
   return html`
     <div class="scroll grow service" tabindex="0">
@@ -99,7 +93,8 @@ function Details({ service }) {
       ${failure && html`<p class="hint">Last failure, ${failure.count} in a row: ${failure.reason}. <a href=${to("tasks", failure.task)}><u>Output</u></a></p>`}
       ${service.outdated_secrets?.length > 0 && html`<p class="hint">Changed since an instance started: ${service.outdated_secrets.join(", ")}. Restart the service to use the new secrets.</p>`}
       ${service.waits_for && html`<p class="hint">Waiting for: ${service.waits_for}</p>`}
-      <${Table} title="Instances" columns=${["Instance", "Node", "Address", "Version", "State"]} rows=${instances} />
-      <${Table} title="Versions" columns=${["Version", "Command"]} rows=${versions} />
+      ${service.instances.length > 0 && html`<${Table} caption="Instances" columns=${instanceColumns} items=${service.instances} />`}
+      <${LogOfTasks} label="Instance" tasks=${logs} />
+      ${service.versions.length > 0 && html`<${Table} caption="Versions" columns=${versionColumns} items=${service.versions} />`}
     </div>`;
 }

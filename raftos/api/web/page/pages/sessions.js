@@ -1,30 +1,31 @@
 // Opens, lists and closes sessions. Apps are never served under the dashboard's origin, so connecting needs the CLI.
 
-import { Command, Empty, Said, amount, html, shell, to, useState } from "../lib.js";
+import { Said, amount, date, html, shell, to, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
+import { ResultTable } from "../table.js";
 
-const TITLES = ["Session", "State", "Owner", "Node", "Share", "Closes", "Details", "Action"];
 const share = ({ cpu, memory, gpu }) => [amount("cpu", cpu), amount("memory", memory), gpu && `${gpu} GPU`].filter(Boolean).join(", ");
 const Field = ({ label, ...input }) => html`<label><span>${label}</span><input type="number" required step="any" min="0" ...${input} /></label>`;
 
 export function Sessions() {
   const [closed, setClosed] = useState(false), [said, setSaid] = useState();
-  const { answer, problem } = useAnswer("sessions/list", { closed }, ["tasks.", "sessions.", "usage."]);
+  const found = useAnswer("sessions/list", { closed }, ["tasks.", "sessions.", "usage."]);
   const close = (id) => confirm(`Close session ${id} and kill its processes?`)
     && command("tasks/cancel", { id }).then(() => setSaid(), (error) => setSaid({ bad: error.message }));
   return html`
     <section class="card">
       <header class="wrap"><h1 class="grow">Sessions</h1><label><input type="checkbox" onChange=${(event) => setClosed(event.target.checked)} /> Show closed</label></header>
-      <${Said} said=${problem ? { bad: problem } : said} />
-      ${answer?.items.length === 0 && html`<${Empty} title="No open sessions"><${Command}>raftos session open<//><//>`}
-      ${answer?.items.length > 0 && html`<div class="scroll"><table>
-        <thead><tr>${TITLES.map((title) => html`<th>${title}</th>`)}</tr></thead>
-        <tbody>${answer.items.map((each) => html`<tr key=${each.id}>
-          <td><a href=${to("tasks", each.id)}><b>${each.id}</b></a> ${each.app}</td><td>${each.state}</td><td>${each.owner}</td><td>${each.node ?? "–"}</td>
-          <td>${share(each.needs)}</td><td>${each.closes_ms ? new Date(each.closes_ms).toLocaleString() : "–"}</td>
-          <td>${each.state === "running" ? html`<code>${shell(`raftos session ${each.app === "shell" ? "attach" : "forward"}`, each.id)}</code>` : each.reason}</td>
-          <td>${may("user") && ["pending", "running"].includes(each.state) && html`<button class="button" onClick=${() => close(each.id)}>Close</button>`}</td>
-        </tr>`)}</tbody></table></div>`}
+      <${Said} said=${said} />
+      <${ResultTable} found=${found} empty="No open sessions" hint="raftos session open" columns=${{
+        Session: (each) => html`<a href=${to("tasks", each.id)}><b>${each.id}</b></a> ${each.app}`,
+        State: (each) => each.state,
+        Owner: (each) => each.owner,
+        Node: (each) => each.node,
+        Share: (each) => share(each.needs),
+        Closes: (each) => date(each.closes_ms || null),
+        Details: (each) => (each.state === "running" ? html`<code>${shell(`raftos session ${each.app === "shell" ? "attach" : "forward"}`, each.id)}</code>` : each.reason),
+        Action: (each) => may("user") && ["pending", "running"].includes(each.state) && html`<button class="button" onClick=${() => close(each.id)}>Close</button>`,
+      }} />
     </section>
     ${may("user") && html`<${Open} />`}`;
 }

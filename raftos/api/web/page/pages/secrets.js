@@ -1,0 +1,71 @@
+// Secrets. The page writes values but never reads them.
+
+import { Field, Form, Remove, useAction } from "../form.js";
+import { date, html, useEffect, useState } from "../lib.js";
+import { command, may, query, useAnswer } from "../live.js";
+import { Filter, Pager, ResultTable } from "../table.js";
+
+const MAX_BYTES = 64 * 1024;
+
+async function encodedValue(text, file) {
+  if (Boolean(text) === Boolean(file.name)) throw new Error("Enter a value, or choose a file.");
+  const content = file.name ? file : new Blob([text]);
+  if (content.size > MAX_BYTES) throw new Error("A secret has at most 64 KiB.");
+  return btoa(
+    Array.from(new Uint8Array(await content.arrayBuffer()), (byte) => String.fromCharCode(byte)).join(""),
+  );
+}
+
+export function Secrets({ rest: [chosen = ""] }) {
+  const action = useAction();
+  const [prefix, setPrefix] = useState(chosen);
+  const [after, setAfter] = useState(null);
+  useEffect(() => setPrefix(chosen), [chosen]);
+  useEffect(() => setAfter(null), [prefix]);
+  const secrets = useAnswer("secrets/list", { prefix, after }, "poll", action.changes);
+
+  const save = async ({ name, value, file }) => {
+    const value_base64 = await encodedValue(value, file);
+    const { items } = await query("secrets/list", { prefix: name, limit: 1, consistency: "linearizable" });
+    if (items[0]?.name === name && !confirm(`Replace the secret ${name}? Its current value is lost.`))
+      return null;
+    const { version } = await command("secrets/set", { name, value_base64 });
+    return `Stored version ${version} of ${name}.${version > 1 ? " Services keep the old value until they restart." : ""}`;
+  };
+  // A password field would silently drop the line breaks of a pasted key.
+  const rejectLines = (event) => {
+    if (!/[\r\n]./.test(event.clipboardData.getData("text").trim())) return;
+    event.preventDefault();
+    action.run(() => Promise.reject(new Error("This value has several lines. Choose its file instead.")));
+  };
+  const remove = (name) => async () => {
+    await command("secrets/remove", { name });
+    return `Deleted ${name}.`;
+  };
+  const columns = {
+    Name: (each) => each.name,
+    Version: (each) => each.version,
+    Updated: (each) => date(each.updated_ms),
+    Action: ({ name }) =>
+      !may("user")
+        ? null
+        : html`<${Remove} action=${action} name=${name} remove=${remove(name)}
+      question=${`Delete the secret ${name}? Tasks that need it can no longer start.`} />`,
+  };
+  return html`
+    <section class="card">
+      <header><h1>Secrets</h1><${Filter} label="Start of the name" value=${prefix} set=${setPrefix} /></header>
+      <${ResultTable} found=${secrets} columns=${columns} empty="No secrets that you may read" />
+      <${Pager} position=${after} next=${secrets.answer?.more && secrets.answer.items.at(-1).name} set=${setAfter} />
+      ${action.message}
+    </section>
+    ${
+      may("user") &&
+      html`
+      <${Form} title="Store a secret" button="Store" action=${action} submit=${save}>
+        <${Field} label="Name" name="name" required />
+        <${Field} label="Value" name="value" type="password" autocomplete="new-password" onPaste=${rejectLines} />
+        <${Field} label="Or a file" name="file" type="file" hint="Stored byte for byte, up to 64 KiB." />
+      <//>`
+    }`;
+}

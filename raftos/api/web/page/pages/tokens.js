@@ -1,0 +1,81 @@
+// Tokens: all of them for an admin, and the personal ones for other users. A new token is shown only once.
+
+import { Field, Form, Remove, RoleField, entriesOf, useAction } from "../form.js";
+import { date, html, useEffect, useState } from "../lib.js";
+import { command, may, me, useAnswer } from "../live.js";
+import { Filter, ResultTable } from "../table.js";
+
+const DAY_MS = 86_400_000;
+
+export const Tokens = ({ rest: [id = ""] }) => me.value && html`<${List} id=${id} isAdmin=${may("admin")} />`;
+
+function List({ id, isAdmin }) {
+  const action = useAction();
+  const [text, setText] = useState(id);
+  const [created, setCreated] = useState(null);
+  useEffect(() => setText(id), [id]);
+  const [name, fields] = isAdmin ? ["access/tokens", {}] : ["login/tokens", { consistency: null }];
+  const tokens = useAnswer(name, fields, "poll", action.changes);
+  const kind = isAdmin ? "token" : "personal_token";
+
+  const create = async ({ name, role, days, policies = "" }) => {
+    const { token, ...draft } = await command("login/draft_token", {});
+    const attached = entriesOf(policies, ",");
+    const ttl_ms = days ? Math.ceil(days * DAY_MS) : null;
+    await command(`access/create_${kind}`, {
+      ...draft,
+      name,
+      role,
+      ttl_ms,
+      policies: attached.length ? attached : undefined,
+    });
+    setCreated(token);
+    return `Created the token ${draft.id}.`;
+  };
+  const revoke = (token) => async () => {
+    await command(`access/revoke_${kind}`, { id: token.id });
+    return `Revoked the token ${token.id}.`;
+  };
+  const columns = {
+    Id: (token) => html`<code>${token.id}</code>`,
+    Name: (token) => token.name,
+    Role: (token) => token.role,
+    Expires: (token) => (token.expires_ms ? date(token.expires_ms) : "when revoked"),
+    "Uses left": (token) => token.uses_left,
+    Action: (
+      token,
+    ) => html`<${Remove} action=${action} label="Revoke" name=${token.name} remove=${revoke(token)}
+      question=${`Revoke the token ${token.id} of ${token.name}? Its clients lose access, and its tasks are cancelled.`} />`,
+  };
+  return html`
+    <section class="card">
+      <header><h1>Tokens</h1><${Filter} label="Name or id" value=${text} set=${setText} /></header>
+      <${ResultTable} found=${tokens} columns=${columns} empty="No tokens"
+        filter=${(token) => `${token.id} ${token.name}`.includes(text.trim())} />
+      ${tokens.answer?.more && html`<p class="hint">Only the newest 1,000 tokens are listed.</p>`}
+      ${action.message}
+      ${created && html`<${NewToken} key=${created} token=${created} />`}
+    </section>
+    ${
+      tokens.answer &&
+      html`
+      <${Form} title=${isAdmin ? "New token" : "New personal token"} button="Create" action=${action} submit=${create}>
+        <${Field} label="Name" name="name" required />
+        <${RoleField} role="viewer" />
+        <${Field} label="Lifetime in days" name="days" type="number" min="0.001" step="any" placeholder="until revoked" />
+        ${isAdmin && html`<${Field} label="Policies" name="policies" hint="Separated by commas; none for the default." />`}
+      <//>`
+    }`;
+}
+
+function NewToken({ token }) {
+  const [isShown, setShown] = useState(false);
+  return html`
+    <div class="controls">
+      <input aria-label="The new token" readonly type=${isShown ? "text" : "password"} value=${token}
+        autocomplete="off" onFocus=${(event) => event.target.select()} />
+      <button class="quiet" onClick=${() => setShown(!isShown)}>${isShown ? "Hide" : "Show"}</button>
+      ${navigator.clipboard && html`<button class="quiet" onClick=${() => navigator.clipboard.writeText(token)}>Copy</button>`}
+    </div>
+    <p class="hint">Copy it now: it cannot be shown again.</p>`;
+}
