@@ -15,6 +15,7 @@ NAVIGATION = {
     "Getting started": ["docs/tutorial", "docs/concepts"],
     "Guides": sorted(f"docs/howto/{page.stem}" for page in ROOT.glob("docs/howto/*.md")),
     "Operations": [
+        "docs/troubleshooting",
         "docs/operations",
         *sorted(f"docs/operations/{page.stem}" for page in ROOT.glob("docs/operations/*.md")),
     ],
