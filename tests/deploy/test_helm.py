@@ -32,8 +32,8 @@ from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 HOWTOS = ROOT / "docs" / "howto"
-NOT_RUN = {"containers", "from-other-tools"}
-"""The manual says that the first is not available, and the second has no example."""
+NOT_RUN = {"containers", "from-other-tools", "dask"}
+"""The first is not available, the second has no example, and the third needs the image's Python here."""
 VALUES = """
 etcd: {enabled: true}
 dns: {enabled: true}

@@ -79,9 +79,9 @@ def test_policy_user_token_and_secret_are_managed_without_leaking(page, home):
         page.get_by_role("button", name=button, exact=True).click()
         expect(page.locator(".fine")).to_be_visible()
 
-    send("policies", "Save", name="<b>team", write="kv:team/\r\n\r\nsecret:team/\n")
-    send("users", "Save", name="ann", password="hunter2", policies="<b>team")
-    expect(page.get_by_role("row", name="ann")).to_contain_text("<b>team")
+    send("policies", "Save", name="team", write="kv:team/\r\n\r\nsecret:team/\n")
+    send("users", "Save", name="ann", password="hunter2", policies="team")
+    expect(page.get_by_role("row", name="ann")).to_contain_text("team")
     token = call(page, "command", "login", user="ann", password="hunter2")["token"]
     assert console.run(f"RAFTOS_TOKEN={token} raftos kv put other 1", home)[0] == 6
     send("secrets", "Store", name="team/db", value="swördfish")

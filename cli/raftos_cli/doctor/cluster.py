@@ -7,7 +7,6 @@ import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from urllib.parse import urlsplit
 
 import msgspec
@@ -74,7 +73,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         "services": _services,
         "triggers": _triggers,
         "tasks": _tasks,
-        "backup": partial(_backup, has_leader=status.leader is not None),
+        "backup": _backup,
     }
     for subject, check in checks.items():
         try:
@@ -83,15 +82,16 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         except NotEnabled:
             continue
         except RaftosError as error:
-            remedy = "run this as an admin" if isinstance(error, Denied) else "run this again later"
+            remedy = "run this as an operator" if isinstance(error, Denied) else "run this again later"
             yield Finding("note", subject, f"not checked: {error.message.partition(';')[0]}", remedy)
 
 
 def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
     alive = sum(node.state == "alive" for node in status.nodes)
     text = f"{status.cluster}: {alive} of {counted(len(status.nodes), 'node')} alive"
-    if status.leader is None:
-        yield Finding("problem", "cluster", f"{text}, and no leader", "start a majority of the members")
+    has_quorum = status.leader and all(alarm.alarm != "NO_QUORUM" for alarm in status.alarms)
+    if not has_quorum:
+        yield Finding("problem", "cluster", f"{text}, and no quorum", "start a majority of the members")
     else:
         yield Finding("ok", "cluster", f"{text}, leader {status.leader}")
     for node in status.nodes:
@@ -102,13 +102,13 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
         if alarm.alarm != "DOWN":
             text, _, remedy = alarm.message.partition("; ")
             remedy = remedy or f"see {alarm.alarm} in docs/operations/alarms.md"
-            level = "note" if alarm.alarm in _NAMED_BELOW else "problem"
-            yield Finding(level, f"{alarm.alarm} {alarm.node or ''}".strip(), text, remedy)  # type: ignore[arg-type]
+            subject = f"{alarm.alarm} {alarm.node or ''}".strip()
+            yield Finding("note" if alarm.alarm in _NAMED_BELOW else "problem", subject, text, remedy)
     if not status.alarms:
         yield Finding("ok", "alarms", "none about disks, clocks, shared uids or anything else")
     for message in skew(msgspec.to_builtins(status)):
         yield Finding("note", "versions", message, "finish the upgrade; see docs/operations/upgrade.md")
-    if abs(ahead_ms) > MAX_SKEW_MS and status.leader:
+    if abs(ahead_ms) > MAX_SKEW_MS and has_quorum:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         text = f"this host is {abs(ahead_ms) / 1000:.0f} s {direction} the cluster"
         yield Finding("problem", "clock", text, "turn on time synchronization: `timedatectl set-ntp true`")
@@ -179,12 +179,12 @@ def _is_in_turn(waits_for: str) -> bool:
     return waits_for.startswith(("free capacity", "its retry")) or waits_for.endswith(" to succeed")
 
 
-async def _backup(core: Core, *, has_leader: bool) -> AsyncIterator[Finding]:
+async def _backup(core: Core) -> AsyncIterator[Finding]:
     """Every backup starts with a snapshot download, which the audit log records."""
     decode, last_ms, after = msgspec.msgpack.Decoder(audit.Entries).decode, 0, 0
     while True:
         query = audit.List(after=after, limit=PAGE)
-        entries = (await core.query(query, decode, stale=not has_leader)).items
+        entries = (await core.query(query, decode, stale=True)).items
         done = [each.at_ms for each in entries if each.action == "snapshot" and each.result == "ok"]
         last_ms = max([last_ms, *done])
         if len(entries) < PAGE:

@@ -73,7 +73,7 @@ def identity_of(kept: Kept, key: str | None) -> Identity:
         return Identity("session", kept.session.app)
     if step := _STEP_KEY.match(key or ""):
         return Identity("step", step[1])
-    if trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME"):
+    if (trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME")) and not kept.name:
         return Identity("trigger", trigger[: 4 * MAX_NAME_BYTES])
     if argv[:1] == (PROGRAM,):
         script = next((word for word in argv[2:] if word.startswith("./")), None)

@@ -63,7 +63,7 @@ export function Secrets({ rest: [chosen = ""] }) {
       may("user") &&
       html`
       <${Form} title="Store a secret" button="Store" action=${action} submit=${save}>
-        <${Field} label="Name" name="name" required />
+        <${Field} label="Name" name="name" required autocomplete="username" />
         <${Field} label="Value" name="value" type="password" autocomplete="new-password" onPaste=${rejectLines} />
         <${Field} label="Or a file" name="file" type="file" hint="Stored byte for byte, up to 64 KiB." />
       <//>`

@@ -14,7 +14,7 @@ export function Users({ rest: [chosen] }) {
   const hasDefault = (name) => policies?.with_default.includes(`user:${name}`);
   const user = policies && users.answer?.items.find((each) => each.name === chosen);
 
-  const save = async ({ name = chosen, role, password, logout, ...values }) => {
+  const save = async ({ name, role, password, logout, ...values }) => {
     if (!user) {
       const { items } = await query("access/users", { consistency: "linearizable" });
       if (items.some((each) => each.name === name))
@@ -54,7 +54,7 @@ export function Users({ rest: [chosen] }) {
       users.answer &&
       html`
       <${Form} key=${user?.name ?? ""} title=${user ? `Change ${chosen}` : "New user"} button="Save" action=${action} submit=${save}>
-        ${!user && html`<${Field} label="Name" name="name" required />`}
+        <${Field} label="Name" name="name" required autocomplete="username" readonly=${Boolean(user)} defaultValue=${user?.name} />
         <${RoleField} role=${user?.role} />
         <${Field} label="Password" name="password" type="password" autocomplete="new-password" required=${!user}
           hint=${user && "Leave it empty to keep the current one."} />
