@@ -210,6 +210,7 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     expect(url, "min(raftos_storage_used_bytes)", Path(__file__).stat().st_size)
     shell.ok("service", "run", "idle", "--wait", "--", "sleep", "200")
     expect(url, "raftos_service_healthy_instances", 1)
+    shell.ok("trigger", "add", "yearly", "--cron", "@yearly", "--", "true")
     for rule in rules():
         selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
         assert selectors
