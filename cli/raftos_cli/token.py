@@ -244,8 +244,9 @@ def jwt(run: Invocation, ttl: float, secrets: tuple[str, ...] = ()) -> None:
 )
 @click.argument("id", type=Text(), required=False)
 @click.option("--s3", is_flag=True, help="Print the token's S3 access key pair instead.")
+@personal_option
 @pass_invocation
-def show(run: Invocation, *, s3: bool, id: str | None = None) -> None:
+def show(run: Invocation, *, s3: bool, id: str | None = None, personal: bool = False) -> None:
     """Print the token of the current context. It grants your permissions, so keep it secret.
 
     With ID, show that token's name, role and expiry instead.
@@ -254,11 +255,14 @@ def show(run: Invocation, *, s3: bool, id: str | None = None) -> None:
         if s3:
             raise click.UsageError("--s3 is only for the token of the current context.")
         with run.client() as client:
-            found = next((each for each in client.access.tokens() if each.id == id), None)
+            items = client.access.personal_tokens() if personal else client.access.tokens()
+        found = next((each for each in items if each.id == id), None)
         if found is None:
             raise NotFound("there is no token with this id; `raftos token ls` lists them")
         run.output.record(found, id, lambda: facts_text(msgspec.to_builtins(found)))
         return
+    if personal:
+        raise click.UsageError("--personal needs an ID.")
     if s3:
         with run.client() as client:
             print_s3_keys(run, client)

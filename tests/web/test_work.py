@@ -54,6 +54,13 @@ def test_job_has_attempts_search_download_result_and_files(page, home):
     expect(fact(page, "Size")).to_have_text("8 bytes")
 
 
+def test_logs_finds_a_numeric_name_and_reports_a_cancellation(home):
+    task = printed("raftos task submit --name 20240101 --label pool=absent -- true", home)
+    printed(f"raftos task cancel {task}", home)
+    assert printed("raftos logs 20240101", home) == f"{task} was cancelled."
+    assert console.run("raftos logs 20250101", home)[0] == 3
+
+
 def test_instances_are_grouped_and_nodes_show_free_capacity(page, home):
     printed(
         "raftos service run web --replicas 2 --cpu 0.25 --node n2 --min-healthy 1s --wait -- sleep 200", home
@@ -96,6 +103,32 @@ def test_policy_user_token_and_secret_are_managed_without_leaking(page, home):
     expect(page.locator(".fine")).to_contain_text("Revoked")
     assert console.run(whoami, home)[0] == 6
     assert not [url for url in urls if re.search("hunter2|rdfish|raftos_", url)]
+
+
+@pytest.mark.parametrize("user", ["same-tab", "other-tab"])
+def test_next_user_sees_nothing_of_the_previous_login(page, home, user):
+    printed(f"echo hunter2 | raftos user create {user} --role user --policy personal", home)
+    printed(f"raftos chat create private-{user}", home)
+    feed = page.locator(".feed")
+    expect(feed).to_contain_text(f"private-{user}")
+    if user == "same-tab":
+        page.get_by_role("button", name="Sign out").click()
+        page.get_by_label("Name").fill(user)
+        page.get_by_label("Password").fill("hunter2")
+        page.get_by_role("button", name="Sign in").click()
+    else:
+        other = page.context.new_page()
+        other.goto(page.url)
+        script = "async (user) => (await import('/page/live.js')).signIn({ user, password: 'hunter2' })"
+        other.evaluate(script, user)
+    expect(page.get_by_title(f"{user}, user")).to_be_visible(timeout=20_000)
+    printed(f"raftos kv put {user}/mine 1", home)
+    expect(feed).to_contain_text(f"{user}/mine", timeout=20_000)
+    expect(feed).not_to_contain_text("private-")
+    token = call(page, "command", "login", user=user, password="hunter2")["token"]
+    as_user = f"RAFTOS_TOKEN={token} raftos token"
+    made = json.loads(printed(f"{as_user} create --personal --role viewer --name laptop -o json", home))
+    assert "laptop" in printed(f"{as_user} show {made['id']} --personal", home)
 
 
 def test_hidden_and_parallel_tabs_keep_their_login(page, home):

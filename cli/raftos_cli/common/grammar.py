@@ -63,6 +63,8 @@ def creating(group: str, command: click.Command) -> click.Command:
     """The command as `create` runs it: it raises Conflict if the object exists."""
 
     def create(**options: Any) -> Any:
+        if options.get("expect_version") or (group == "trigger" and options["replace"]):
+            raise click.UsageError(f"`create` never replaces; use `raftos {group} {command.name}`.")
         if group == "kv":
             options["expect_version"] = 0
         elif names := _NAMES.get(group):

@@ -70,6 +70,8 @@ class LogReader:
             self._print_events(tasks.collect(task, follow=follow, tail=tail))
         if attempt is None:
             self._explain_failures(task)
+            if (tasks.show(task) if follow else shown).state == "cancelled":
+                self._say(f"{task} was cancelled.")
 
     def print_flow(self, run: str) -> None:
         flows, follow, tail = self._client.flows, self._selection.follow, self._selection.tail

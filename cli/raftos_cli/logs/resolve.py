@@ -31,9 +31,13 @@ class Work(NamedTuple):
 
 def resolve(client: Client, text: str) -> Work:
     """`text` is ID, NAME or KIND/NAME. Raises NotFound, and InvalidInput if it is ambiguous."""
+    missing = NotFound(f"there is no work named {text!r}; `raftos task ls` lists the names")
     if TASK_ID.fullmatch(text):
-        task = client.tasks.show(text)
-        return Work("id", task.name, task.owner, [text])
+        try:
+            task = client.tasks.show(text)
+            return Work("id", task.name, task.owner, [text])
+        except NotFound as error:  # It may be a name, such as 2024.
+            missing = error
     kind, _, name = text.partition("/")
     kinds, name = ((kind,), name) if kind in KINDS and name else (KINDS, text)
     if not name or len(name.encode()) > MAX_TEXT_BYTES:
@@ -43,7 +47,7 @@ def resolve(client: Client, text: str) -> Work:
         with suppress(NotEnabled, Denied):
             found += _named(client, each, name)
     if not found:
-        raise NotFound(f"there is no work named {text!r}; `raftos task ls` lists the names")
+        raise missing
     if len(found) > 1:
         matches = "".join(f"\n  {each}" for each in found)
         raise InvalidInput(f"{text!r} is ambiguous; give `raftos logs` one of these names or ids:{matches}")

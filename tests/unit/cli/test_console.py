@@ -100,3 +100,11 @@ def test_doctor_prints_no_token_for_a_dead_cluster(raftos, dead_context):
 def test_dev_cluster_needs_no_passwd_entry(monkeypatch):
     monkeypatch.setattr("os.geteuid", lambda: 1_999_999_123)
     assert dev_cluster._own_user() is None
+
+
+def test_create_rejects_options_that_replace(raftos, cluster):
+    assert raftos("kv", "create", "a", "1", "--expect-version", "5").exit_code == 2
+    assert raftos("kv", "show", "a").exit_code == 3
+    assert raftos("trigger", "create", "t", "--cron", "@yearly", "--", "true").exit_code == 0
+    assert raftos("trigger", "create", "t", "--replace", "--cron", "@daily", "--", "true").exit_code == 2
+    assert "@yearly" in raftos("trigger", "show", "t").stdout

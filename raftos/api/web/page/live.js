@@ -10,7 +10,7 @@
 //
 // Reads are stale: they work without a majority. Writes name the version that was seen, so they harm nobody.
 
-import { batch, computed, signal, skew, useEffect, useState } from "./lib.js";
+import { batch, computed, effect, signal, skew, useEffect, useState } from "./lib.js";
 import { loginFinished, withLoginLock } from "./login-lock.js";
 
 const TOKEN = "raftos-token";
@@ -114,6 +114,14 @@ export async function signIn({ user, password, token }) {
 
 const identityOf = (who) => `${who?.role}:${who?.name}`;
 
+// What the page has loaded, and its login code, belong to one identity. Another one gets a new page.
+let loadedFor = null;
+effect(() => {
+  if (!me.value) return;
+  loadedFor ??= identityOf(me.value);
+  if (loadedFor !== identityOf(me.value)) location.reload();
+});
+
 /** Exchange a code for a login. After a failover of the identity `resumed`, another tab's login is used if it is the same. */
 export const useCode = (code, resumed) => withLoginLock(async () => {
   const current = resumed && localStorage.getItem(TOKEN) && await ask("/v1/whoami", { isLogin: true }).catch(() => null);
@@ -159,6 +167,8 @@ function stop() {
   running?.abort();
   running = null;
   hush();
+  feed.value = [];
+  last = null;
 }
 
 function listen() {
