@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 FLOW = """
 name = "nightly"
 steps.parse = { command = ["sh", "-c", "test $0 != b.csv || { echo bad header >&2; exit 4; }", "{}"], each = ["a.csv", "b.csv"] }
+steps.skipped = { command = "true", after = ["parse"] }
 """  # noqa: E501
 LABEL = "a node with gpu=a100"
 
@@ -54,7 +55,7 @@ def home():
 def test_doctor_names_each_problem_and_its_next_command_explains_it(home):
     code, output = console.run("raftos doctor -o json", home)
     findings = {each["subject"]: each for each in json.loads(output)["items"]}
-    assert code == 1
+    assert (code, "step skipped" in findings) == (1, False)
     assert "raftos fs purge" in findings["DISK_LOW n1"]["remedy"]
     for subject, cause in {
         "service worker": "no database",
@@ -80,6 +81,8 @@ def test_logs_explain_each_kind_of_work_by_name(home):
 def test_overview_names_each_problem_and_links_to_its_cause(page):
     attention = page.get_by_label("Needs attention")
     expect(attention).to_contain_text("raftos fs purge")
+    expect(attention).to_contain_text("Step parse")
+    expect(attention).not_to_contain_text("skipped")
     for name, cause in {
         "worker": "no database",
         "report": "a node with pool=batch",

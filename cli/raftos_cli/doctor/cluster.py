@@ -22,6 +22,7 @@ from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.rpc.cluster import STATUS, ShowStatus, Status
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
+from raftos.state.domains.tasks import SubmissionRow
 from raftos_cli.common.follow import local_time
 from raftos_cli.common.sizes import counted
 from raftos_cli.doctor.finding import Finding
@@ -161,17 +162,26 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
         for row in pending
         if row.kind not in {"service", "trigger"} and row.waits_for and not _is_in_turn(row.waits_for)
     ]
-    for row in blocked[:MAX_WORK]:
+    for row in _distinct(blocked):
         remedy = f"see `raftos task show {row.id}`; provide what it needs, or cancel it"
         yield Finding("problem", f"{row.kind} {row.name}", f"{row.id} waits for {row.waits_for}", remedy)
     failed = [
         row
         for kind in ("step", "job", "task")
-        for row in await tasks.submissions(state="failed", kind=kind, limit=MAX_WORK, stale=True)
+        for row in await tasks.submissions(state="failed", kind=kind, limit=4 * MAX_WORK, stale=True)
+        if "which it waited for" not in (row.reason or "")
     ]
-    for row in sorted(failed, key=lambda row: -row.since_ms)[:MAX_WORK]:
+    for row in _distinct(sorted(failed, key=lambda row: -row.since_ms)):
         cause = f"{row.states.get('failed', 0)} of its tasks failed" if row.states else row.reason or "failed"
         yield Finding("note", f"{row.kind} {row.name}", f"{row.id}: {cause}", f"see `raftos logs {row.id}`")
+
+
+def _distinct(rows: list[SubmissionRow]) -> list[SubmissionRow]:
+    """The first row of each kind, name and owner."""
+    firsts: dict[tuple[str, str, str], SubmissionRow] = {}
+    for row in rows:
+        firsts.setdefault((row.kind, row.name, row.owner), row)
+    return list(firsts.values())[:MAX_WORK]
 
 
 def _is_in_turn(waits_for: str) -> bool:

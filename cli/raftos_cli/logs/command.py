@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 import click
@@ -56,11 +55,11 @@ def logs(
     from raftos_cli.logs.reader import LogReader, TextPrinter
     from raftos_cli.logs.resolve import resolve
     from raftos_cli.service.logs import Selection, print_service
-    from raftos_cli.task.printer import Printer
 
     if previous and attempt:
         raise click.UsageError("Give either --previous or --attempt.")
-    printer = TextPrinter(run) if sys.stdout.isatty() or sys.stderr.isatty() else Printer(run)
+    printer = TextPrinter(run)
+    click.get_current_context().call_on_close(printer.reset_colours)
     selection = Selection(follow, tail, since_ms=since)
     with run.client() as client:
         work, reader = resolve(client, name), LogReader(client, printer, selection)

@@ -45,6 +45,10 @@ class TextPrinter(Printer):
             piece = replace(piece, data="".join(parts).encode())
         super().write(task, piece, gap_is_error=gap_is_error)
 
+    def reset_colours(self) -> None:
+        for name in self._decoders:
+            getattr(sys, name).write("\x1b[0m")
+
 
 class LogReader:
     def __init__(self, client: Client, printer: Printer, selection: Selection) -> None:

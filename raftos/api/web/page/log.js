@@ -180,5 +180,5 @@ function LogOfTask({ id }) {
   if (!task) return problem && html`<p class="hint">${problem}</p>`;
   if (task.states)
     return html`<p class="hint">The output is in <a href=${to("tasks", id)}>the tasks of ${id}</a>.</p>`;
-  return html`<${Log} task=${task} />`;
+  return html`${task.state === "failed" && html`<p class="hint">Failed: ${task.reason ?? `exit code ${task.exit_code}`}</p>`}<${Log} task=${task} />`;
 }

@@ -10,6 +10,7 @@ const UNNAMED = { SERVICE_DOWN: "service", TRIGGER_FAILED: "trigger" };
 
 /** Whether a wait ends without anyone's help. */
 const isInTurn = (reason) => /^(waits for )?(free capacity|its retry)| to succeed$/.test(reason);
+const isSkipped = (task) => task.reason?.includes("which it waited for");
 const link = (name, ...place) => html`<a href=${to(...place)}>${name}</a>`;
 /** Renders the `commands` in a message as code. */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
@@ -84,7 +85,9 @@ export function Attention({ isHeadingOk }) {
   const services = useItems("services/list", {}, ["services.", "agents.", "poll"]);
   const triggers = useItems("triggers/list", {}, ["triggers.", "poll"]);
   const pending = useItems("tasks/submissions", { state: "pending", limit: 200 }, "poll");
-  const failed = [...useFailed("step"), ...useFailed("job"), ...useFailed("task")];
+  const failed = [...useFailed("step"), ...useFailed("job"), ...useFailed("task")].filter(
+    (task) => !isSkipped(task),
+  );
   const isBlocked = (task) =>
     !["service", "trigger"].includes(task.kind) && task.waits_for && !isInTurn(task.waits_for);
   const work = [
