@@ -47,8 +47,10 @@ from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.state.domains import files
+from raftos.state.domains.files.apply_placement import list_stores
 
 ENROLL_RETRY_S = 1.0
+ENROLL_CHECK_S = 2.0
 FOLLOW_RETRY_S = 1.0
 PEEKS_PER_TURN = 16
 """The most chunks that one request reads before it yields to the event loop."""
@@ -125,7 +127,7 @@ class Files:
             self._tiers.start(self._recheck)
         self._placed.set()
         self._tasks = [
-            asyncio.create_task(self._enroll(), name="enroll store"),
+            asyncio.create_task(self._stay_enrolled(), name="enroll store"),
             asyncio.create_task(self._follow_placement(), name="follow groups"),
             asyncio.create_task(self._salvage.run(), name="salvage small chunks"),
         ]
@@ -203,6 +205,17 @@ class Files:
             _log.warning("file placement ignores the zone label", reason=error.message)
             return ""
         return zone
+
+    async def _stay_enrolled(self) -> None:
+        """Enroll, and again if the planner withdrew the store because its member had not registered yet."""
+        own_id = self.peers.own_id
+        await self._enroll()
+        while True:
+            await asyncio.sleep(ENROLL_CHECK_S)
+            with suppress(RaftosError):
+                stores = self._member.read_now(lambda db: list_stores(db, files.Stores())).items
+                if all(each.member != own_id for each in stores) and own_id in self._member.roster.records():
+                    await self._enroll()
 
     async def _enroll(self) -> None:
         """Register this member's chunk store with the cluster, unless its record is up to date."""

@@ -121,3 +121,21 @@ async def _wait_for(disk: Files, names: Collection[bytes]) -> None:
         copied = await disk.store.has(names)
         await asyncio.sleep(0.05 if len(copied) < len(names) else 0)
     assert copied == set(names)
+
+
+def test_store_enrolls_again_after_it_was_withdrawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The planner withdraws a store that enrolled before its member registered."""
+    monkeypatch.setattr("raftos.files.manager.ENROLL_CHECK_S", 0.01, raising=False)
+
+    async def scenario() -> None:
+        async with Api(tmp_path, names=["n1", "n2"], keeps_files=True) as api, asyncio.timeout(5):
+            for _ in range(2):
+                while not (await api.files.groups.ask(files.Stores())).items:  # noqa: ASYNC110
+                    await asyncio.sleep(0.01)
+                await api.member.submit_own(files.Withdraw("id-n1"), 1e9)
+                await asyncio.sleep(0.1)
+                if not api.member.roster.records():
+                    assert not (await api.files.groups.ask(files.Stores())).items
+                    await register(api)
+
+    asyncio.run(scenario())
