@@ -47,7 +47,7 @@ FOUNDATION = {
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {
-        "agent.accounts", "ledger", "bundled.catalog",
+        "agent.accounts", "agent.supervisor", "launcher.layout", "ledger", "bundled.catalog",
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
@@ -158,13 +158,13 @@ MAY_IMPORT = {
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
-    "blocks", "spec", "instance", "settings", "attribute_types", "bucket_types", "chunk_types",
+    "blocks", "spec", "instance", "settings", "list_types", "attribute_types", "bucket_types", "chunk_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
-    "user_types", "rows",
-    "principals", "records", "tree", "names", "policies", "limits", "users", "chunk_sizes", "contents",
-    "history", "retention", "purge", "metering", "admission", "lifecycle", "owners", "groups", "losses",
-    "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
-    "apply_bundles", "apply_placement", "queries", "walk", "summaries", "buckets", "domain",
+    "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
+    "chunk_sizes", "contents", "history", "retention", "purge", "metering", "admission", "lifecycle",
+    "naming", "owners", "groups", "losses", "replication", "runs", "apply", "attributes", "steps",
+    "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "walk",
+    "summaries", "buckets", "domain",
 )  # fmt: skip
 
 # The domains that each domain may use, where one command has to check or change both atomically.
@@ -372,6 +372,7 @@ def test_clients_load_only_type_definitions() -> None:
         "settings",
         "grants",
         "limit_types",
+        "list_types",
         "policy_types",
         "user_types",
         "types",

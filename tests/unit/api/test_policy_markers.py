@@ -33,6 +33,7 @@ ROUTES = {
 LOGIN_VERBS = [
     "login.certificate",
     "login.code",
+    "login.draft_token",
     "login.jwt",
     "login.s3",
     "login.tokens",

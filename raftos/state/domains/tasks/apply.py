@@ -139,18 +139,8 @@ def apply_submit(
         command.name or "",
     )
     blob = encode_compact(kept)
-    row = (
-        number,
-        count,
-        count,
-        command.more,
-        len(waits_for),
-        spec.retries,
-        spec.losses,
-        now,
-        command.key,
-        blob,
-    )
+    counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)
+    row = (number, *counts, now, command.key, blob)
     if context.level >= NAMES_SINCE:
         db.execute(_NEW_NAMED, (*row, origin and origin.number, *identity_of(kept, command.key), kept.owner))
     elif origin is None:

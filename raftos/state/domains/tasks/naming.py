@@ -12,7 +12,6 @@ from collections.abc import Generator
 from contextlib import closing
 from typing import NamedTuple
 
-from raftos.launcher.layout import PROGRAM
 from raftos.levels import NAMES_SINCE
 from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
 from raftos.state.domains.tasks.spec import (
@@ -75,7 +74,7 @@ def identity_of(kept: Kept, key: str | None) -> Identity:
         return Identity("step", step[1])
     if (trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME")) and not kept.name:
         return Identity("trigger", trigger[: 4 * MAX_NAME_BYTES])
-    if argv[:1] == (PROGRAM,):
+    if argv[:1] == ("raftos-job",):
         script = next((word for word in argv[2:] if word.startswith("./")), None)
         return Identity("job", kept.name or _program_name((script,) if script else argv[2:]))
     return Identity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))

@@ -15,7 +15,7 @@ const stateFilter = signal("");
 
 function Row({ task, chosen }) {
   const counts = task.states && Object.entries(task.states).map(([state, count]) => `${number(count)} ${state}`).join(", ");
-  const detail = task.waits_for ? `waits for ${task.waits_for}` : counts || task.reason;
+  const detail = [counts, task.waits_for ? `waits for ${task.waits_for}` : task.reason].filter(Boolean).join("; ");
   return html`
     <li><a href=${to("tasks", task.id)} aria-current=${chosen === task.id}>
       <${State} state=${task.state} /><span><b>${task.item ?? task.name}</b> <small>${task.kind} ${task.id}</small>

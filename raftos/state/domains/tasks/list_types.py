@@ -1,0 +1,122 @@
+"""The queries that list tasks and submissions, and their responses."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from raftos.state.command import MAX_ROWS, Query, described
+from raftos.state.domains.tasks.spec import MAX_TEXT_BYTES, Id, check_id
+from raftos.state.limits import check_number, check_text
+
+State = Literal["pending", "assigned", "running", "succeeded", "failed", "cancelled"]
+
+
+Kind = Literal["task", "job", "step", "service", "trigger", "session"]
+KindFilter = Annotated[Kind | msgspec.UnsetType, described("Only work of this kind.")]
+NameFilter = Annotated[
+    str | msgspec.UnsetType, described("Only work with this name.", maxLength=MAX_TEXT_BYTES)
+]
+OwnerFilter = Annotated[
+    str | msgspec.UnsetType, described("Only the work of this owner.", maxLength=MAX_TEXT_BYTES)
+]
+
+
+def _check_filters(query: List | ListSubmissions) -> None:
+    check_number("limit", query.limit, 1, MAX_ROWS)
+    check_text("name", query.name or "", MAX_TEXT_BYTES)
+    check_text("owner", query.owner or "", MAX_TEXT_BYTES)
+
+
+class List(Query, frozen=True, tag="tasks.list"):
+    """Tasks, the latest submission first, a page at a time."""
+
+    state: Annotated[State | None, described("Only tasks in this state.")] = None
+    node: Annotated[str | None, described("Only tasks that are on this node, or ended on it.")] = None
+    id: Annotated[str | None, described("Only tasks of this submission.")] = None
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
+    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
+    kind: KindFilter = msgspec.UNSET
+    name: NameFilter = msgspec.UNSET
+    owner: OwnerFilter = msgspec.UNSET
+
+    def validate(self) -> None:
+        _check_filters(self)
+        if self.id is not None:
+            check_id(self.id)
+
+
+class ListSubmissions(Query, frozen=True, tag="tasks.submissions"):
+    """Submissions, the latest first: one item for a single task or a whole array.
+
+    A search can return a short or empty page with a cursor; continue until the cursor is null.
+    """
+
+    state: Annotated[State | None, described("Only those with a task in this state.")] = None
+    search: Annotated[
+        str,
+        described(
+            "Only those with this text in their id, name, command, owner or key; case is ignored.",
+            maxLength=MAX_TEXT_BYTES,
+        ),
+    ] = ""
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
+    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
+    kind: KindFilter = msgspec.UNSET
+    name: NameFilter = msgspec.UNSET
+    owner: OwnerFilter = msgspec.UNSET
+
+    def validate(self) -> None:
+        _check_filters(self)
+        check_text("search text", self.search, MAX_TEXT_BYTES)
+        if self.cursor is not None:
+            check_id(self.cursor, whole=True)
+
+
+class Task(msgspec.Struct, frozen=True):
+    """A task in a listing. `since_ms` is when it entered its current state."""
+
+    id: Id
+    state: State
+    node: str | None
+    attempt: int
+    exit_code: int | None
+    reason: str | None
+    since_ms: int
+    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
+    kind: Kind = "task"
+    name: str = ""
+    owner: str = ""
+    item: Annotated[str | None, described("Its item, truncated to 200 characters.")] = None
+    waits_for: str | None = None
+
+
+class Page(msgspec.Struct, frozen=True):
+    """Tasks, and the cursor of the next page, if there is one."""
+
+    items: list[Task]
+    cursor: str | None
+
+
+class SubmissionRow(msgspec.Struct, frozen=True):
+    """A submission as it is listed. Only an array has `states`, and only a single task has a `node`."""
+
+    id: Id
+    state: State
+    node: str | None
+    since_ms: int
+    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
+    states: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    kind: Kind = "task"
+    name: str = ""
+    owner: str = ""
+    reason: str | None = None
+    waits_for: str | None = None
+
+
+class SubmissionPage(msgspec.Struct, frozen=True):
+    """Submissions, and the cursor of the next page, if there is one."""
+
+    items: list[SubmissionRow]
+    cursor: str | None
