@@ -42,7 +42,7 @@ const PAGES = {
   tokens: { title: "Tokens", view: Tokens, section: "Manage" },
   users: { title: "Users", view: Users, role: "admin", domains: ["access", "login"] },
   policies: { title: "Policies", view: Policies, role: "admin" },
-  more: { title: "More", view: More, key: "m" },
+  more: { title: "More", view: More, key: "m", role: "viewer" }, // It appears with the links above it, so that it never moves.
 };
 const OWN = Object.values(PAGES).flatMap((page) => page.domains ?? []);
 const permitted = () => Object.entries(PAGES).filter(([, page]) => !page.role || may(page.role));
