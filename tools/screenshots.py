@@ -61,7 +61,7 @@ def generate_activity(home: Path) -> None:
     run_checked("raftos kv put config/colour blue", home)
     time.sleep(12)
     run_checked("raftos dev restart 3", home)
-    run_checked("raftos task submit -- python3 evaluate.py", home)
+    run_checked("raftos task submit --name evaluate -- sh -c 'echo no test data >&2; exit 1'", home)
     script = r'for n in $(seq 9); do printf "epoch $n \033[32mok\033[0m\n"; sleep 4; done'
     run_checked(f"raftos task submit --name train --memory 512M -- sh -c '{script}'", home)
     time.sleep(15)
