@@ -23,7 +23,7 @@ assert sys.platform == "linux"
 
 FUSE_DEVICE = Path("/dev/fuse")
 UNMOUNT_TIMEOUT_S = 30.0
-M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 1 << 20
+M_ARENA_MAX = -8
 OPERATIONS = """
     getattr access opendir readdir releasedir readlink statfs chmod chown utimens mkdir symlink link rmdir
     unlink rename create open read write truncate fsync flush release
@@ -131,9 +131,9 @@ def serve(
             names = (each.decode(self.encoding, self.errors) for each in (old, new))
             return self.operations.rename(*names, flags)
 
-    # glibc would keep freed blocks and chunks in the arena of each thread, which doubles the peak memory.
+    # glibc would keep freed blocks and chunks in a separate arena for each thread.
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
-        mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        mallopt(M_ARENA_MAX, 1)
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # libfuse handles only signals that have no handler.
             signal.signal(number, signal.SIG_DFL)
