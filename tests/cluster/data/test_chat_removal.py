@@ -8,8 +8,10 @@ from contextlib import closing
 
 import pytest
 
+from raftos.chunks.content import name_of
 from raftos.client.chat import Gap
 from raftos.errors import NotFound
+from raftos.state.domains.files import Needed
 from tests.cluster.harness.daemons import wait_until
 
 
@@ -71,9 +73,12 @@ def test_later_snapshots_and_backups_lack_removed_data(node, tmp_path):
         time.sleep(1)  # The leader indexes the message.
         before = copies("before")
         assert [each in before for each in (word[8:24].encode(), content, sealed)] == [True] * 3
+        assert client.batch([Needed(name_of(content))])[0].items
         client.chat.redact("ops", 1, sender="ann")
         client.files.rm("/private")
         assert node.cli("fs", "purge", "/private", "--yes").exit_code == 0
         client.secrets.remove("database")
+        chunk = Needed(name_of(content))
+        wait_until("the leader releases the chunk", lambda: not client.batch([chunk])[0].items)
     after = copies("after")
     assert [each in after for each in (word[8:24].encode(), content, sealed)] == [False] * 3
