@@ -1,0 +1,46 @@
+"""The number of batches that a sender may have in flight, derived from their round-trip time.
+
+Requests queue behind a shallow pipeline when the receiver is far away or its disk is slow. A deep one wastes
+CPU on small batches when the receiver is near. So the depth grows by one for each `INTERVAL_S` of round trip:
+beyond its minimum depth, a sender starts at most one batch per interval on average.
+
+The estimate is the shortest recent round trip, because longer ones include queueing. A large batch can only
+lower it, so load never deepens a pipeline whose limit is the CPU.
+"""
+
+from __future__ import annotations
+
+import math
+
+INTERVAL_S = 0.0015
+MAX_DEPTH = 32
+MAX_BYTES = 4 * 2**20
+"""A sender goes beyond its minimum depth only while it has fewer bytes than this in flight."""
+ESTIMATE_VALID_S = 2.0
+SMALL_BATCH = 4
+"""A batch of at most this many requests replaces an estimate that is older than `ESTIMATE_VALID_S`."""
+
+
+class PipelineDepth:
+    """The depth of one pipeline. It reads no clock: all times are the caller's monotonic seconds."""
+
+    def __init__(self, minimum: int) -> None:
+        self.minimum = self.limit = minimum
+        self._round_trip_s = math.inf
+        self._measured_at = -math.inf
+
+    def record(self, sent_at: float, now: float, requests: int = 1) -> None:
+        """Update the depth from a batch of `requests` that has just succeeded."""
+        took_s = now - sent_at
+        is_outdated = requests <= SMALL_BATCH and now - self._measured_at > ESTIMATE_VALID_S
+        if took_s <= self._round_trip_s or is_outdated:
+            self._round_trip_s, self._measured_at = took_s, now
+            self.limit = min(MAX_DEPTH, self.minimum + int(took_s / INTERVAL_S))
+
+    def has_room(self, batches: int, size_bytes: int = 0) -> bool:
+        """Whether another batch may start while this many batches and bytes are in flight."""
+        return batches < self.minimum or (batches < self.limit and size_bytes < MAX_BYTES)
+
+    def should_fill(self, batches: int) -> bool:
+        """Whether the next batch would take one of the last places, and so should wait until it is large."""
+        return batches > self.limit - self.minimum
