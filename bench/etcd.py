@@ -6,8 +6,6 @@ The native load generator (`peers/etcd_load.go`) is built once in the working di
 from __future__ import annotations
 
 import json
-import signal
-import socket
 import subprocess
 import time
 import urllib.request
@@ -18,8 +16,8 @@ from typing import Any
 import msgspec
 
 from bench.figures import Load
+from bench.network import PEERS, Network, free_ports, kill, spawn
 
-PEERS = Path(__file__).parent / "peers"
 START_TIMEOUT_S = 30.0
 
 
@@ -34,25 +32,18 @@ class _Status(msgspec.Struct):
     leader: str = ""
 
 
-def free_ports(count: int) -> list[int]:
-    """Return `count` distinct ports that were free during the call."""
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
-
-
 class Etcd:
     """An etcd cluster. `close()` stops every process that it started."""
 
-    def __init__(self, folder: Path, members: int = 3) -> None:
+    def __init__(self, folder: Path, members: int = 3, network: Network | None = None) -> None:
+        self._network = network
         self._folder = folder
         folder.mkdir(parents=True)
         self._generator = folder.parent / "etcd_load"
-        ports = free_ports(2 * members)
-        self.endpoints = [f"http://127.0.0.1:{port}" for port in ports[:members]]
-        self._peers = [f"http://127.0.0.1:{port}" for port in ports[members:]]
+        near, far = network.ports(2 * members) if network else [free_ports(2 * members)] * 2
+        self.endpoints = [f"http://127.0.0.1:{port}" for port in near[:members]]
+        self._listeners = [f"http://127.0.0.1:{port}" for port in near[members:]]
+        self._peers = [f"http://127.0.0.1:{port}" for port in far[members:]]
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
@@ -67,14 +58,13 @@ class Etcd:
     def _spawn(self, number: int) -> subprocess.Popen[bytes]:
         name, endpoint, peer = f"e{number}", self.endpoints[number], self._peers[number]
         cluster = ",".join(f"e{index}={address}" for index, address in enumerate(self._peers))
-        with (self._folder / f"{name}.log").open("ab") as log:
-            return subprocess.Popen(
-                ["etcd", "--name", name, "--data-dir", str(self._folder / name),
-                 "--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,
-                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                 "--initial-cluster", cluster, "--logger", "zap", "--log-level", "warn"],
-                stdout=log, stderr=log,
-            )  # fmt: skip
+        command = ["etcd", "--name", name, "--data-dir", str(self._folder / name),
+                   "--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,
+                   "--listen-peer-urls", self._listeners[number], "--initial-advertise-peer-urls", peer,
+                   "--initial-cluster", cluster, "--logger", "zap", "--log-level", "warn"]  # fmt: skip
+        if self._network:
+            command = self._network.with_slow_syncs(command)
+        return spawn(command, self._folder / f"{name}.log")
 
     @staticmethod
     def _post(endpoint: str, path: str, body: dict[str, Any]) -> bytes:
@@ -105,8 +95,7 @@ class Etcd:
         return [process.pid for process in self._processes]
 
     def kill(self, number: int) -> None:
-        self._processes[number].send_signal(signal.SIGKILL)
-        self._processes[number].wait()
+        kill(self._processes[number])
 
     def restart(self, number: int) -> None:
         self._processes[number] = self._spawn(number)
@@ -154,10 +143,4 @@ class Etcd:
 
     def close(self) -> None:
         for process in self._processes:
-            process.terminate()
-        for process in self._processes:
-            try:
-                process.wait(10)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+            kill(process)

@@ -14,8 +14,9 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from bench.etcd import PEERS, Etcd
+from bench.etcd import Etcd
 from bench.figures import HEAD, Row, line, median, parse_when_idle
+from bench.network import PEERS
 from bench.raftos_cluster import Raftos
 
 LARGE = "-prefix=/large/ -keys=5000 -value-bytes=2048"

@@ -177,7 +177,7 @@ class Members:
         self, member: Member, event: str, since_s: float = 0.0, until_s: float = math.inf
     ) -> list[Line]:
         """Return a member's log lines for `event` between `since_s` and `until_s`."""
-        parsed = (_line(text) for text in self._log(member).splitlines() if event in text)
+        parsed = (parse_line(text) for text in self._log(member).splitlines() if event in text)
         return [each for each in parsed if each and each.event == event and since_s <= each.at_s <= until_s]
 
     def count(self, event: str, since_s: float, until_s: float) -> int:
@@ -286,7 +286,7 @@ def wait(what: str, condition: Callable[[], bool], poll_s: float = POLL_S) -> No
         time.sleep(poll_s)
 
 
-def _line(text: str) -> Line | None:
+def parse_line(text: str) -> Line | None:
     """Parse a structured log line; None for any other line."""
     try:
         found = json.loads(text)

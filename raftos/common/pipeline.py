@@ -1,7 +1,7 @@
 """The number of batches that a sender may have in flight, derived from their round-trip time.
 
 Requests queue behind a shallow pipeline when the receiver is far away or its disk is slow. A deep one wastes
-CPU on small batches when the receiver is near. So the depth grows by one for each `INTERVAL_S` of round trip:
+CPU on small batches when the receiver is near. So the depth grows by one for each interval of round trip:
 beyond its minimum depth, a sender starts at most one batch per interval on average.
 
 The estimate is the shortest recent round trip, because longer ones include queueing. A large batch can only
@@ -24,7 +24,8 @@ SMALL_BATCH = 4
 class PipelineDepth:
     """The depth of one pipeline. It reads no clock: all times are the caller's monotonic seconds."""
 
-    def __init__(self, minimum: int) -> None:
+    def __init__(self, minimum: int, interval_s: float = INTERVAL_S) -> None:
+        self._interval_s = interval_s
         self.minimum = self.limit = minimum
         self._round_trip_s = math.inf
         self._measured_at = -math.inf
@@ -35,7 +36,7 @@ class PipelineDepth:
         is_outdated = requests <= SMALL_BATCH and now - self._measured_at > ESTIMATE_VALID_S
         if took_s <= self._round_trip_s or is_outdated:
             self._round_trip_s, self._measured_at = took_s, now
-            self.limit = min(MAX_DEPTH, self.minimum + int(took_s / INTERVAL_S))
+            self.limit = min(MAX_DEPTH, self.minimum + int(took_s / self._interval_s))
 
     def has_room(self, batches: int, size_bytes: int = 0) -> bool:
         """Whether another batch may start while this many batches and bytes are in flight."""

@@ -73,6 +73,8 @@ class Plan:
     """Whether users with limits compete for the task nodes."""
     leasers: int = 0
     """The number of clients of etcd leases."""
+    delay_s: float = 0.0
+    """The one-way delay of every link, which deepens the pipelines."""
     few_events_kept: bool = False
     """Whether events are compacted so early that slow watchers miss some."""
 
@@ -91,7 +93,9 @@ class Plan:
 
     def __str__(self) -> str:
         faults = ", ".join(f"{name} {weight:.0f}" for name, weight in self.weights.items())
-        sizes = f"appends of {self.append_bytes} bytes, segments of {self.segment_bytes}"
+        sizes = (
+            f"appends of {self.append_bytes} bytes, segments of {self.segment_bytes}, delay {self.delay_s} s"
+        )
         return f"{self.members} members, {sizes}; every {self.spacing_s} s one of {faults}"
 
 
@@ -118,6 +122,7 @@ def drawn(seed: int, members: int | None = None) -> Plan:
         services=Random(f"services {seed}").random() < 0.5,
         teams=Random(f"users {seed}").random() < 0.5,
         leasers=Random(f"leases {seed}").choice((0, 0, 0, 2)),
+        delay_s=Random(f"delay {seed}").choice((0.0, 0.0, 0.01, 0.04)),
     )
 
 

@@ -122,7 +122,7 @@ def _joined_round(world: World, client: Client, a: str, b: str, c: str) -> None:
     world.disks.slow[c] = 0.5
     client.read(a, "key0", lambda: None)
     barriers = world.nodes[a].replica.barriers
-    world.run_until(lambda: barriers._round is not None, 1, "a round")
+    world.run_until(lambda: bool(barriers._rounds), 1, "a round")
     for other in (b, c):
         world.wires.close_link(a, other)
     world.run(0.003)
@@ -132,7 +132,7 @@ def _joined_round(world: World, client: Client, a: str, b: str, c: str) -> None:
     end = world.now + 0.09
     while written.ended is None and world.now < end:
         world.run(0.001)
-    if written.ended is not None and barriers._round is not None:
+    if written.ended is not None and barriers._rounds:
         read(world, client, c, "key0")
 
 

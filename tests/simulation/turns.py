@@ -52,6 +52,12 @@ class Turns:
         node.running = False
         if node.replica.core.is_leader:
             self._history.leads(node.name, node.replica.core.term)
+            self._time.happened["turns with over four entries in flight"] += (
+                len(node.replica.proposals._in_flight) > 4
+            )
+            self._time.happened["turns with overlapping read rounds"] += (
+                len(node.replica.barriers._rounds) > 1
+            )
         if node.replica.replication.has_unannounced_commit and not node.waking:
             node.waking = True
             node.later(COMMIT_NOTICE_DELAY_S, lambda: self._wake(node))

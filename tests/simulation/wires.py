@@ -31,7 +31,8 @@ class Link:
 class Wires:
     """All links of one run, by the pair of members at their ends."""
 
-    def __init__(self, time: Timeline, nodes: dict[str, Node], care: Care) -> None:
+    def __init__(self, time: Timeline, nodes: dict[str, Node], care: Care, delay_s: float = 0.0) -> None:
+        self._delay_s = delay_s
         self.links: dict[frozenset[str], Link] = {}
         self.cut: set[frozenset[str]] = set()
         self.stalling: set[tuple[str, str]] = set()
@@ -161,7 +162,8 @@ class Wires:
 
     def _travel(self, link: Link, sender: str, receiver: str, message: Message) -> None:
         node, time = self._nodes[receiver], self._time
-        arrival = max(link.last_arrival.get(receiver, 0.0), time.now + time.random.expovariate(1 / 0.002))
+        delay_s = self._delay_s + time.random.expovariate(1 / 0.002)
+        arrival = max(link.last_arrival.get(receiver, 0.0), time.now + delay_s)
         link.last_arrival[receiver] = arrival
         generation = link.generation
 

@@ -56,7 +56,7 @@ class World(Timeline):
         names = [f"n{number}" for number in range(1, plan.members + 1)]
         first = Configuration.of(names)
         self.nodes = {name: Node(name, folder / name, self, first) for name in names}
-        self.wires = Wires(self, self.nodes, self.care)
+        self.wires = Wires(self, self.nodes, self.care, plan.delay_s)
         self.disks = Disks(self, self.care)
         self.turns = Turns(self, self.wires, self.disks, self.history, self.ledger)
         self.lives = Lives(

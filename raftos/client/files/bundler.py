@@ -2,7 +2,8 @@
 
 Each bundle needs two log entries: a claim, which registers its chunks, and a commit. A file is sent
 immediately if no bundle from its queue is in flight. To save log entries, later files wait until their queue
-holds as many files as are in flight, or ENOUGH. Each file gets its own result or error.
+holds as many files as are in flight, or ENOUGH. More bundles overlap if they take long
+(`common/pipeline.py`). Each file gets its own result or error.
 
 Clients and members both use this class; their `BundleTransport` commits the commands and stores the chunks.
 """
@@ -11,11 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from raftos.common.pipeline import PipelineDepth
 from raftos.errors import RaftosError, error_for
 from raftos.state.command import Command
 from raftos.state.domains.files import (
@@ -33,6 +37,8 @@ from raftos.state.domains.files import (
 
 FLIGHTS = 4
 ENOUGH = 32
+INTERVAL_S = 0.01
+"""The round trip that allows one more bundle in flight. A bundle costs as much CPU as several log entries."""
 BUNDLE_BYTES = 3 * 1024 * 1024
 """The maximum bytes of content in one bundle: a batch of small files that is sent as one request."""
 
@@ -83,6 +89,8 @@ class Bundler:
         """The tasks that are uploading a batch of files, each with the number of files taken from its
         queue.
         """
+        self._depth = PipelineDepth(FLIGHTS, INTERVAL_S)
+        self._in_flight_bytes = 0
         self._dispatch_scheduled = False
 
     async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
@@ -105,8 +113,10 @@ class Bundler:
 
     def _dispatch(self) -> None:
         self._dispatch_scheduled = False
-        while self._queues and len(self._flights) < FLIGHTS:
-            in_flight = sum(self._flights.values(), Counter[tuple[int, Any]]())
+        while self._queues and self._depth.has_room(len(self._flights), self._in_flight_bytes):
+            in_flight = Counter[tuple[int, Any]]()
+            if self._depth.should_fill(len(self._flights)):
+                in_flight = sum(self._flights.values(), in_flight)
             due = (key for key, queue in self._queues.items() if len(queue) >= min(in_flight[key], ENOUGH))
             if (key := next(due, None)) is None:
                 return
@@ -118,14 +128,17 @@ class Bundler:
             if taken:
                 flight = asyncio.create_task(self._send_bundle(*key, taken))
                 self._flights[flight] = Counter({key: len(taken)})
-                flight.add_done_callback(self._on_flight_done)
+                size_bytes = sum(len(each.short.chunk.data) for each in taken)
+                self._in_flight_bytes += size_bytes
+                flight.add_done_callback(partial(self._on_flight_done, size_bytes))
 
-    def _on_flight_done(self, flight: asyncio.Task[None]) -> None:
+    def _on_flight_done(self, size_bytes: int, flight: asyncio.Task[None]) -> None:
+        self._in_flight_bytes -= size_bytes
         del self._flights[flight]
         self._dispatch()
 
     async def _send_bundle(self, group: int, who: Any, taken: list[_Waiting]) -> None:
-        upload = os.urandom(16)
+        upload, sent_at = os.urandom(16), time.monotonic()
         try:
             outcomes = await self._write(upload, group, who, [each.short for each in taken])
         except BaseException as error:  # Pass the error to the caller of each file.
@@ -139,6 +152,7 @@ class Bundler:
             with suppress(RaftosError):
                 await self._transport.submit(who, Abandon(upload), Abandoned)
             return
+        self._depth.record(sent_at, time.monotonic(), len(taken))
         for each, outcome in zip(taken, outcomes, strict=True):
             if each.done.done():
                 continue

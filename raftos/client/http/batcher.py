@@ -1,8 +1,8 @@
 """Batches concurrent calls into few HTTP requests.
 
-A call is sent immediately unless `FLIGHTS` requests are in flight. Otherwise it is queued, and the next
-request takes all queued calls, up to `BATCH_ITEMS` and `BATCH_BYTES`. Batches therefore grow with load, and
-an idle client never waits for a timer.
+A call is sent immediately if the pipeline has room. That holds `FLIGHTS` requests, and more if responses take
+long (`common/pipeline.py`). Otherwise the call is queued, and the next request takes all queued calls, up to
+`BATCH_ITEMS` and `BATCH_BYTES`. Batches therefore grow with load, and an idle client never waits for a timer.
 
 A **flight** is one batch with all its attempts. Each call in it gets its own result; retryable calls are
 resent to the next member with the same request ids. Cancelled and timed-out calls are dropped. The first
@@ -21,12 +21,14 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
+from operator import attrgetter
 
 import msgspec
 
 from raftos.client.http.connection import Answer, Broken, Connection
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
+from raftos.common.pipeline import PipelineDepth
 from raftos.errors import ErrorBody, Expired, Fault, NoSpace, NotReady, OutcomeUnknown, RaftosError, TooLarge
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
@@ -45,6 +47,7 @@ DEADLINE_GRACE_S = 0.02
 generic timeout.
 """
 
+_limit = attrgetter("limit")
 _encode = msgspec.msgpack.Encoder().encode
 _COMMAND_HEAD = b"\x82\xaarequest_id\xc4\x10"
 _COMMAND_BODY = b"\xa7command"
@@ -75,6 +78,8 @@ class Call(Attempts, eq=False, kw_only=True):
 
     item: bytes
     answer: asyncio.Future[msgspec.Raw]
+    depth: PipelineDepth
+    """The depth that is measured for this kind of call."""
     needs_id: bool = False
     """Whether the command needs a new request id, because the timestamp in its id may be far from cluster
     time. Set only if the command was never applied.
@@ -95,10 +100,11 @@ class Call(Attempts, eq=False, kw_only=True):
 class _Flight:
     """The calls of one batch. `in_flight` is true during an attempt that may apply them."""
 
-    __slots__ = ("calls", "connection", "in_flight", "task")
+    __slots__ = ("calls", "connection", "in_flight", "size_bytes", "task")
 
     def __init__(self, calls: list[Call]) -> None:
         self.calls = calls
+        self.size_bytes = sum([len(call.item) for call in calls])
         self.in_flight = False
         self.connection: Connection | None = None
         """The connection of the first attempt, if that was started without a task."""
@@ -115,6 +121,8 @@ class Batcher:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Call] = deque()
         self._flights: set[_Flight] = set()
+        # Each kind of call has its own estimate, or quick stale reads would hide how long writes take.
+        self._writes, self._reads, self._stale_reads = (PipelineDepth(FLIGHTS) for _ in range(3))
         self._launching = False
         self._closed = False
         self._deadline_timer: asyncio.TimerHandle | None = None
@@ -122,14 +130,14 @@ class Batcher:
     def command(self, command: Command) -> Call:
         """Send a command with a fresh request id. Raises TooLarge."""
         clock = self._pool.clock
-        call = self._send(_COMMAND_HEAD + clock.mint() + _COMMAND_BODY + _encode(command), may_write=True)
+        call = self._send(_COMMAND_HEAD + clock.mint() + _COMMAND_BODY + _encode(command), self._writes)
         call.needs_id = not clock.is_synchronized
         return call
 
     def query(self, query: Query, *, stale: bool) -> Call:
         """Send a query. Raises TooLarge."""
         item = b"".join((_QUERY_HEAD, _encode(query), _STALE if stale else _LINEARIZABLE))
-        return self._send(item, may_write=False)
+        return self._send(item, self._stale_reads if stale else self._reads)
 
     async def close(self) -> None:
         """Cancel all batches in flight, and fail the pending calls as if their deadline had passed."""
@@ -144,14 +152,15 @@ class Batcher:
         used = [flight.connection for flight in self._flights if flight.connection and not flight.task]
         await asyncio.gather(*tasks, *(connection.close() for connection in used), return_exceptions=True)
 
-    def _send(self, item: bytes, *, may_write: bool) -> Call:
+    def _send(self, item: bytes, depth: PipelineDepth) -> Call:
         if len(item) > CALL_BYTES:
             raise TooLarge(f"a request of {len(item)} bytes exceeds the limit of {CALL_BYTES}; split it")
         call = Call(
             deadline=time.monotonic() + self._timeout_s,
-            may_write=may_write,
+            may_write=depth is self._writes,
             item=item,
             answer=self._loop.create_future(),
+            depth=depth,
         )
         self._waiting.append(call)
         if self._deadline_timer is None:
@@ -161,13 +170,22 @@ class Batcher:
 
     def _launch_soon(self) -> None:
         # Defer, so that calls made in the same loop iteration share a batch.
-        if self._waiting and not self._launching and len(self._flights) < FLIGHTS:
+        if self._waiting and not self._launching and self._has_room():
             self._launching = True
             self._loop.call_soon(self._launch)
 
+    def _has_room(self) -> bool:
+        flights = self._flights
+        if len(flights) < FLIGHTS:
+            return True
+        depth = max(self._writes, self._reads, self._stale_reads, key=_limit)
+        return len(flights) < depth.limit and depth.has_room(
+            len(flights), sum([flight.size_bytes for flight in flights])
+        )
+
     def _launch(self) -> None:
         self._launching = False
-        while len(self._flights) < FLIGHTS and (batch := self._take_batch()):
+        while self._has_room() and (batch := self._take_batch()):
             flight = _Flight(batch)
             self._flights.add(flight)
             if _need_ids(batch) or not self._start_first_attempt(flight):
@@ -189,14 +207,16 @@ class Batcher:
 
     def _start_first_attempt(self, flight: _Flight) -> bool:
         """Start the first attempt on an idle connection, without a task. Returns False if none is idle."""
-        endpoint, batch = self._pool.pick(), flight.calls
+        endpoint, batch, sent_at = self._pool.pick(), flight.calls, time.monotonic()
 
         def landed(answer: Answer | RaftosError) -> None:
             flight.in_flight = False
             if self._closed:
                 return
             try:
-                served = self._handle_response(endpoint, batch, answer, may_split=len(self._flights) == 1)
+                served = self._handle_response(
+                    endpoint, batch, answer, sent_at, may_split=len(self._flights) == 1
+                )
             except Exception as error:
                 self._fail(flight, error)
                 raise
@@ -262,11 +282,12 @@ class Batcher:
 
     async def _attempt(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
         """Send the batch to one member. Returns False if any call got a retryable error."""
+        sent_at = time.monotonic()
         try:
             answer = await self._pool.send(endpoint, _request(batch), self._timeout_for(batch))
         except RaftosError as error:
-            return self._handle_response(endpoint, batch, error)
-        return self._handle_response(endpoint, batch, answer)
+            return self._handle_response(endpoint, batch, error, sent_at)
+        return self._handle_response(endpoint, batch, answer, sent_at)
 
     def _timeout_for(self, batch: Sequence[Call]) -> float:
         """Return the timeout of one attempt, capped by the batch's latest deadline."""
@@ -278,6 +299,7 @@ class Batcher:
         endpoint: Endpoint,
         batch: Sequence[Call],
         answer: Answer | RaftosError,
+        sent_at: float,
         *,
         may_split: bool = False,
     ) -> bool:
@@ -287,6 +309,8 @@ class Batcher:
             outcomes = _outcomes(answer, len(batch))
         except RaftosError as error:
             outcomes = [error] * len(batch)
+        if isinstance(outcomes[0], msgspec.Raw):
+            batch[0].depth.record(sent_at, time.monotonic(), len(batch))
         if may_split and len(batch) >= SPLIT_ITEMS and set(map(type, outcomes)) == {msgspec.Raw}:
             half = len(batch) // 2
             retryable_error = self._settle(batch[:half], outcomes[:half])

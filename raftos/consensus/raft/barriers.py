@@ -9,21 +9,23 @@
 
 4. The read completes once the local state machine has applied the read index.
 
-All pending reads share one round. A read that arrives during a round waits for the next one, because
-responses already in flight may predate the read.
+All pending reads share one round. A read that arrives during a round needs a later one, because responses
+already in flight may predate the read. Several rounds overlap if they take long (`common/pipeline.py`).
 
-A follower replaces steps 1 to 3 with a `BarrierAsked` request to the leader. It has one such request in
-flight at a time, shared by all reads that were pending when it was sent.
+A follower replaces steps 1 to 3 with a `BarrierAsked` request to the leader, shared by all reads that were
+pending when it was sent. These requests overlap in the same way.
 """
 
 from __future__ import annotations
 
 import heapq
 import math
+from collections import deque
 from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from raftos.common.pipeline import PipelineDepth
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.messages import BarrierAnswered, BarrierAsked, Confirm, Confirmed
 from raftos.errors import NoQuorum
@@ -51,16 +53,15 @@ class _ConfirmationRound:
     read_index: int
     reads: list[_Read]
     confirmed: set[str]
-    sent_at: float
+    started_at: float
 
 
 @dataclass
 class _IndexRequest:
     """A follower's request for a read index, and the local reads that share it."""
 
-    id: int
-    leader: str
     reads: list[_Read]
+    sent_at: float
 
 
 class _AwaitingApply(NamedTuple):
@@ -77,9 +78,15 @@ class Barriers:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._pending_reads: list[_Read] = []
-        self._round: _ConfirmationRound | None = None
+        self._rounds: deque[_ConfirmationRound] = deque()
+        """The unconfirmed rounds, oldest first. All are of the same term."""
+        self._round_depth = PipelineDepth(1)
         self._round_id = 0
-        self._index_request: _IndexRequest | None = None
+        self._confirm_sent_at = 0.0
+        self._index_requests: dict[int, _IndexRequest] = {}
+        self._request_depth = PipelineDepth(1)
+        self._requested_from: str | None = None
+        """The leader that `_index_requests` were sent to."""
         self._awaiting_apply: list[_AwaitingApply] = []
         self._sequence = 0
         self.applied_index = 0
@@ -90,8 +97,8 @@ class Barriers:
     def handle_index_request(self, peer: str, message: BarrierAsked) -> None:
         """Queue a follower's read index request, or respond with 0 if this member is not the leader."""
         if self._core.is_leader:
-            # The queued read needs no deadline: each follower has only one read index request in flight, so
-            # they cannot pile up.
+            # The queued read needs no deadline: a follower limits its read index requests in flight, so they
+            # cannot pile up.
             generation = self._core.links[peer]
             self._pending_reads.append(_Read(math.inf, None, peer, generation, message.id))
         else:
@@ -102,11 +109,11 @@ class Barriers:
 
         The leader checks its leadership with a quorum; a follower asks the leader for a read index.
         """
-        if self._round is not None and (not self._core.is_leader or self._round.term != self._core.term):
-            self._abort_round()
-        if self._index_request is not None and self._core.leader != self._index_request.leader:
-            self._pending_reads = self._index_request.reads + self._pending_reads
-            self._index_request = None
+        if self._rounds and (not self._core.is_leader or self._rounds[0].term != self._core.term):
+            self._pending_reads[:0] = [read for round_ in self._rounds for read in round_.reads]
+            self._rounds.clear()
+        if self._index_requests and self._core.leader != self._requested_from:
+            self._requeue_requested()
         if self._core.is_leader:
             self._advance_leader()
         else:
@@ -116,15 +123,16 @@ class Barriers:
         core = self._core
         # Recheck the quorum that confirms leadership: after a voter's removal, fewer responses may suffice.
         self._finish_if_confirmed()
-        if self._round is not None and core.now - self._round.sent_at >= core.timings.heartbeat_s:
-            self._send_round(self._round)
-        if self._round is None and self._pending_reads and self._has_committed_in_term():
+        if self._rounds and core.now - self._confirm_sent_at >= core.timings.heartbeat_s:
+            self._send_newest_round()
+        has_room = self._round_depth.has_room(len(self._rounds))
+        if self._pending_reads and has_room and self._has_committed_in_term():
             self._round_id += 1
             reads, self._pending_reads = self._pending_reads, []
-            self._round = _ConfirmationRound(
-                self._round_id, core.term, core.commit_index, reads, set(), core.now
+            self._rounds.append(
+                _ConfirmationRound(self._round_id, core.term, core.commit_index, reads, set(), core.now)
             )
-            self._send_round(self._round)
+            self._send_newest_round()
 
     def _has_committed_in_term(self) -> bool:
         """Whether this leader has committed an entry of its term, so that its commit index is current."""
@@ -133,12 +141,12 @@ class Barriers:
         # serve stale reads without this check.
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
-    def _send_round(self, round_: _ConfirmationRound) -> None:
-        round_.sent_at = self._core.now
-        if self._core.journal.synced_term == self._core.term and self._core.is_voter:
-            round_.confirmed.add(self._core.member_id)
-        self._core.broadcast(Confirm(round_.term, round_.id))
-        self._finish_if_confirmed()
+    def _send_newest_round(self) -> None:
+        core, newest = self._core, self._rounds[-1]
+        self._confirm_sent_at = core.now
+        core.broadcast(Confirm(newest.term, newest.id))
+        if core.journal.synced_term == core.term and core.is_voter:
+            self.handle_confirmed(core.member_id, Confirmed(newest.term, newest.id))
 
     def handle_confirm(self, peer: str, message: Confirm) -> None:
         """Confirm to the leader that its term is still current, once the journal is durable.
@@ -155,29 +163,30 @@ class Barriers:
             core.send_after_sync(peer, Confirmed(message.term, message.round))
 
     def handle_confirmed(self, peer: str, message: Confirmed) -> None:
-        round_ = self._round
-        if round_ is not None and (message.round, message.term) == (round_.id, round_.term):
-            round_.confirmed.add(peer)
+        """Count a response for its round, and for the earlier ones: it was sent after they started, too."""
+        if any((message.round, message.term) == (round_.id, round_.term) for round_ in self._rounds):
+            for round_ in self._rounds:
+                if round_.id <= message.round:
+                    round_.confirmed.add(peer)
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
         """Give the waiting reads their read index, once a quorum has confirmed this member's leadership."""
-        round_ = self._round
-        if round_ is None or len(round_.confirmed.intersection(self._core.voters)) < self._core.majority:
-            return
-        self._round = None
-        # Reads that arrived during this leadership check must wait for the next one, or they could be stale.
-        # Only simulation tests turn `read_new_round` off, to demonstrate that.
-        if not self._core.rules.read_new_round:
-            round_.reads.extend(self._pending_reads)
-            self._pending_reads = []
-        for read in round_.reads:
-            self._resolve(read, round_.read_index)
-
-    def _abort_round(self) -> None:
-        assert self._round is not None
-        self._pending_reads = self._round.reads + self._pending_reads
-        self._round = None
+        core = self._core
+        while self._rounds and len(self._rounds[0].confirmed.intersection(core.voters)) >= core.majority:
+            round_ = self._rounds.popleft()
+            self._round_depth.record(round_.started_at, core.now, len(round_.reads))
+            # Reads that arrived during this leadership check need a later one, or they could be stale. Only
+            # simulation tests turn `read_new_round` off, to demonstrate that.
+            if not core.rules.read_new_round:
+                round_.reads += [
+                    *(read for later in self._rounds for read in later.reads),
+                    *self._pending_reads,
+                ]
+                self._rounds.clear()
+                self._pending_reads = []
+            for read in round_.reads:
+                self._resolve(read, round_.read_index)
 
     def _advance_follower(self) -> None:
         """As a follower, reject peers' read index requests, and ask the leader for one for local reads."""
@@ -187,24 +196,28 @@ class Barriers:
             core.respond(read.peer, read.generation, BarrierAnswered(read.request_id, 0))
         if remote_reads:
             self._pending_reads = [read for read in self._pending_reads if read.token is not None]
-        if self._pending_reads and self._index_request is None and core.leader is not None:
+        has_room = self._request_depth.has_room(len(self._index_requests))
+        if self._pending_reads and has_room and core.leader is not None:
             self._round_id += 1
-            self._index_request = _IndexRequest(self._round_id, core.leader, self._pending_reads)
-            self._pending_reads = []
+            self._index_requests[self._round_id] = _IndexRequest(self._pending_reads, core.now)
+            self._pending_reads, self._requested_from = [], core.leader
             core.send(core.leader, BarrierAsked(self._round_id))
 
     def handle_index_response(self, peer: str, message: BarrierAnswered) -> None:
-        if self._index_request is None or (self._index_request.id, self._index_request.leader) != (
-            message.id,
-            peer,
-        ):
+        request = self._index_requests.pop(message.id, None) if peer == self._requested_from else None
+        if request is None:
             return
-        reads, self._index_request = self._index_request.reads, None
         if message.index == 0:
-            self._pending_reads = reads + self._pending_reads
+            self._pending_reads[:0] = request.reads
             return
-        for read in reads:
+        self._request_depth.record(request.sent_at, self._core.now, len(request.reads))
+        for read in request.reads:
             self._resolve(read, message.index)
+
+    def _requeue_requested(self) -> None:
+        """Requeue the reads that wait for a read index, because the leader disconnected or changed."""
+        self._pending_reads[:0] = [read for each in self._index_requests.values() for read in each.reads]
+        self._index_requests.clear()
 
     def _resolve(self, read: _Read, index: int) -> None:
         """Send a confirmed read index to the follower that asked, or finish a local read once applied."""
@@ -226,18 +239,17 @@ class Barriers:
     def lost_link(self, peer: str) -> None:
         """Handle a disconnected peer: drop its read index requests, and requeue the reads sent to it."""
         self._pending_reads = [read for read in self._pending_reads if read.peer != peer]
-        if self._index_request is not None and self._index_request.leader == peer:
-            self._pending_reads = self._index_request.reads + self._pending_reads
-            self._index_request = None
+        if self._requested_from == peer:
+            self._requeue_requested()
 
     def expire(self) -> None:
         """Fail the reads whose deadline has passed. Called on timer ticks, not for every message."""
         now = self._core.now
         self._pending_reads = self._drop_expired(self._pending_reads, now)
-        if self._round is not None:
-            self._round.reads = self._drop_expired(self._round.reads, now)
-        if self._index_request is not None:
-            self._index_request.reads = self._drop_expired(self._index_request.reads, now)
+        for round_ in self._rounds:
+            round_.reads = self._drop_expired(round_.reads, now)
+        for request in self._index_requests.values():
+            request.reads = self._drop_expired(request.reads, now)
         late = [item for item in self._awaiting_apply if item.read.deadline <= now]
         if late:
             self._awaiting_apply = [item for item in self._awaiting_apply if item.read.deadline > now]

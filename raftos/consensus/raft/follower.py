@@ -11,6 +11,7 @@ acknowledges.
 
 from __future__ import annotations
 
+from raftos.common.pipeline import MAX_DEPTH
 from raftos.consensus.raft import guard
 from raftos.consensus.raft.core import Core, Offer
 from raftos.consensus.raft.elections import Elections
@@ -41,7 +42,22 @@ class FollowerRole:
         next_index = message.next_index
         if message.success and self._acknowledge_to is not None:
             next_index = self._acknowledge_to + 1
+        elif not message.success:
+            next_index = self._start_of_conflict(next_index)
         return Acknowledged(self._core.term, next_index, message.success, message.reset, self.watching)
+
+    def _start_of_conflict(self, index: int) -> int:
+        """The index from which the leader should resend, after this log rejected its entry `index`.
+
+        A deposed leader may have a whole pipeline of conflicting entries, and PySyncObj would spend a round
+        trip on each. This skips the uncommitted entries of the conflicting term (Raft section 5.3), but no
+        more than a pipeline holds, because earlier ones probably match.
+        """
+        log = self._core.journal
+        term, lowest = log.term_at(index), max(self._core.engine.commit_index + 1, index - MAX_DEPTH)
+        while term is not None and index > lowest and log.term_at(index - 1) == term:
+            index -= 1
+        return index
 
     def _is_duplicate(self, peer: str, message: Acknowledged) -> bool:
         """Whether an identical acknowledgement went out on this link within half a heartbeat interval.

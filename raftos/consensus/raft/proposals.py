@@ -4,10 +4,10 @@
     pending --(a peer leads)-------> forwarded --------------(response)--> done
     in flight | forwarded --(leadership or link lost)--> pending again, marked as sent
 
-The leader batches all pending requests into one entry while fewer than two entries are in flight. An idle
-leader thus proposes immediately, and a busy one writes larger entries. The second entry waits until it is
-large enough to justify a sync. Retrying after a leader change is safe, because the state machine deduplicates
-by request id.
+The leader batches all pending requests into one entry whenever its pipeline has room. An idle leader thus
+proposes immediately, and a busy one writes larger entries. The pipeline holds two entries, and more if
+commits take long (`common/pipeline.py`). The last of them waits until it is large enough to justify a sync.
+Retrying after a leader change is safe, because the state machine deduplicates by request id.
 
 At its deadline a call fails with `NoQuorum` if it was never sent, and otherwise with `OutcomeUnknown`.
 """
@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
+from raftos.common.pipeline import PipelineDepth
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import MAX_ENTRY_BYTES
 from raftos.consensus.raft.guard import REGULAR
@@ -26,14 +27,14 @@ from raftos.consensus.raft.messages import ForwardAnswered, Forwarded, Outcome
 from raftos.errors import NoQuorum, OutcomeUnknown, TooLarge
 from raftos.state.command import encode_entry
 
-MAX_ENTRIES_IN_FLIGHT = 2
+MIN_ENTRY_DEPTH = 2
 MIN_PIPELINED_REQUESTS = 32
-"""How many requests must be pending for the leader to append a second entry while one is uncommitted.
+"""How many requests must be pending for the leader to append the entry that fills its pipeline.
 
 Each entry makes every member sync its disk, so small ones are avoided. Fewer requests suffice if they are as
-many as the uncommitted entry has.
+many as an uncommitted entry has.
 """
-MAX_FORWARDS_IN_FLIGHT = 4
+MIN_FORWARD_DEPTH = 4
 MAX_BATCH_REQUESTS = 2_000
 MAX_BATCH_BYTES = 2**20
 MAX_PROPOSAL_BYTES = MAX_ENTRY_BYTES - 64
@@ -56,6 +57,19 @@ class _Proposal:
     sent: bool = False
 
 
+@dataclass(slots=True)
+class _Batch:
+    """The proposals in one entry or `Forwarded` message, with their total requests and bytes."""
+
+    proposals: list[_Proposal]
+    sent_at: float
+    count: int = 0
+    size_bytes: int = 0
+
+    def requests(self) -> list[bytes]:
+        return [request for proposal in self.proposals for request in proposal.requests]
+
+
 class Proposals:
     """The writes that are queued, forwarded or in flight on one member."""
 
@@ -63,9 +77,11 @@ class Proposals:
         self._core = core
         self._pending: deque[_Proposal] = deque()
         self._pending_bytes = 0
-        self._in_flight: dict[int, list[_Proposal]] = {}
+        self._in_flight: dict[int, _Batch] = {}
+        self._entry_depth = PipelineDepth(MIN_ENTRY_DEPTH)
         self._leading_term = 0
-        self._forwards: dict[int, list[_Proposal]] = {}
+        self._forwards: dict[int, _Batch] = {}
+        self._forward_depth = PipelineDepth(MIN_FORWARD_DEPTH)
         self._forwarded_to: str | None = None
         self._forward_id = 0
         self._next_expiry = math.inf
@@ -126,30 +142,30 @@ class Proposals:
         core = self._core
         while self._pending and self._should_append():
             batch = self._next_batch()
-            requests = [request for proposal in batch for request in proposal.requests]
-            payload = encode_entry(time_ms, requests, wall_ms)
+            payload = encode_entry(time_ms, batch.requests(), wall_ms)
             self._in_flight[core.engine.propose(core.now, payload)] = batch
 
     def _should_append(self) -> bool:
         """Whether to append the pending requests now, or to keep batching until an entry commits."""
         if not self._in_flight:
             return True
-        if len(self._in_flight) >= MAX_ENTRIES_IN_FLIGHT:
+        if not _has_room(self._entry_depth, self._in_flight):
             return False
-        enough = min(MIN_PIPELINED_REQUESTS, *map(_count, self._in_flight.values()))
-        return _count(self._pending) >= enough
+        if not self._entry_depth.should_fill(len(self._in_flight)):
+            return True
+        enough = min(MIN_PIPELINED_REQUESTS, *(batch.count for batch in self._in_flight.values()))
+        return sum(len(proposal.requests) for proposal in self._pending) >= enough
 
-    def _next_batch(self) -> list[_Proposal]:
+    def _next_batch(self) -> _Batch:
         """Dequeue as many proposals as fit into one entry or `Forwarded` message, and at least one."""
-        batch: list[_Proposal] = []
-        count = size = 0
+        batch = _Batch([], self._core.now)
         while self._pending:
             proposal = self._pending[0]
-            count += len(proposal.requests)
-            size += proposal.size_bytes
-            if batch and (count > MAX_BATCH_REQUESTS or size > MAX_BATCH_BYTES):
+            count, size_bytes = batch.count + len(proposal.requests), batch.size_bytes + proposal.size_bytes
+            if batch.proposals and (count > MAX_BATCH_REQUESTS or size_bytes > MAX_BATCH_BYTES):
                 break
-            batch.append(self._pending.popleft())
+            batch.proposals.append(self._pending.popleft())
+            batch.count, batch.size_bytes = count, size_bytes
             proposal.sent = True
             self._pending_bytes -= proposal.size_bytes
         return batch
@@ -157,13 +173,13 @@ class Proposals:
     def _forward_pending(self, leader: str) -> None:
         core = self._core
         self._forwarded_to = leader
-        while self._pending and len(self._forwards) < MAX_FORWARDS_IN_FLIGHT:
+        while self._pending and _has_room(self._forward_depth, self._forwards):
             batch = self._next_batch()
             self._forward_id += 1
             self._forwards[self._forward_id] = batch
-            requests = [request for proposal in batch for request in proposal.requests]
-            time_left_ms = int(1000 * max(0.0, max(proposal.deadline for proposal in batch) - core.now))
-            core.send(leader, Forwarded(self._forward_id, time_left_ms, requests))
+            deadline = max(proposal.deadline for proposal in batch.proposals)
+            time_left_ms = int(1000 * max(0.0, deadline - core.now))
+            core.send(leader, Forwarded(self._forward_id, time_left_ms, batch.requests()))
 
     def handle_forward_response(self, peer: str, message: ForwardAnswered) -> None:
         if peer != self._forwarded_to:
@@ -172,15 +188,17 @@ class Proposals:
         if batch is None:
             return
         if message.outcome == Outcome.RESULTS:
-            self._finish(batch, message.results)
+            self._forward_depth.record(batch.sent_at, self._core.now, batch.count)
+            self._finish(batch.proposals, message.results)
         else:
-            self._requeue(batch)
+            self._requeue(batch.proposals)
 
     def applied(self, index: int, results: list[bytes]) -> None:
         """Complete the proposals that this member batched into entry `index`, which has been applied."""
         batch = self._in_flight.pop(index, None)
         if batch is not None:
-            self._finish(batch, results)
+            self._entry_depth.record(batch.sent_at, self._core.now, batch.count)
+            self._finish(batch.proposals, results)
 
     def _finish(self, batch: list[_Proposal], results: list[bytes]) -> None:
         start = 0
@@ -214,11 +232,11 @@ class Proposals:
     def _requeue_forwarded(self) -> None:
         """Requeue all forwarded proposals, because their leader disconnected or stepped down."""
         batches, self._forwards, self._forwarded_to = self._forwards, {}, None
-        for batch in reversed(list(batches.values())):
-            self._requeue(batch)
+        for batch in reversed(batches.values()):
+            self._requeue(batch.proposals)
 
     def _lost_leadership(self) -> None:
-        batches = [*self._in_flight.values(), list(self._pending)]
+        batches = [*(batch.proposals for batch in self._in_flight.values()), list(self._pending)]
         self._in_flight, self._leading_term = {}, 0
         self._pending, self._pending_bytes = deque(), 0
         for batch in reversed(batches):
@@ -240,13 +258,10 @@ class Proposals:
             return
         self._pending = deque(self._drop_expired(self._pending, now))
         self._pending_bytes = sum(proposal.size_bytes for proposal in self._pending)
-        for batches in (self._in_flight, self._forwards):
-            for key in list(batches):
-                self._expire_within(batches[key], now)
-        waiting = [
-            *self._pending,
-            *(p for b in (self._in_flight, self._forwards) for batch in b.values() for p in batch),
-        ]
+        waiting = list(self._pending)
+        for batch in (*self._in_flight.values(), *self._forwards.values()):
+            self._expire_within(batch.proposals, now)
+            waiting += batch.proposals
         self._next_expiry = min((p.deadline for p in waiting if p.deadline > now), default=math.inf)
 
     def _drop_expired(self, proposals: Sequence[_Proposal], now: float) -> list[_Proposal]:
@@ -272,8 +287,8 @@ class Proposals:
                 )
 
 
-def _count(proposals: Iterable[_Proposal]) -> int:
-    return sum(len(proposal.requests) for proposal in proposals)
+def _has_room(depth: PipelineDepth, in_flight: dict[int, _Batch]) -> bool:
+    return depth.has_room(len(in_flight), sum([batch.size_bytes for batch in in_flight.values()]))
 
 
 _EXPIRED = object()

@@ -184,3 +184,24 @@ async def test_many_callers_form_two_batches_but_calls_made_together_stay_in_ord
         await client.kv.put("connect", "1")
         assert await asyncio.gather(*map(caller, range(256))) == list(range(1, 257))
         assert member.batches == [1, 256, 128, 128]
+
+
+@pytest.mark.parametrize("stale_reads", [0, 3])
+async def test_calls_to_a_distant_member_do_not_queue(stale_reads: int) -> None:
+    async with members() as (member,), AsyncClient([member.endpoint]) as client:
+        member.delay_s = 0.1
+        await client.kv.put("a", "1")
+        member.delay_s = 0
+        for _ in range(stale_reads):
+            await client.kv.get("a", stale=True)
+        member.always = HANG
+        member.batches.clear()
+        calls = []
+        async with asyncio.timeout(3):
+            for number in range(1, 3 * FLIGHTS):
+                calls.append(asyncio.create_task(client.kv.put("a", "1")))
+                while len(member.batches) < number:  # noqa: ASYNC110 - the test double has no event
+                    await asyncio.sleep(0.005)
+        assert member.batches == [1] * len(calls)
+        for call in calls:
+            call.cancel()

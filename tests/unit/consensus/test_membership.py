@@ -89,8 +89,7 @@ def test_a_learner_confirms_no_read() -> None:
     wire.isolate("b")
     wire.isolate("c")
     read = wire.read("a")
-    round_ = wire["a"].barriers._round
-    assert round_ is not None
+    (round_,) = wire["a"].barriers._rounds
     wire["a"].received(wire.now, "d", wire["a"].core.links["d"], Confirmed(round_.term, round_.id))
     wire.step("a")
     assert read not in wire.ended
