@@ -322,7 +322,7 @@ def test_unknown_outcome_is_resolved_when_the_message_appears(agreement: MemoryC
         assert (await screen.texts())[1:] == ["once"]
         await screen.press("up", "e")
         await screen.type("!")
-        agreement.delay_s = 5.0
+        await screen.chat.redact("general", 2, sender=screen.app.model.user)
         await screen.press("enter")
         await screen.shows("message 2 becomes", "\u2717 not edited:")
 
