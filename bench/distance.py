@@ -23,7 +23,7 @@ from bench.contents import Rounds, make_random_file, timed, wait_clean
 from bench.distant_cluster import DistantRaftos
 from bench.etcd import Etcd
 from bench.figures import Row, median
-from bench.network import Network
+from bench.network import NEAR, Network
 from raftos import AsyncClient
 
 ARRIVALS_PER_S = 200
@@ -39,14 +39,12 @@ class Poster:
 
     def __init__(self, endpoint: str, token: str = "") -> None:
         self._port = urlsplit(endpoint).port
-        self._headers = f"Host: 127.0.0.1:{self._port}\r\nContent-Type: application/json\r\n"
+        self._headers = f"Host: {NEAR}:{self._port}\r\nContent-Type: application/json\r\n"
         self._headers += f"Authorization: Bearer {token}\r\n" if token else ""
         self._idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
     async def post(self, path: str, body: dict[str, str]) -> None:
-        reader, writer = (
-            self._idle.pop() if self._idle else await asyncio.open_connection("127.0.0.1", self._port)
-        )
+        reader, writer = self._idle.pop() if self._idle else await asyncio.open_connection(NEAR, self._port)
         data = json.dumps(body)
         writer.write(
             f"POST {path} HTTP/1.1\r\n{self._headers}Content-Length: {len(data)}\r\n\r\n{data}".encode()

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from bench.members import Line, parse_line, wait
-from bench.network import Network, kill, spawn
+from bench.network import FAR, NEAR, Network, kill, spawn
 from bench.raftos_cluster import Node, Raftos
 
 MEMBERS = 3
@@ -25,19 +25,19 @@ class DistantRaftos(Raftos):
         self.secret = os.urandom(32).hex()
         (folder / "secret").touch(0o600)
         (folder / "secret").write_text(self.secret)
-        near, far = network.ports(2 * MEMBERS)
-        self._endpoints = [f"http://127.0.0.1:{port}" for port in near[:MEMBERS]]
-        self.distant_endpoints = [f"http://127.0.0.1:{port}" for port in far[:MEMBERS]]
+        ports = network.ports(2 * MEMBERS)
+        self._endpoints = [f"http://{NEAR}:{port}" for port in ports[:MEMBERS]]
+        self.distant_endpoints = [f"http://{FAR}:{port}" for port in ports[:MEMBERS]]
         voters = [
-            {"id": f"m-{at}", "name": f"n{at + 1}", "peer_address": f"127.0.0.1:{port}",
+            {"id": f"m-{at}", "name": f"n{at + 1}", "peer_address": f"{FAR}:{port}",
              "endpoint": self.distant_endpoints[at]}
-            for at, port in enumerate(far[MEMBERS:])
+            for at, port in enumerate(ports[MEMBERS:])
         ]  # fmt: skip
         for at, voter in enumerate(voters):
             config = {
                 "cluster": "distant", "cluster_id": "c-1", "member_id": voter["id"], "name": voter["name"],
                 "data_dir": str(folder / voter["name"]), "secret_file": str(folder / "secret"),
-                "api_address": f"127.0.0.1:{near[at]}", "peer_address": f"127.0.0.1:{near[MEMBERS + at]}",
+                "api_address": f"{NEAR}:{ports[at]}", "peer_address": f"{NEAR}:{ports[MEMBERS + at]}",
                 "advertised_peer_address": voter["peer_address"], "advertised_endpoint": voter["endpoint"],
                 "voters": voters, "tasks": False,
             }  # fmt: skip

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from bench.figures import Load
-from bench.network import PEERS, Network, free_ports, kill, spawn
+from bench.network import FAR, NEAR, PEERS, Network, free_ports, kill, spawn
 
 START_TIMEOUT_S = 30.0
 
@@ -40,10 +40,10 @@ class Etcd:
         self._folder = folder
         folder.mkdir(parents=True)
         self._generator = folder.parent / "etcd_load"
-        near, far = network.ports(2 * members) if network else [free_ports(2 * members)] * 2
-        self.endpoints = [f"http://127.0.0.1:{port}" for port in near[:members]]
-        self._listeners = [f"http://127.0.0.1:{port}" for port in near[members:]]
-        self._peers = [f"http://127.0.0.1:{port}" for port in far[members:]]
+        ports, host = (network.ports(2 * members), NEAR) if network else (free_ports(2 * members), FAR)
+        self.endpoints = [f"http://{host}:{port}" for port in ports[:members]]
+        self._listeners = [f"http://{host}:{port}" for port in ports[members:]]
+        self._peers = [f"http://{FAR}:{port}" for port in ports[members:]]
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:

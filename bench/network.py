@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 
 PEERS = Path(__file__).parent / "peers"
+NEAR, FAR = "127.0.0.2", "127.0.0.1"
+"""Members listen on NEAR, and the proxy on the same ports of FAR, which raftos accepts as a Host header."""
 
 
 def free_ports(count: int) -> list[int]:
@@ -34,20 +36,18 @@ class Network:
         self._round_trip_ms, self._sync_ms = round_trip_ms, sync_ms
         self._proxies: list[subprocess.Popen[bytes]] = []
 
-    def ports(self, count: int) -> tuple[list[int], list[int]]:
-        """Return free ports to listen on, and for each one the port that reaches it with the delay."""
+    def ports(self, count: int) -> list[int]:
+        """Return free ports, and forward them from FAR to NEAR with the delay."""
         if not self._program.exists():
             subprocess.run([PEERS / "build.sh", self._program, "delay"], check=True)
-        ports = free_ports(2 * count)
-        near, far = ports[:count], ports[count:]
-        pairs = [f"{listen}:{target}" for listen, target in zip(far, near, strict=True)]
-        command = [str(self._program), f"{self._round_trip_ms / 2}ms", *pairs]
+        ports = free_ports(count)
+        command = [str(self._program), f"{self._round_trip_ms / 2}ms", *map(str, ports)]
         proxy = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self._proxies.append(proxy)
         assert proxy.stdout is not None
         if proxy.stdout.readline() != b"ready\n":
             raise RuntimeError("the delaying proxy did not start; see its output above")
-        return near, far
+        return ports
 
     def with_slow_syncs(self, command: Sequence[str]) -> list[str]:
         """Return the command that runs a member with delayed syncs."""

@@ -1,6 +1,7 @@
 // Forwards loopback TCP ports and delays every byte, like a distant network without loss or a rate limit.
 //
-// Usage: delay ONE_WAY LISTEN_PORT:TARGET_PORT...
+// Usage: delay ONE_WAY PORT...
+// Each port of 127.0.0.1 leads to the same port of 127.0.0.2.
 // It prints "ready" once it listens, and exits when its standard input is closed.
 package main
 
@@ -10,7 +11,6 @@ import (
 	"log"
 	"net"
 	"os"
-	"strings"
 	"syscall"
 	"time"
 )
@@ -72,13 +72,12 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	for _, pair := range os.Args[2:] {
-		listen, target, _ := strings.Cut(pair, ":")
-		listener, err := net.Listen("tcp", "127.0.0.1:"+listen)
+	for _, port := range os.Args[2:] {
+		listener, err := net.Listen("tcp", "127.0.0.1:"+port)
 		if err != nil {
 			log.Fatal(err)
 		}
-		go serve(listener, "127.0.0.1:"+target, delay)
+		go serve(listener, "127.0.0.2:"+port, delay)
 	}
 	fmt.Println("ready")
 	io.Copy(io.Discard, os.Stdin)
