@@ -5,6 +5,7 @@ The slow imports happen inside `main`, so that Ctrl-C during them also exits wit
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 
@@ -23,8 +24,11 @@ def main() -> int:
         os.environ.setdefault("UV_THREADPOOL_SIZE", "32")
         # structlog imports rich if it can, for tracebacks that the daemon never prints. That costs 5 MiB.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
+        gc.disable()  # Imports create almost no garbage, so collecting during them only slows startup.
         from raftos.node.main import main as run
 
+        gc.freeze()
+        gc.enable()
         return run()
     except KeyboardInterrupt:
         return 130

@@ -22,6 +22,7 @@ import time
 import uuid
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 import structlog
@@ -51,8 +52,10 @@ from raftos.rpc.cluster import (
     ShowMembers,
     ShowStatus,
 )
-from raftos.security.certificates import Certificates
 from raftos.security.keys import administrator, pin_of
+
+if TYPE_CHECKING:
+    from raftos.security.certificates import Certificates
 
 ROUND_S = 0.2
 CALL_S = 10.0
@@ -90,6 +93,8 @@ async def find_cluster(start: Start, folder: Folder, port: Port) -> Config | Non
 
 
 async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: Port) -> Config:
+    from raftos.security.certificates import Certificates  # Slow to import.
+
     certificates = Certificates(secrets, certificate_names(folder.preview()))
     access = Target(
         (start.endpoint,),
