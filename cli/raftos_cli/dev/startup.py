@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import socket
 import time
 import uuid
 from collections.abc import Iterator
@@ -26,6 +27,8 @@ from raftos_cli.dev.cluster import POLL_S, DevCluster, Member, State
 from raftos_cli.dev.logs import Follower, alarm, last_message
 
 PROBE_TIMEOUT_S = 0.5
+EXIT_CHECK_S = 0.5
+"""How often to check for exited members while none of those awaited listens yet."""
 LAGGARDS_S = 3.0
 """Seconds to wait for the remaining members once the cluster accepts writes."""
 CATCH_UP_S = 5.0
@@ -166,11 +169,22 @@ def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Mem
     """Wait until `enough` members, or all running ones, are ready; return the rest. Raises StartupError."""
     while True:
         require_quorum(cluster)
-        running = len(cluster.active) - len(exited_members(cluster))
-        late = [member for member in cluster.active if not is_ready(cluster, member)]
-        if len(cluster.active) - len(late) >= min(enough, running) or time.monotonic() > deadline:
+        active = cluster.active
+        running = len(active) - len(exited_members(cluster))
+        late = [member for member in active if not is_ready(cluster, member)]
+        if len(active) - len(late) >= min(enough, running) or time.monotonic() > deadline:
             return late
+        # The checks above would take CPU from the starting members, so first wait with a cheaper one.
+        check_at_s = min(deadline, time.monotonic() + EXIT_CHECK_S)
         time.sleep(POLL_S)
+        while time.monotonic() < check_at_s and not any(map(_is_listening, late)):
+            time.sleep(POLL_S)
+
+
+def _is_listening(member: Member) -> bool:
+    with socket.socket() as connection:
+        connection.settimeout(PROBE_TIMEOUT_S)
+        return connection.connect_ex((LOOPBACK, member.api_port)) == 0
 
 
 def require_quorum(cluster: DevCluster) -> None:
