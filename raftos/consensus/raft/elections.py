@@ -67,8 +67,15 @@ class Elections:
         core = self._core
         if core.is_leader or not core.fit_to_lead or not core.is_voter:
             self._reset_timer()
+        elif core.term == 0 and not self._is_quorum_linked:
+            self.lost_leader()  # A new cluster has no leader to wait for: elect one once a quorum is linked.
         elif core.now >= self._election_deadline:
             self._start_pre_vote(transfer=False)
+
+    @property
+    def _is_quorum_linked(self) -> bool:
+        core = self._core
+        return sum(voter in core.links for voter in core.others) + 1 >= core.majority
 
     def _reset_timer(self) -> None:
         self._election_deadline = (
@@ -78,7 +85,7 @@ class Elections:
     def _start_pre_vote(self, *, transfer: bool) -> None:
         core = self._core
         self._schedule_retry()
-        if sum(voter in core.links for voter in core.others) + 1 < core.majority:
+        if not self._is_quorum_linked:
             return
         self._pre_vote_term, self._transfer, self._pre_votes = core.term + 1, transfer, {core.member_id}
         self._pre_vote_id += 1

@@ -44,6 +44,15 @@ def test_idle_cluster_elects_one_stable_leader() -> None:
     assert terms(wire) == term
 
 
+def test_new_cluster_elects_a_leader_as_soon_as_a_quorum_is_linked() -> None:
+    wire = Wire()
+    wire.crash("b")
+    wire.crash("c")
+    wire.pass_time(2)
+    wire.start("b")
+    assert wire.until(lambda: bool(wire.leaders())) <= 0.1
+
+
 def test_single_member_elects_itself_and_commits_only_durable_entries() -> None:
     wire = Wire(1)
     wire.members["a"].disk_stuck = True
