@@ -39,19 +39,22 @@ NO_MAJORITY = (
 )
 
 
-def probe(cluster: DevCluster, member: Member, path: str) -> bytes | None:
-    """GET `path` from one member and return the body; None on an error or a status other than 200."""
+def probe(
+    cluster: DevCluster, member: Member, path: str, post: bytes | None = None, status: int = 200
+) -> bytes | None:
+    """GET `path` from one member, or POST JSON to it. Return the body; None on an error or another status."""
     access = cluster.context()
     connection = connect(member, access.authority)
+    headers = {"Authorization": f"Bearer {access.token}", "Content-Type": "application/json"}
     try:
-        connection.request("GET", path, headers={"Authorization": f"Bearer {access.token}"})
+        connection.request("POST" if post else "GET", path, post, headers)
         response = connection.getresponse()
         body = response.read()
     except (OSError, http.client.HTTPException):
         return None
     finally:
         connection.close()
-    return body if response.status == 200 else None
+    return body if response.status == status else None
 
 
 def connect(member: Member, authority: str, timeout_s: float = PROBE_TIMEOUT_S) -> http.client.HTTPConnection:
@@ -148,12 +151,13 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
             cluster.spawn(member)
     contexts.put(cluster.record.cluster, _context_to_store(cluster))
     try:
-        if len(_not_ready(cluster, deadline, enough=1)) == len(cluster.active):
+        late = _not_ready(cluster, deadline, enough=1)
+        if not (ready := [member for member in cluster.active if member not in late]):
             raise NotReady(
                 f"no member was ready within {timeout_s:g} s; their logs are in {cluster.directory}; use "
                 "--timeout to wait longer"
             )
-        write_once(cluster, deadline)
+        write_once(cluster, ready[0], deadline)
     except RaftosError as error:  # If members have exited, report that as the cause.
         if ended := exited_members(cluster):
             raise StartupError(f"{_exit_reasons(cluster, ended)}; {NO_MAJORITY}") from error
@@ -221,16 +225,19 @@ def _exit_reasons(cluster: DevCluster, members: list[Member]) -> str:
     )
 
 
-def write_once(cluster: DevCluster, deadline: float) -> None:
+def write_once(cluster: DevCluster, ready: Member, deadline: float) -> None:
     """Commit a write without effect: deleting a nonexistent key still goes through the log."""
-    from raftos.client import Client
+    key = f"raftos/dev/{uuid.uuid4()}"
+    if probe(cluster, ready, "/v1/kv/delete", msgspec.json.encode({"key": key}), status=404) is not None:
+        return
+    from raftos.client import Client  # Slow to import, but it retries and fails over.
 
     remaining_s = max(deadline - time.monotonic(), 0.1)
     with (
         Client(cluster.endpoints, context=cluster.record.cluster, timeout_s=remaining_s) as client,
         contextlib.suppress(NotFound),
     ):
-        client.kv.delete(f"raftos/dev/{uuid.uuid4()}")
+        client.kv.delete(key)
 
 
 def _restore_context(own: str, before: contexts.Contexts) -> None:
