@@ -103,10 +103,7 @@ class CommandTable:
 
 
 class ApplyBatch:
-    """Applies the log entries of one call of `Machine.apply`.
-
-    With `guarded`, each command runs in a savepoint, and `rows`, the buffer of deferred writes, must be None.
-    """
+    """Applies the log entries of one call of `Machine.apply`; `begin` prepares it for each call."""
 
     def __init__(
         self,
@@ -114,12 +111,8 @@ class ApplyBatch:
         commands: CommandTable,
         memory: DedupTable,
         tallies: Tallies,
-        start: Position,
         noted: list[int],
-        *,
-        guarded: bool,
-        with_contents: bool = False,
-        rows: RowBuffer | None = None,
+        rows: RowBuffer,
     ) -> None:
         self._db = db
         self._commands = commands
@@ -132,12 +125,17 @@ class ApplyBatch:
         self._decode = commands.decode
         self._dedup = memory
         self._tallies = tallies
+        self._rows = rows
+        self._context = Context(db, noted, tallies, 0, 0)
+
+    def begin(self, start: Position, *, guarded: bool, with_contents: bool) -> None:
+        """Start a batch. With `guarded`, each command runs in a savepoint, and buffers no writes."""
         self._is_guarded = guarded
-        self._rows = rows or RowBuffer()
-        self._buffered = commands.buffered if rows else {}
-        noted.clear()
-        contents: list[bytes | None] | None = [] if with_contents else None
-        self._context = Context(db, noted, tallies, start.time_ms, start.revision + 1, contents)
+        self._buffered = {} if guarded else self._commands.buffered
+        context = self._context
+        context.time_ms, context.revision = start.time_ms, start.revision + 1
+        context.events, context.contents = [], [] if with_contents else None
+        context.noted.clear()
         self._index = start.applied_index
         self._hash = start.state_hash
         self.event_batches: list[EventBatch] = []
@@ -163,7 +161,7 @@ class ApplyBatch:
         time_ms, revision = self._context.time_ms, self._context.revision - 1
         self._dedup.sweep(index, time_ms)
         if index % events.SWEEP_INDEXES == 0:
-            events.sweep(self._db, time_ms, revision, self._context.counts)
+            events.sweep(self._db, self._rows, time_ms, revision, self._context.counts)
         if index % STAMP_INDEXES == 0:
             self.stamps.append((index, self._hash))
         return encoded_results
@@ -173,6 +171,7 @@ class ApplyBatch:
         context.result_bytes = context.bulk_deleted = 0
         time_ms, wall_ms, requests = _parse_entry(self._index, payload)
         if not time_ms or context.counts.get(recovery.RESTORED):
+            self._rows.flush(self._db)
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
             self._apply, self._precheck = self._commands.first_release_apply, first_release.precheck
@@ -189,7 +188,7 @@ class ApplyBatch:
             batch = EventBatch(
                 context.revision - 1, time_ms, body, context.wall_of(time_ms), tuple(context.contents or ())
             )
-            events.append(self._db, batch)
+            events.append(self._rows, batch)
             self.event_batches.append(batch)
             if context.contents:
                 context.contents.clear()
@@ -286,6 +285,7 @@ class ApplyBatch:
         """Apply one command in a savepoint; a bug in its domain makes it `Failed`."""
         context, events_before, revision = self._context, len(self._context.events), self._context.revision
         tallies = self._tallies.copy()
+        self._rows.flush(self._db)  # Otherwise a rollback to the savepoint would lose earlier commands' rows.
         self._db.execute("SAVEPOINT command")
         try:
             answer = self._execute(command)

@@ -27,10 +27,12 @@ from __future__ import annotations
 import sqlite3
 import struct
 from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 
 import msgspec
 
 from raftos.state.command import REQUEST_ID_BYTES, Rejected, created_ms
+from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply
 
 SCHEMA = """
@@ -87,8 +89,9 @@ def join_results(results: Sequence[bytes]) -> bytes:
 class DedupTable:
     """The state machine's recent request ids and results. Not thread-safe: use on the apply thread."""
 
-    def __init__(self, db: sqlite3.Connection, horizon_ms: int, max_requests: int = MAX_REQUESTS) -> None:
+    def __init__(self, db: sqlite3.Connection, rows: RowBuffer, horizon_ms: int, max_requests: int) -> None:
         self._db = db
+        self._rows = rows
         self._max_requests = max_requests
         self.horizon_ms = horizon_ms
         self.known: dict[bytes, int] = {}
@@ -143,6 +146,7 @@ class DedupTable:
     def lookup(self, request_id: bytes) -> tuple[int, bytes]:
         """Read the body checksum and the stored result of a known request id from the database."""
         anchor = self.known[request_id]
+        self._rows.flush(self._db)
         for ids, results in self._db.execute(_FIND, (anchor, anchor + _ANCHOR_INDEXES - 1, request_id)):
             position = _position(ids, request_id)
             if position is not None:
@@ -159,7 +163,7 @@ class DedupTable:
         if not checksums:
             return b""
         ids = b"".join((*checksums, struct.pack(f"<{len(checksums)}I", *checksums.values())))
-        self._db.execute(_INSERT, (index, time_ms, ids, join_results(results)))
+        self._rows.dirty[_INSERT][index] = index, time_ms, ids, join_results(results)
         self._added.append(checksums)
         self.known.update(dict.fromkeys(checksums, index - index % _ANCHOR_INDEXES))
         self._count += len(checksums)
@@ -178,10 +182,10 @@ class DedupTable:
         # not evict again.
         over_limit = self._count > self._max_requests
         target_count = self._max_requests - self._max_requests // 256 if over_limit else self._count
-        last = None
-        for index, row_time_ms, blob in self._db.execute(
-            _OLDEST, (max(SWEEP_ROWS, self._count - target_count),)
-        ):
+        last, buffered = None, self._rows.dirty[_INSERT]
+        limit = max(SWEEP_ROWS, self._count - target_count)
+        rows = chain(self._db.execute(_OLDEST, (limit,)), buffered.values())
+        for index, row_time_ms, blob, *_ in islice(rows, limit):
             ids = split_ids(blob)
             newest_ms = created_ms(max(ids))
             too_many = self._count > target_count and (
@@ -193,6 +197,8 @@ class DedupTable:
             self._count -= len(ids)
             self._evicted += ids
             self.horizon_ms = max(self.horizon_ms, newest_ms + 1)
+        if last in buffered:
+            self._rows.flush(self._db)
         if last is not None:
             self._db.execute(_DELETE, (last,))
 

@@ -21,6 +21,7 @@ import msgspec
 
 from raftos.state.clock import wall_of
 from raftos.state.command import Event
+from raftos.state.row_buffer import RowBuffer
 from raftos.state.tally import EVENTS_DROPPED
 
 SCHEMA = """
@@ -87,15 +88,20 @@ def encode_events(events: Sequence[Stamped]) -> bytes:
     return _encode(events) if events else EMPTY
 
 
-def append(db: sqlite3.Connection, batch: EventBatch) -> None:
+def append(rows: RowBuffer, batch: EventBatch) -> None:
     """Store the events of one log entry; the batch must not be empty."""
-    db.execute(_INSERT, batch[:3])
+    rows.dirty[_INSERT][batch.last_revision] = batch[:3]
 
 
-def sweep(db: sqlite3.Connection, time_ms: int, revision: int, counts: MutableMapping[str, int]) -> None:
+def sweep(
+    db: sqlite3.Connection, rows: RowBuffer, time_ms: int, revision: int, counts: MutableMapping[str, int]
+) -> None:
     """Delete at most `SWEEP_ROWS` rows of expired events."""
-    limits = (SWEEP_ROWS, revision - KEEP_REVISIONS, time_ms - KEEP_MS)
-    (last,) = db.execute(_OLD, limits).fetchone()
+    old_revision, kept_ms = revision - KEEP_REVISIONS, time_ms - KEEP_MS
+    oldest = next(iter(rows.dirty[_INSERT].values()), None)
+    if oldest and (oldest[0] <= old_revision or oldest[1] < kept_ms):
+        rows.flush(db)
+    (last,) = db.execute(_OLD, (SWEEP_ROWS, old_revision, kept_ms)).fetchone()
     if last is not None:
         db.execute(_DELETE, (last,))
         counts[EVENTS_DROPPED] = last

@@ -42,17 +42,17 @@ class StateWriter:
         on_error: Callable[[BaseException], None],
     ) -> None:
         self._db = db
-        self._commands = commands
         self._on_error = on_error
-        self._noted: list[int] = []
-        db.create_function("noted", 1, self._noted.append)
+        noted: list[int] = []
+        db.create_function("noted", 1, noted.append)
         self.applied = self.saved = Position(*db.execute(_LOAD).fetchone())
-        self.requests = DedupTable(db, self.saved.horizon_ms, max_requests)
+        self._rows = RowBuffer()
+        self.requests = DedupTable(db, self._rows, self.saved.horizon_ms, max_requests)
         self.tallies = Tallies(db, declared)
+        self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
         self.has_failed = False
         """Set by a rollback. Until a commit succeeds, no further entry is left unsaved."""
         self._applied_tallies = self.tallies.written
-        self._rows = RowBuffer()
         self._unsaved: list[tuple[int, bytes]] = []
         self._unsaved_bytes = 0
         self._is_flushed = True
@@ -73,11 +73,11 @@ class StateWriter:
                 self._unsaved += entries
                 self._unsaved_bytes = size_bytes
             else:
-                self._commit(position)
+                self._commit(position, size_bytes)
         except BaseException as error:
             self._roll_back(error)
             raise
-        self.applied, self._applied_tallies = position, self.tallies.written
+        self.applied, self._applied_tallies = position, self.tallies.copy()
         return batch, results
 
     def save(self) -> None:
@@ -85,7 +85,7 @@ class StateWriter:
         if self._unsaved:
             try:
                 self._begin()
-                self._commit(self.applied)
+                self._commit(self.applied, self._unsaved_bytes)
             except BaseException as error:
                 self._roll_back(error)
                 raise
@@ -124,7 +124,8 @@ class StateWriter:
         if self._unsaved and not self._needs_rollback and self._db.in_transaction:
             return
         self._read_error = ""
-        self._end_transaction()
+        if self._unsaved or self._needs_rollback:
+            self._end_transaction()
         self._db.execute("BEGIN IMMEDIATE")
         if self._unsaved:
             self.has_failed = True
@@ -139,36 +140,24 @@ class StateWriter:
         self, start: Position, entries: Entries, *, guarded: bool, with_contents: bool
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
         self._is_flushed = False
-        if guarded:  # A savepoint cannot undo a change to the buffer.
-            self._rows.flush(self._db)
-            self._rows.clear()
-        batch = ApplyBatch(
-            self._db,
-            self._commands,
-            self.requests,
-            self.tallies,
-            start,
-            self._noted,
-            guarded=guarded,
-            with_contents=with_contents,
-            rows=None if guarded else self._rows,
-        )
+        batch = self._batch
+        batch.begin(start, guarded=guarded, with_contents=with_contents)
         results = [batch.entry(index, payload) for index, payload in entries]
-        self.tallies.save()
         return batch, results
 
     def _flush(self, position: Position) -> None:
         if not self._is_flushed:
             self._rows.flush(self._db)
+            self.tallies.save()
             self._db.execute(_SAVE, msgspec.structs.astuple(position))
             self._is_flushed = True
 
-    def _commit(self, position: Position) -> None:
+    def _commit(self, position: Position, size_bytes: int) -> None:
         self._flush(position)
         if self.has_failed:
             self._db.execute("PRAGMA cache_spill = 1")  # The default: spill once the cache is full.
         self._db.execute("COMMIT")
-        self._rows.clear()
+        self._rows.trim(size_bytes)
         self.requests.commit()
         self.tallies.commit()
         self.saved, self._unsaved, self._unsaved_bytes, self.has_failed = position, [], 0, False
