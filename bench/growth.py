@@ -81,10 +81,15 @@ def cost_us(
     return 1e6 * (cpu_time_s(pids) - before_s) / count
 
 
-def figures(cluster: Raftos, kind: Kind, have: int, size: int) -> dict[tuple[str, str], float]:
+def add_cost_us(cluster: Raftos, kind: Kind, have: int, size: int) -> float:
+    """Fill the state from `have` to `size`, and measure the last twentieth of the kind's full size."""
     last = size - kind.size // 20
     cost_us(cluster, kind.add, range(have, last))
-    found = {("CPU to add one", "us"): cost_us(cluster, kind.add, range(last, size))}
+    return cost_us(cluster, kind.add, range(last, size))
+
+
+def figures(cluster: Raftos, kind: Kind, have: int, size: int) -> dict[tuple[str, str], float]:
+    found = {("CPU to add one", "us"): add_cost_us(cluster, kind, have, size)}
     sample = random.Random(0).choices(range(size), k=kind.uses)
     found["CPU to read or run one", "us"] = cost_us(cluster, kind.use, sample, kind.uses // 100)
     idle = footprint(cluster.pids(), 3)
@@ -96,7 +101,18 @@ def figures(cluster: Raftos, kind: Kind, have: int, size: int) -> dict[tuple[str
     return {**found, ("memory", "MiB"): idle.rss_mib, ("idle CPU", "% of a core"): idle.cpu_percent}
 
 
-def rows(folder: Path, name: str, kind: Kind) -> Iterator[Row]:
+def rows(fresh: Callable[[], Path], keys: int = KINDS["keys"].size) -> Iterator[Row]:
+    """The row with a target: the CPU to add a key at `keys` keys, against that at a tenth as many."""
+    kind = KINDS["keys"]._replace(size=keys)
+    with closing(Raftos(fresh())) as cluster:
+        cluster.start("--nodes", "1")
+        small = add_cost_us(cluster, kind, 0, keys // 10)
+        large = add_cost_us(cluster, kind, keys // 10, keys)
+    what = f"CPU to add a key at {keys:,} keys, against {keys // 10:,}"
+    yield Row(what, large, "us", small, wanted=1.7, at_most=True)
+
+
+def all_rows(folder: Path, name: str, kind: Kind) -> Iterator[Row]:
     with closing(Raftos(folder)) as cluster:
         cluster.start("--nodes", "1")
         cluster.cli("fs", "put", __file__, "/seed")
@@ -117,7 +133,7 @@ def main() -> None:
     for name in arguments.kinds:
         kind = KINDS[name]._replace(size=int(KINDS[name].size * arguments.scale))
         with tempfile.TemporaryDirectory() as folder:
-            print(*map(line, rows(Path(folder) / "home", name, kind)), sep="\n", flush=True)
+            print(*map(line, all_rows(Path(folder) / "home", name, kind)), sep="\n", flush=True)
 
 
 if __name__ == "__main__":
