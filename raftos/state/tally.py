@@ -1,8 +1,8 @@
 """Tallies: replicated counters and their limits.
 
 A tally is a named number that commands update, such as the number of keys. It depends only on the log, so its
-limit rejects the same command on every member. Tallies are cached in a dictionary, and those that an apply
-batch changed are saved with that batch, one row each.
+limit rejects the same command on every member. Tallies are cached in a dictionary, and those that changed are
+written before the next read or commit, one row each. Commands must therefore read them from `Context.counts`.
 
 | tally             | value                                                                |
 |-------------------|----------------------------------------------------------------------|

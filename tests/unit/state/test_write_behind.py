@@ -11,7 +11,7 @@ import pytest
 from raftos.consensus.saves import SAVE_INTERVAL_S, SaveSchedule
 from raftos.errors import InvalidInput, NotFound, NotReady, StartupError
 from raftos.rpc.base import MEMBER
-from raftos.state import reader, storage, writer
+from raftos.state import events, reader, row_buffer, storage, writer
 from raftos.state.domains import kv
 from raftos.state.machine import CannotApply
 from tests.unit.api.harness import run
@@ -111,6 +111,36 @@ def test_rewritten_key_costs_two_statements(feeders):
     state.machine.save()
     assert sum(" kv " in each for each in statements) == 2
     assert state.ask(kv.Get("a")) == kv.Item("a", 20, 20, b"19", None)
+
+
+def test_put_of_a_recent_key_runs_no_statement(feeders):
+    state, statements = feeders(), []
+    state.machine.write_behind = True
+    state.do(kv.Put("a", b"1"))
+    state.machine.save()
+    state.machine._db.set_trace_callback(statements.append)
+    state.do(kv.Put("a", b"longer"))
+    assert statements == ["BEGIN IMMEDIATE"]
+    state.machine.check()
+
+
+@pytest.mark.parametrize("bound", ["MAX_RETAINED_ROWS", "MAX_RETAINED_BYTES"])
+def test_rows_retained_after_a_save_are_bounded(feeder, monkeypatch, bound):
+    monkeypatch.setattr(row_buffer, bound, 1)
+    feeder.do(kv.Put("a", b"1"), kv.Put("b", b"1"))
+    assert not feeder.machine._writer._rows.known
+
+
+def test_sweeps_include_buffered_rows(feeders):
+    plain, late = feeders(), feeders()
+    late.machine.write_behind = True
+    for index in range(1, 2 * events.SWEEP_INDEXES + 1):
+        plain.now_ms += events.KEEP_MS // 10
+        entries = [(index, plain.entry((plain.new_id(), kv.Put("a", b"1"))))]
+        assert late.machine.apply(entries) == plain.machine.apply(entries)
+    late.machine.check()
+    assert late.machine.tallies["events.dropped"] > 0
+    assert late.rows() == plain.rows()
 
 
 def test_unsaved_entries_are_bounded(feeders, monkeypatch):
