@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import time
@@ -88,6 +89,27 @@ def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
                       "s", wanted=2, at_most=True)  # fmt: skip
 
 
+@contextmanager
+def half_of_the_cores() -> Iterator[None]:
+    """Restrict this thread, and the processes that it starts, to half of its cores."""
+    cores = sorted(os.sched_getaffinity(0))
+    os.sched_setaffinity(0, cores[: max(1, len(cores) // 2)])
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, cores)
+
+
+def with_half_the_cpu(folder: Path, seconds: float) -> Row:
+    """Measure scheduling latency with the members and the client on half of the cores."""
+    with half_of_the_cores(), closing(Raftos(folder)) as cluster:
+        cluster.start()
+        found = cluster.machines("latency", seconds)
+    return Row("from submit to the machine, 300/s, half of the cores, against a put, p50",
+               found["assigned"]["p50_ms"], "ms", peer=found["put"]["p50_ms"], wanted=3,
+               at_most=True)  # fmt: skip
+
+
 def idle(cluster: Raftos, seconds: float) -> Iterator[Row]:
     found: dict[str, Any] = cluster.machines("idle", seconds, "--pid", str(cluster.pids()[0]))
     yield Row("leader with 1,000 idle machines, CPU", found["cpu_percent"], "% of a core", wanted=15,
@@ -112,6 +134,7 @@ def measured(folders: Iterator[Path], rounds: int, seconds: float) -> Iterator[R
     with closing(Raftos(next(folders))) as cluster:
         cluster.start()
         yield from simulated(cluster, seconds)
+    yield with_half_the_cpu(next(folders), seconds)
     with closing(Raftos(next(folders))) as cluster:
         cluster.start()
         yield from idle(cluster, seconds)
