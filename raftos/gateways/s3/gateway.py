@@ -170,6 +170,7 @@ class Gateway:
         self._member = member
         self._space = Space(member, contents)
         self._refusals = refusals
+        self._last_rules = (-1, ""), files.BucketRules()
 
     def takes(self, request: Request) -> bool:
         """Whether a request is signed, or is a preflight, a form or an AWS SDK's request outside the API."""
@@ -189,7 +190,7 @@ class Gateway:
         more = f"x-amz-request-id: {request_id}\r\n"
         try:
             bucket, _, key = sigv4.decoded(request.path).removeprefix("/").partition("/")
-            rules = self._member.read_now(lambda db: bucket_rules(db, bucket))
+            rules = self._rules_of(bucket)
             more += cors.response_headers(request, rules.cors)
             response = await self._answer(request, bucket, key, rules)
         except Malformed as error:
@@ -203,6 +204,13 @@ class Gateway:
             response = refusal(Fault(f"a bug in raftos: {type(error).__name__}"), request.path, request_id)
         response.headers += more
         return response
+
+    def _rules_of(self, bucket: str) -> files.BucketRules:
+        """A bucket's rules in this member's state. The last result is reused until an entry is applied."""
+        key = self._member.machine.applied_index, bucket
+        if self._last_rules[0] != key:
+            self._last_rules = key, self._member.read_now(lambda db: bucket_rules(db, bucket))
+        return self._last_rules[1]
 
     async def _answer(self, request: Request, bucket: str, key: str, rules: files.BucketRules) -> Response:
         if request.method == "OPTIONS":
