@@ -90,12 +90,17 @@ async def latency(client: AsyncClient, actors: list[Actor], seconds: float) -> d
     puts = await paced(put, seconds)
     watching = asyncio.create_task(watch())
     await asyncio.wait_for(connected.wait(), LIMIT_S)
-    await paced(submit, seconds)
+    submits = await paced(submit, seconds)
     await until(lambda: began.keys() <= {task for task, _ in ran(actors)} & assigned.keys())
     watching.cancel()
     delivered = [at_s - began[task] for (task, _), at_s in ran(actors).items() if task in began]
     placed = [assigned[task] - at_s for task, at_s in began.items()]
-    return {"put": puts, "assigned": load_of(placed, seconds), "told": load_of(delivered, seconds)}
+    return {
+        "put": puts,
+        "submitted": submits,
+        "assigned": load_of(placed, seconds),
+        "told": load_of(delivered, seconds),
+    }
 
 
 def ran(actors: Iterable[Actor]) -> dict[tuple[str, int], float]:
