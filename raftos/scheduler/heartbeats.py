@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -74,12 +75,19 @@ MAX_REASON_CHARACTERS = 1_000
 
 Item = TypeVar("Item")
 
+_held_task_of = lru_cache(maxsize=4_096)(task_of)
+"""`task_of` for the names in heartbeats, each of which repeats all of its agent's tasks."""
+
 
 class Key(NamedTuple):
     """Identifies an attempt."""
 
     task: int
     attempt: int
+
+
+Keys = set[tuple[int, int]]
+"""Attempts as plain tuples, which equal their `Key` and are several times faster to build."""
 
 
 class LastHeartbeat(msgspec.Struct):
@@ -89,7 +97,7 @@ class LastHeartbeat(msgspec.Struct):
     """When the heartbeat arrived, in seconds since this member became leader, excluding its stalls."""
     via: str
     """The id of the member that relayed the heartbeat."""
-    held: set[Key]
+    held: Keys
     sync: Sync
     waits: bool = False
     """Whether the agent is long-polling, so that new assignments can be pushed to it. Otherwise it gets them
@@ -141,7 +149,7 @@ class HeartbeatTracker:
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
             # Heartbeats are tracked by agent id, not node name, because a new agent can reuse a node name.
-            held = {Key(task_of(each.task), each.attempt) for each in sync.held}
+            held = _keys(sync.held)
             last = self._last_heartbeats.get(sync.agent)
             if last is not None and _health(sync) != _health(last.sync):
                 self.on_health_change()
@@ -236,12 +244,9 @@ class HeartbeatTracker:
             return Told(introduce=True)
         last = self._last_heartbeats.get(sync.agent)
         is_latest = last is not None and last.sync is sync
-        held = (
-            last.held if last and is_latest else {Key(task_of(each.task), each.attempt) for each in sync.held}
-        )
-        ended = {Key(task_of(each.task), each.attempt) for each in sync.ends}
+        held = last.held if last and is_latest else _keys(sync.held)
         starting = {Key(task_of(each.task), each.attempt) for each in sync.starts}
-        response = self._updates_for(self.cache.nodes[name], held | starting, ended)
+        response = self._updates_for(self.cache.nodes[name], held | starting, _keys(sync.ends))
         response = msgspec.structs.replace(
             response,
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
@@ -309,7 +314,8 @@ class HeartbeatTracker:
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             if node.agent is None or last is None or not last.waits:
                 continue
-            granted = tuple(_attempt(key) for key in started if key in last.held and self._may_run(name, key))
+            held = (Key(*key) for key in started if key in last.held)
+            granted = tuple(_attempt(key) for key in held if self._may_run(name, key))
             response = msgspec.structs.replace(self._updates_for(node, last.held, set()), granted=granted)
             if response != Told():
                 by_member.setdefault(last.via, []).append((node.agent.id, response))
@@ -325,11 +331,12 @@ class HeartbeatTracker:
             and key not in self._given_up
         )  # fmt: skip
 
-    def _own(self, node: Node) -> set[Key]:
+    def _own(self, node: Node) -> Keys:
         """The attempts assigned to a node, except those declared lost."""
-        return {Key(task, self.cache.places[task].attempt) for task in node.tasks} - self._given_up
+        places = self.cache.places
+        return {(task, places[task].attempt) for task in node.tasks} - self._given_up
 
-    def _updates_for(self, node: Node, held: set[Key], ended: set[Key]) -> Told:
+    def _updates_for(self, node: Node, held: Keys, ended: Keys) -> Told:
         """Build the heartbeat response that tells an agent which task attempts to run and which to stop.
 
         `held` and `ended` are the attempts that the agent reported as still on its node and as finished.
@@ -338,7 +345,7 @@ class HeartbeatTracker:
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
         for key in sorted(
-            [key for key in own - ended if key not in held or places[key.task].state == STOPPING]
+            [Key(*key) for key in own - ended if key not in held or places[key[0]].state == STOPPING]
         ):
             if places[key.task].state == STOPPING:
                 stop.append(Stop(name_of(key.task), key.attempt, cancelled=True))
@@ -415,7 +422,7 @@ class HeartbeatTracker:
             if (node.level < LEVEL or self.cache.has_blocked)
             and node.agent
             and (last := self._last_heartbeats.get(node.agent.id))
-            for key in self._own(node) - last.held
+            for key in map(Key._make, self._own(node) - last.held)
             if not self._can_send(node, key.task)
         }
         for key, since_s in self._withheld.items():
@@ -459,6 +466,10 @@ class HeartbeatTracker:
 
 def _health(sync: Sync) -> list[tuple[str, bool]]:
     return [(each.task, each.healthy) for each in sync.instances]
+
+
+def _keys(attempts: Iterable[Attempt | Ended]) -> Keys:
+    return {(_held_task_of(each.task), each.attempt) for each in attempts}
 
 
 def _attempt(key: Key) -> Attempt:

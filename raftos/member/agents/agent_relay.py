@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import lru_cache
 
 import msgspec
 from prometheus_client import Metric
@@ -52,6 +53,9 @@ MAX_QUEUED_CALLS = 256
 MAX_QUEUED_BYTES = 8 << 20
 INTERACTIVE_S = 5.0
 """After an RPC to an agent, its heartbeats skip batching for this long, because more RPCs are likely."""
+
+_held_task_of = lru_cache(maxsize=4_096)(task_of)
+"""`task_of` for the names in heartbeats, each of which repeats all of its agent's tasks."""
 
 Answer = Callable[[Sequence[Sync], str], Awaitable[list[Told]]]
 """The leader's heartbeat handler: (heartbeats, relaying member's id) -> one response each.
@@ -285,7 +289,7 @@ def check_sync(sync: Sync) -> None:
         check_count(what, len(items), 0, MAX_HELD)
         for item in items:
             try:
-                task_of(item.task)
+                _held_task_of(item.task)
             except ValueError:
                 raise InvalidInput(f"{item.task!r} is not a task id, such as 812 or 812.17") from None
 
