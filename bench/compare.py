@@ -21,7 +21,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import contents, distance, s3, seaweedfs
+from bench import contents, distance, growth, s3, seaweedfs
 from bench.etcd import Etcd
 from bench.figures import (
     HEAD,
@@ -299,12 +299,13 @@ PARTS = {
     "failovers": failovers,
     "starts": cold_starts,
     "footprints": footprints,
+    "growth": lambda folders, plan: growth.rows(folders.fresh, 10 * plan.keys),
     "files": files,
     "s3": objects,
     "seaweedfs": lambda folders, plan: seaweedfs.rows(folders.fresh, plan.rounds),
     "tasks": tasks,
 }
-WITHOUT_ETCD = {"files", "s3", "seaweedfs", "tasks", "tls"}
+WITHOUT_ETCD = {"files", "growth", "s3", "seaweedfs", "tasks", "tls"}
 
 
 def etcd_version() -> str:

@@ -39,6 +39,7 @@ FOUNDATION = {
     "levels",
     "errors",
     "common.home",
+    "common.pipeline",
     "common.portable",
     "common.sqlite_features",
     "common.system",
@@ -67,7 +68,8 @@ MAY_IMPORT = {
     },
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
     "client.http": {
-        "common.body_reader", "common.lookup", "security.keys", "security.tls", "state.command", "errors",
+        "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
+        "state.command", "errors",
     },
     "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
     "api": {
@@ -120,7 +122,8 @@ MAY_IMPORT = {
         "common.lookup", "consensus", "state", "security.tls", "security.acceptor", *FOUNDATION,
     },
     "consensus.raft": {
-        "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
+        "consensus.base", "consensus.configuration", "consensus.journal", "common.pipeline", "state.command",
+        "levels", "errors",
     },
     "state": {"common.cron", "levels", "config", "common.durable", "errors"},
     "security.certificates": {"common.system", "config", "security.keys", "security.tls"},
