@@ -4,8 +4,8 @@ Requests queue behind a shallow pipeline when the receiver is far away or its di
 CPU on small batches when the receiver is near. So the depth grows by one for each interval of round trip:
 beyond its minimum depth, a sender starts at most one batch per interval on average.
 
-The estimate is the shortest recent round trip, because longer ones include queueing. A large batch can only
-lower it, so load never deepens a pipeline whose limit is the CPU.
+The estimate is the shortest recent round trip, because longer ones include queueing. Only a small batch can
+raise it, so the large batches of a sender whose limit is the CPU do not deepen its pipeline.
 """
 
 from __future__ import annotations

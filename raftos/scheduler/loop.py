@@ -102,6 +102,8 @@ class SchedulerTerm:
     async def run(self) -> None:
         """Fence off earlier leaders, load the cache, then run planning rounds until cancelled."""
         step = self._begin
+        while not self._member.machine.level:  # noqa: ASYNC110 - only until a new cluster's members register
+            await asyncio.sleep(RETRY_S)
         try:
             while True:
                 if not await self._try(step):

@@ -172,6 +172,7 @@ class ApplyBatch:
         time_ms, wall_ms, requests = _parse_entry(self._index, payload)
         if not time_ms or context.counts.get(recovery.RESTORED):
             self._rows.flush(self._db)
+            self._rows.clear()
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
             self._apply, self._precheck = self._commands.first_release_apply, first_release.precheck
@@ -192,6 +193,7 @@ class ApplyBatch:
             self.event_batches.append(batch)
             if context.contents:
                 context.contents.clear()
+        self._rows.note_output(self._db, len(body) + sum(map(len, encoded_results)))
         self._update_hash(ids, encoded_results, body)
         return encoded_results
 

@@ -102,7 +102,7 @@ class Context:
             raise CannotApply(why)
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
-        # Tallies are saved after a batch, but `enabled_level` must not depend on where a batch ends.
+        # Tallies are written only before a read or commit, but `enabled_level` must not depend on when.
         self._db.execute("UPDATE tallies SET value = ? WHERE name = ?", (level, CLUSTER_LEVEL))
 
     def wall_of(self, time_ms: int) -> int:

@@ -13,6 +13,7 @@ from typing import Any
 
 Row = tuple[Any, ...]
 
+MAX_OUTPUT_BYTES = 1 << 20
 MAX_RETAINED_ROWS = 4_096
 MAX_RETAINED_BYTES = 4 << 20
 
@@ -25,13 +26,20 @@ class RowBuffer:
         """Current rows, whether or not the table has them yet."""
         self.dirty: defaultdict[str, dict[Any, Row]] = defaultdict(dict)
         """Rows that have changed since the last flush."""
-        self._saved_bytes = 0
+        self._saved_bytes = self._output_bytes = 0
+
+    def note_output(self, db: sqlite3.Connection, size_bytes: int) -> None:
+        """Count an entry's results and events, which may far exceed the entry, and flush if they are many."""
+        self._output_bytes += size_bytes
+        if self._output_bytes >= MAX_OUTPUT_BYTES:
+            self.flush(db)
 
     def flush(self, db: sqlite3.Connection) -> None:
         """Write the dirty rows into the open transaction, in key order. Raises sqlite3.Error."""
         for statement, rows in self.dirty.items():
             db.executemany(statement, [rows[key] for key in sorted(rows)])
         self.dirty.clear()
+        self._output_bytes = 0
 
     def trim(self, saved_bytes: int) -> None:
         """After a commit of entries of this size, retain the known rows only if they are few and small."""

@@ -61,7 +61,7 @@ TICK_S = 0.25
 SLICE_S = 0.002
 SLICE_WATCHERS = 16
 PAUSE_FACTOR = 3
-"""The pause after sending events to all watchers, as a multiple of the time that the sending took."""
+"""The pause after sending events to all watchers, as a multiple of the CPU time that the sending took."""
 PAUSE_THRESHOLD_S = 0.001
 """If sending events to all watchers takes less than this, no pause follows, to keep latency low."""
 
@@ -316,12 +316,13 @@ class Streams:
         """
         loop = asyncio.get_running_loop()
         self._round = None
+        began_cpu_s = time.thread_time()
         began = loop.time() if self._deliveries else self._begin_round()
         while self._deliveries and loop.time() < began + SLICE_S:
             for _ in range(min(SLICE_WATCHERS, len(self._deliveries))):
                 self._deliver(*self._deliveries.popleft())
         now = loop.time()
-        self._worked_s += now - began
+        self._worked_s += time.thread_time() - began_cpu_s  # Waiting for a CPU must not lengthen the pause.
         is_due = not self._deliveries and self._worked_s > PAUSE_THRESHOLD_S
         self._paused_until = now + PAUSE_FACTOR * self._worked_s if is_due else now
         self._schedule()

@@ -20,6 +20,7 @@ from raftos.client.files.bundler import Bundler, Chunk
 from raftos.client.files.whole_file import put_whole
 from raftos.client.http.bulk import Block
 from raftos.client.http.pool import Attempts
+from raftos.common.pipeline import PipelineDepth
 from raftos.errors import Denied, NotEnabled, RaftosError
 from raftos.levels import PUT_ATTRIBUTES_SINCE
 from raftos.rpc.chunks import (
@@ -49,6 +50,9 @@ _decode_policies = msgspec.msgpack.Decoder(Policies).decode
 Value = TypeVar("Value")
 
 FLIGHTS = 4
+MIN_WINDOWS, MAX_WINDOWS = 2, 4
+"""How many windows of an upload are in flight: one more for each `WINDOW_INTERVAL_S` of round trip."""
+WINDOW_INTERVAL_S = 0.015
 SMALL_BYTES = 256 * 1024
 """Chunks up to this size are batched into one request."""
 SAME_GROUP_S = 2.0
@@ -72,7 +76,8 @@ class Sender:
         self._number = 0
         self._level = 0
         self._flights: set[asyncio.Task[None]] = set()
-        self._puts = asyncio.Semaphore(FLIGHTS)
+        self._depth = PipelineDepth(MIN_WINDOWS, WINDOW_INTERVAL_S)
+        self._puts, self._distant_puts = asyncio.Semaphore(FLIGHTS), asyncio.Semaphore(2 * FLIGHTS)
         self._cache: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
         self.bundler = Bundler(self)
         """Batches the uploads of small files."""
@@ -81,6 +86,11 @@ class Sender:
         request.
         """
         core.closes(self)
+
+    @property
+    def windows(self) -> int:
+        """How many windows an upload may have in flight, from the round trips of `prepare`."""
+        return min(self._depth.limit, MAX_WINDOWS)
 
     async def aclose(self) -> None:
         """Drop the queued chunks and cancel the requests in flight."""
@@ -100,11 +110,13 @@ class Sender:
 
         Raises Conflict, LimitReached.
         """
+        sent_at = time.monotonic()
         try:
             policy = await self._core.query(Policy(path), _decode_policies)
         # Ignore the denial here: the upload then fails with an error that names the missing write grant.
         except Denied:
             return 0
+        self._depth.record(sent_at, time.monotonic())
         check_room(policy, size_bytes or 0)
         return policy.level
 
@@ -250,7 +262,7 @@ class Sender:
 
     async def _put(self, group: int, name: bytes, data: memoryview) -> None:
         """Upload one chunk with failover. Retrying is safe, because storing a chunk is idempotent."""
-        async with self._puts:
+        async with self._puts if self.windows == MIN_WINDOWS else self._distant_puts:
             pool, timeout_s = self._core.open_pool(), self._core.timeout_s
             attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
             while attempts.has_time_left():

@@ -33,7 +33,7 @@ from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk, Short
 from raftos.client.files.change_guard import ChangeGuard, guard_for
 from raftos.client.files.chunker import Chunker
-from raftos.client.files.sender import Sender
+from raftos.client.files.sender import MIN_WINDOWS, Sender
 from raftos.errors import Conflict, Denied, RaftosError
 from raftos.state.domains.files import (
     CHUNK_BYTES,
@@ -51,8 +51,6 @@ from raftos.state.domains.files import (
 
 WINDOW = 4
 """The number of chunks that are read together; it must divide MAX_CHUNKS."""
-AHEAD = 2
-"""The maximum number of windows (batches of WINDOW chunks) being sent while the next one is read."""
 INLINE_BYTES = 64 * 1024
 """Data up to this size is hashed on the event loop, which is faster than handing it to a thread."""
 LOOK_MS = 200
@@ -92,6 +90,8 @@ class Upload:
         self._claimed = False
         self._flights: deque[asyncio.Task[int]] = deque()
         self._spool: IO[bytes] | None = None
+        self.windows = MIN_WINDOWS
+        """The maximum number of windows being sent while the next one is read."""
         self.size_bytes = 0
         self.sent_bytes = 0
 
@@ -133,7 +133,7 @@ class Upload:
         groups = claimed.groups[len(claimed.groups) - len(chunks) :]
         if chunks:
             self._flights.append(asyncio.create_task(self._sender.send(chunks, groups)))
-        await self._wait_for_flights(AHEAD - 1)
+        await self._wait_for_flights(self.windows - 1)
 
     async def _wait_for_flights(self, max_in_flight: int) -> None:
         while len(self._flights) > max_in_flight:
@@ -190,6 +190,7 @@ async def upload(
         is_small = source.size_bytes is not None and source.size_bytes <= INLINE_BYTES
         if not is_small:
             source.chunker = Chunker(await sender.prepare(path, source.size_bytes), source.size_bytes)
+            running.windows = source.windows = sender.windows
         window = source.window() if is_small else await asyncio.to_thread(source.window)
         if len(window) == 1 and len(window[0].data) <= INLINE_BYTES:
             return await _upload_bundled(
@@ -247,6 +248,8 @@ class Source:
         self, split: Callable[[Cut], Iterator[memoryview]], size_bytes: int | None, over: Event
     ) -> None:
         self.chunker = Chunker()
+        self.windows = MIN_WINDOWS
+        """How many windows may be in flight. Set it before the first is read."""
         self._pieces = split(self._cut)
         self._sha256 = sha256()
         self.size_bytes = size_bytes
@@ -290,19 +293,18 @@ def _split(rest: memoryview, cut: Cut) -> Iterator[memoryview]:
 def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> Source:
     """Return a source that reads a binary file or pipe from its current position to the end."""
     over = Event()
-    source = Source(partial(_read, file, size_bytes, over), size_bytes, over)
+    source: Source = Source(partial(_read, file, size_bytes, over, lambda: source.windows), size_bytes, over)
     source.guard = guard_for(file)
     return source
 
 
-_BUFFERS = WINDOW * (AHEAD + 2)
-"""The number of reusable chunk buffers: one batch of WINDOW chunks being read plus AHEAD + 1 being sent, so
-that no buffer is overwritten before it is sent.
-"""
-
-
-def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: Cut) -> Iterator[memoryview]:
+def _read(
+    file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, windows: Callable[[], int], cut: Cut
+) -> Iterator[memoryview]:
     """Yield the file's chunks from reused buffers; bytes read past a chunk's end start the next buffer."""
+    # Buffers for the windows in flight, the one being claimed and the one being read, so that none is
+    # overwritten before it is sent.
+    buffer_count = WINDOW * (windows() + 2)
     buffers: list[bytearray] = []
     carry = memoryview(b"")
     if size_bytes and size_bytes < CHUNK_BYTES:
@@ -313,9 +315,9 @@ def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: 
             return
         carry = memoryview(small)
     for at in count_from(0):
-        if len(buffers) < _BUFFERS:
+        if len(buffers) < buffer_count:
             buffers.append(bytearray(CHUNK_BYTES))
-        view = memoryview(buffers[at % _BUFFERS])
+        view = memoryview(buffers[at % buffer_count])
         view[: len(carry)] = carry
         filled = len(carry) + _fill(file, view[len(carry) :], over)
         chunk = cut(view[:filled])

@@ -21,7 +21,6 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
-from operator import attrgetter
 
 import msgspec
 
@@ -47,7 +46,6 @@ DEADLINE_GRACE_S = 0.02
 generic timeout.
 """
 
-_limit = attrgetter("limit")
 _encode = msgspec.msgpack.Encoder().encode
 _COMMAND_HEAD = b"\x82\xaarequest_id\xc4\x10"
 _COMMAND_BODY = b"\xa7command"
@@ -170,15 +168,15 @@ class Batcher:
 
     def _launch_soon(self) -> None:
         # Defer, so that calls made in the same loop iteration share a batch.
-        if self._waiting and not self._launching and self._has_room():
+        if not self._launching and self._has_room():
             self._launching = True
             self._loop.call_soon(self._launch)
 
     def _has_room(self) -> bool:
-        flights = self._flights
-        if len(flights) < FLIGHTS:
-            return True
-        depth = max(self._writes, self._reads, self._stale_reads, key=_limit)
+        """Whether a call is waiting, and the pipeline for its kind has room."""
+        if not self._waiting:
+            return False
+        flights, depth = self._flights, self._waiting[0].depth
         return len(flights) < depth.limit and depth.has_room(
             len(flights), sum([flight.size_bytes for flight in flights])
         )

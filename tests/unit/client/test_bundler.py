@@ -2,10 +2,16 @@
 
 import asyncio
 
+import pytest
+
 from raftos.client.files.bundler import Bundler, Chunk, Short
 
 
-def test_bundles_grow_while_earlier_ones_are_in_flight():
+@pytest.mark.parametrize(
+    ("round_trip_s", "expected"),
+    [(0.001, [("a", 1), ("a", 1), ("a", 2), ("b", 1)]), (0.1, [("a", 1)] * 6 + [("b", 1)])],
+)
+def test_bundles_grow_while_the_pipeline_is_nearly_full(round_trip_s, expected):
     claims = []
 
     class Stalled:
@@ -15,6 +21,7 @@ def test_bundles_grow_while_earlier_ones_are_in_flight():
 
     async def run():
         bundler, puts = Bundler(Stalled()), []
+        bundler._depth.record(0.0, round_trip_s)
         for number, who in enumerate("aaaaaab"):
             short = Short(f"/{number}", Chunk(bytes(32), memoryview(b"x")), "")
             puts.append(asyncio.create_task(bundler.put(short, 0, who)))
@@ -25,4 +32,4 @@ def test_bundles_grow_while_earlier_ones_are_in_flight():
         await bundler.close()
 
     asyncio.run(run())
-    assert claims == [("a", 1), ("a", 1), ("a", 2), ("b", 1)]
+    assert claims == expected

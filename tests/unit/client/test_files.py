@@ -17,7 +17,7 @@ from blake3 import blake3
 
 from raftos.client import AsyncClient, Client
 from raftos.client.files.bundler import Chunk
-from raftos.client.files.sender import Sender
+from raftos.client.files.sender import MAX_WINDOWS, MIN_WINDOWS, Sender
 from raftos.client.files.upload import Upload
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import Conflict, NotFound, RaftosError, Unavailable
@@ -58,6 +58,24 @@ def test_files_of_any_size_round_trip(tmp_path: Path, size_bytes: int) -> None:
         with client.files.open("/stream") as file:
             assert file.read() == content
     assert back.read_bytes() == content
+
+
+def test_distant_upload_has_more_windows_in_flight_and_reuses_no_buffer_early(monkeypatch) -> None:
+    content, send, in_flight = Random(2).randbytes(18 * CHUNK_BYTES), Sender.send, [0]
+
+    async def slow_send(self, chunks, groups):
+        in_flight.append(in_flight[-1] + 1)
+        await asyncio.sleep(1.5)
+        sent_bytes = await send(self, chunks, groups)
+        in_flight.append(in_flight[-1] - 1)
+        return sent_bytes
+
+    monkeypatch.setattr(Sender, "send", slow_send)
+    monkeypatch.setattr("raftos.client.files.sender.WINDOW_INTERVAL_S", 1e-6)
+    with Client() as client:
+        client.files.put("/a", io.BytesIO(content))
+        assert client.files.cat("/a") == content
+    assert MIN_WINDOWS < max(in_flight) <= MAX_WINDOWS
 
 
 def test_streamed_write_commits_only_on_successful_exit() -> None:

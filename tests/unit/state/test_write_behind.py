@@ -131,6 +131,16 @@ def test_rows_retained_after_a_save_are_bounded(feeder, monkeypatch, bound):
     assert not feeder.machine._writer._rows.known
 
 
+def test_buffered_results_and_events_are_bounded(feeders, monkeypatch):
+    monkeypatch.setattr(row_buffer, "MAX_OUTPUT_BYTES", 500)
+    state = feeders()
+    state.machine.write_behind = True
+    for _ in range(60):
+        state.do(kv.Put("a", b"1"))
+        assert max(map(len, state.machine._writer._rows.dirty.values()), default=0) < 15
+    state.machine.check()
+
+
 def test_sweeps_include_buffered_rows(feeders):
     plain, late = feeders(), feeders()
     late.machine.write_behind = True
