@@ -59,10 +59,16 @@ def _table(header: str, rows: Iterable[str]) -> str:
     return "\n".join([header, "|" + "---|" * columns, *lines]) + "\n" if lines else ""
 
 
+def _placeholder(kind: click.ParamType) -> str:
+    if isinstance(kind, click.Choice):
+        return "{" + ",".join(map(str, kind.choices)) + "}"
+    return "N" if kind.name.startswith(("integer", "float")) else kind.name.upper()
+
+
 def _option_row(option: click.Option) -> str:
-    value = "" if option.is_flag or option.count else f" {option.metavar or 'N'}"
+    value = "" if option.is_flag or option.count else f" {option.metavar or _placeholder(option.type)}"
     text = re.sub(r"\s+\[default: (.*)\]", r" Default: \1.", option.help or "")
-    return f"| `{', '.join(option.opts)}{value}` | {text} |"
+    return f"| `{', '.join((*option.opts, *option.secondary_opts))}{value}` | {text} |"
 
 
 def _command_section(path: str, command: click.Command) -> str:
