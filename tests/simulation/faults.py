@@ -101,7 +101,7 @@ class WireFaults(Faults):
         return any(linked)
 
     def _flap(self) -> bool:
-        """Cut and heal one link many times in a row."""
+        """Cut and heal one link many times in a row, until the world is healed."""
         pair = self._pair()
         if pair is None:
             return False
@@ -109,9 +109,13 @@ class WireFaults(Faults):
         period_s = self.random.choice((0.01, 0.05, 0.2))
         for number in range(self.random.randint(5, 30)):
             at = number * period_s
-            self.world.after(at, lambda: self.world.wires.cut_pair(*pair))
+            self.world.after(at, lambda: self._cut_unless_healed(*pair))
             self.world.after(at + 0.5 * period_s, lambda: self.world.wires.heal_pair(*pair))
         return linked
+
+    def _cut_unless_healed(self, a: str, b: str) -> None:
+        if self.world.healed_at is None:
+            self.world.wires.cut_pair(a, b)
 
     def _stall_for(self, longest: float, sender: str, receiver: str) -> bool:
         """Stall one direction for up to `longest` seconds; return whether the pair was connected."""
