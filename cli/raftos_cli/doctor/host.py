@@ -75,3 +75,5 @@ def _cgroups() -> Iterator[Finding]:
             yield Finding("note", "cgroups", text, CGROUP_REMEDY)
         else:
             yield Finding("ok", "cgroups", "a daemon started from this shell can enforce limits")
+    else:
+        yield from ()  # For type checkers, which otherwise see no generator on other systems.
