@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from os.path import commonprefix
 from typing import Generic, TypeVar
 
 from raftos.state.domains import etcd
@@ -54,6 +53,7 @@ def _shared_prefix(key: bytes, range_end: bytes) -> bytes:
         return key
     if range_end == b"\0":
         return b""
-    common = commonprefix([key, range_end]) or b""  # noqa: RUF071 - keys are not paths
+    shorter = min(len(key), len(range_end))
+    common = key[: next((at for at in range(shorter) if key[at] != range_end[at]), shorter)]
     is_prefix_range = len(key) > len(common) == len(range_end) - 1 and range_end[-1] == key[len(common)] + 1
     return key[: len(range_end)] if is_prefix_range else common
