@@ -323,7 +323,8 @@ PARTS = {
     ),
     "pythons": Part(
         "the unit tests on Python 3.12 and 3.13, and the documentation as pages",
-        modules=(("tox", "run", "-e", "py312,py313,site", "--"),),
+        # One command each, so that they share the part's time limit.
+        modules=tuple(("tox", "run", "-e", name, "--") for name in ("site", "py312", "py313")),
     ),
 }
 
