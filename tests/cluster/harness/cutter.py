@@ -74,10 +74,12 @@ class Cutter:
         """Copy bytes until EOF or, unless `calm`, until `left` are copied; then reset the connection."""
         while left > 0 and (piece := await reader.read(PIECE_BYTES)):
             # The member checks the Host header, so replace the proxy's address.
-            piece = piece.replace(self._netloc, f"127.0.0.1:{self.member.api_port}".encode())[:left]
+            piece = piece.replace(self._netloc, f"127.0.0.1:{self.member.api_port}".encode())
+            if not self.calm:
+                piece = piece[:left]
+                left -= len(piece)
             writer.write(piece)
             await writer.drain()
-            left -= 0 if self.calm else len(piece)
         raise ConnectionResetError
 
 
