@@ -7,9 +7,11 @@ reported the problem, the disk is enlarged, and the member must recover automati
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 
+from raftos.errors import RaftosError
 from raftos_cli.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.cluster.harness.disks import fill, mounted, resize, tells_of_full_disk
@@ -50,6 +52,18 @@ def reports_full_disk(cluster: Cluster, member: Member) -> bool:
     peer = next(other for other in cluster.members if other is not member)
     trouble = cluster.node(member, seen_by=peer)["trouble"]
     return tells_of_full_disk(answer.body.decode()) and tells_of_full_disk(trouble or "")
+
+
+def fill_journals(cluster: Cluster) -> None:
+    """Delete keys until a majority cannot write. Unlike puts, deletes reach the journal of a full disk."""
+
+    def has_failed() -> bool:
+        with suppress(RaftosError):
+            client.kv.delete("x" * 500)
+        return sum(not cluster.is_ready(member) for member in cluster.members) >= 2
+
+    with cluster.client(timeout_s=0.5) as client:
+        wait_until("two members are not ready", has_failed)
 
 
 def free_disk(cluster: Cluster, member: Member) -> None:
@@ -137,8 +151,7 @@ def test_cluster_recovers_after_all_disks_fill_up(idle: Cluster) -> None:
             for folder in folders:
                 fill(folder / "filler")
             writers.trouble(6)
-            at_least_two = [member for member in idle.members if not idle.is_ready(member)]
-            assert len(at_least_two) >= 2
+            fill_journals(idle)
             before = writers.acknowledgements
             writers.trouble(3)
             assert writers.acknowledgements == before
