@@ -67,6 +67,8 @@ PARTS = {
         modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "s3fs"),),
         packages=("rclone", "restic", "s3cmd"),
     ),
+    "data": Part("events, chat, locks, beacons and the ledger on real daemons", ("tests/cluster/data",)),
+    "disks": Part("full, corrupt and encrypted disks, and the state's quota", ("tests/cluster/disks",)),
     "mount": Part(
         "the mount under git, SQLite, vim, tar and random operations, while members are killed",
         ("tests/cluster/files/test_mount.py", "tests/cluster/files/test_mount_workloads.py"),
