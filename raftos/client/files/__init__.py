@@ -77,7 +77,7 @@ from raftos.state.domains.files import (
 
 AT_ONCE = ((INLINE_BYTES, 1_000), (CHUNK_BYTES, 12), (1 << 62, 2))
 """Upload concurrency by file size, as (maximum bytes, files in flight). The total is about 100 MiB of
-memory.
+memory, or 200 MiB if the members are distant.
 """
 READ_AT_ONCE = 12
 """The maximum number of concurrent downloads; each holds up to two chunks in memory."""

@@ -169,6 +169,8 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
                 if count == len(content):
                     pool.record_outcome(endpoint, None)
                     return received
+                if count:
+                    attempts.deadline = time.monotonic() + timeout_s
                 raise Broken("the connection closed before the end of the response")
         except RaftosError as error:
             pool.record_outcome(endpoint, error)

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
@@ -227,6 +228,8 @@ class Sender:
             flight = asyncio.create_task(self._send_batch(group, taken))
             self._flights.add(flight)
             flight.add_done_callback(self._on_flight_done)
+            for each in taken:
+                each.sent.add_done_callback(partial(_cancel_if_abandoned, flight, taken))
 
     def _on_flight_done(self, flight: asyncio.Task[None]) -> None:
         self._flights.discard(flight)
@@ -279,9 +282,16 @@ class Sender:
                 else:
                     pool.record_outcome(endpoint, None)
                     return
+                if not failures:  # On a slow link, the first attempt alone can outlast the timeout.
+                    attempts.deadline = time.monotonic() + timeout_s
                 failures += 1
                 await pool.back_off(failures)
             raise attempts.final_error(f"within {timeout_s:g} s")
+
+
+def _cancel_if_abandoned(flight: asyncio.Task[None], taken: list[_Waiting], _sent: object) -> None:
+    if all(each.sent.cancelled() for each in taken):
+        flight.cancel()
 
 
 async def _run_all(coroutines: Sequence[Coroutine[Any, Any, object]]) -> None:
