@@ -25,6 +25,17 @@ LEVEL_2_QUERIES = (
     "access/users",
     "access/tokens",
 )
+LEVEL_5_COMMANDS = (
+    "policy set team --write kv:team/ --read files:/docs",
+    "policy limit team --cpu 2 --queued 10",
+    "policy attach team user:reader",
+    "task submit --name named --wait -- echo done",
+    "ledger account create mint --floor -1000",
+    "ledger account create lab",
+    "ledger transfer mint lab 500 --id grant",
+)
+LEVEL_5_QUERIES = ("secrets/list", "access/policies", "ledger/history?name=lab")
+SECRET_NAME, SECRET_VALUE = "db/password", "a test secret"
 
 
 class Api:
@@ -56,7 +67,8 @@ def write(release, home):
     def cli(line, **options):
         return release.cli(*line.split(), home=home, **options)
 
-    has_files = "/v1/files/log" in json.loads(Api(home).get("/openapi.json"))["paths"]
+    routes = json.loads(Api(home).get("/openapi.json"))["paths"]
+    has_files, has_level_5 = "/v1/files/log" in routes, "/v1/volumes/list" in routes
     for line in ("kv put app/a 1", "kv put app/gone 1", "chat create room", "chat send room first"):
         cli(line)
     if has_files:
@@ -65,6 +77,10 @@ def write(release, home):
         cli("task submit --wait -- echo done")
         cli("user put reader --role viewer", stdin=b"a test password\n")
         cli("token create --role user --name program")
+    if has_level_5:
+        cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
+        for line in LEVEL_5_COMMANDS:
+            cli(line)
     cli("dev kill 3")
     for line in (
         "kv put app/a 2",
@@ -86,7 +102,8 @@ def write(release, home):
     cli(f"snapshot save {home}/saved.snapshot")
     endpoints = [node["endpoint"] for node in json.loads(cli("dev status -o json"))["nodes"]]
     api = Api(home, sorted(endpoints).index(endpoints[0]))
-    expected = {query: api.query(query) for query in QUERIES + LEVEL_2_QUERIES * has_files}
+    queries = QUERIES + LEVEL_2_QUERIES * has_files + LEVEL_5_QUERIES * has_level_5
+    expected = {query: api.query(query) for query in queries}
     cli("dev kill 2")
     cli("dev stop")
     return expected

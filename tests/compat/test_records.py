@@ -62,6 +62,9 @@ def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
     with started(home, "dev", "start"):
         for member in range(3):
             assert_contents(commit, stored_data.Api(home, member))
+        if "secrets/list" in (RECORDS / commit / "expected.json").read_text():
+            secret = CURRENT.cli("secret", "get", stored_data.SECRET_NAME, home=home)
+            assert secret.strip() == stored_data.SECRET_VALUE
     logs.machine_at(tmp_path / "fresh", LEVEL).close()
     for number in (1, 2, 3):
         data = home / "dev" / "data" / f"n{number}" / "data"
