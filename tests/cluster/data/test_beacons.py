@@ -13,6 +13,7 @@ from tests.cluster.harness.daemons import Cluster, wait_until
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 
 TOPIC = "chat/general"
+RENEWALS = 30
 
 
 def states(cluster: Cluster, member: Member) -> dict[str, str]:
@@ -38,10 +39,12 @@ def test_beacons_survive_quorum_loss_and_expire(cluster: Cluster) -> None:
     one, two, three = cluster.members
     cluster.wait_registered()
     index = cluster.settle()["commit_index"]
-    announce(cluster, one, "ada", "here")
+    for _ in range(RENEWALS):
+        announce(cluster, one, "ada", "here")
     announce(cluster, two, "bob", "typing", ttl_s=10)
     wait_for(cluster, {"ada": "here", "bob": "typing"})
-    assert cluster.settle()["commit_index"] == index, "nothing of this is in the log"
+    # A new cluster still makes a few writes of its own, such as registering its file stores.
+    assert cluster.settle()["commit_index"] - index < RENEWALS, "the beacons are in the log"
 
     cluster.kill(two, three)
     announce(cluster, one, "cyd", "alone")
