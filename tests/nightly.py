@@ -118,6 +118,11 @@ PARTS = {
         workers=0,
     ),
     "compat": Part("released versions, built from git history, with this one", ("tests/compat",)),
+    "programs": Part(
+        "the SDKs and examples of released versions against this one, and the reverse",
+        ("tests/compat/test_released_programs.py",),
+        distribution="load",
+    ),
     "kills": Part(
         "members that are killed, paused or too few, one after another or all at once",
         (
