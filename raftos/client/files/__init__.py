@@ -164,6 +164,7 @@ class AsyncFiles:
                 metadata = content.stat()
                 # A pipe, as in `raftos fs put <(pg_dump) /dump`, has no known size.
                 source = file_source(file, metadata.st_size if stat.S_ISREG(metadata.st_mode) else None)
+                source.close = file.close
                 if preserve:
                     source.attributes = attributes_of(metadata)
                 return await self._upload(path, source, expect_version, progress)

@@ -78,7 +78,7 @@ class Sender:
         self._level = 0
         self._flights: set[asyncio.Task[None]] = set()
         self._depth = PipelineDepth(MIN_WINDOWS, WINDOW_INTERVAL_S)
-        self._puts, self._distant_puts = asyncio.Semaphore(FLIGHTS), asyncio.Semaphore(2 * FLIGHTS)
+        self._near_puts, self._distant_puts = asyncio.Semaphore(FLIGHTS), asyncio.Semaphore(2 * FLIGHTS)
         self._cache: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
         self.bundler = Bundler(self)
         """Batches the uploads of small files."""
@@ -92,6 +92,10 @@ class Sender:
     def windows(self) -> int:
         """How many windows an upload may have in flight, from the round trips of `prepare`."""
         return min(self._depth.limit, MAX_WINDOWS)
+
+    @property
+    def _puts(self) -> asyncio.Semaphore:
+        return self._near_puts if self.windows == MIN_WINDOWS else self._distant_puts
 
     async def aclose(self) -> None:
         """Drop the queued chunks and cancel the requests in flight."""
@@ -265,7 +269,7 @@ class Sender:
 
     async def _put(self, group: int, name: bytes, data: memoryview) -> None:
         """Upload one chunk with failover. Retrying is safe, because storing a chunk is idempotent."""
-        async with self._puts if self.windows == MIN_WINDOWS else self._distant_puts:
+        async with self._puts:
             pool, timeout_s = self._core.open_pool(), self._core.timeout_s
             attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
             while attempts.has_time_left():

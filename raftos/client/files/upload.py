@@ -255,6 +255,8 @@ class Source:
         self.size_bytes = size_bytes
         self.attributes = Attributes()
         self.guard: ChangeGuard | None = None
+        self.close: Callable[[], None] = lambda: None
+        """Called once everything is read, so that files need not stay open while they wait to be sent."""
         self.over = over
         """Set when the upload has ended, to stop a thread that is waiting for input."""
 
@@ -269,9 +271,11 @@ class Source:
             chunks.append(Chunk(blake3(piece).digest(), piece))
             if self.guard:
                 self.guard.add(len(piece), chunks[-1].name)
-        if self.guard and len(chunks) < WINDOW:
-            guard, self.guard = self.guard, None
-            guard.verify()
+        if len(chunks) < WINDOW:
+            if self.guard:
+                guard, self.guard = self.guard, None
+                guard.verify()
+            self.close()
         return chunks
 
     def digest(self) -> str:

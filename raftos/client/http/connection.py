@@ -221,7 +221,11 @@ class Connections:
     async def exchange(self, address: Address, request: bytes, timeout_s: float) -> Answer:
         """Send one request, connecting if needed; return the response. Raises Unreachable, Silent, Broken."""
         deadline = time.monotonic() + timeout_s
-        connection = self._take(address) or await self._dialer.connect(address, timeout_s, Connection)
+        if (connection := self._take(address)) is None:
+            connection = await self._dialer.connect(address, timeout_s, Connection)
+            if time.monotonic() >= deadline:
+                self._release(address, connection)
+                raise Unreachable(f"{address.url} accepted no connection within {timeout_s:.3g} s")
         answer: asyncio.Future[Answer | OutcomeUnknown] = asyncio.get_running_loop().create_future()
 
         def ended(outcome: Answer | OutcomeUnknown) -> None:

@@ -157,3 +157,20 @@ async def test_hung_handshake_does_not_block_reconnecting(monkeypatch: pytest.Mo
         monkeypatch.setattr(connection, "CONNECT_TIMEOUT_S", 5)
         assert (await connections.exchange(address, REQUEST, 5)).status == 200
         assert begun == 2
+
+
+async def test_request_is_not_sent_if_connecting_used_up_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its outcome is then certain, and the next attempt has a connection."""
+    connect = Dialer.connect
+
+    async def slow_connect(self, address, _timeout_s, protocol):
+        await asyncio.sleep(0.05)
+        return await connect(self, address, 10, protocol)
+
+    monkeypatch.setattr(Dialer, "connect", slow_connect)
+    script = Script([OK])
+    async with serving(script) as (connections, address):
+        with pytest.raises(Unreachable):
+            await connections.exchange(address, REQUEST, 0.01)
+        assert (await connections.exchange(address, REQUEST, 10)).status == 200
+        assert script.accepted == 1

@@ -12,11 +12,12 @@ from hashlib import sha256
 from pathlib import Path
 from random import Random
 
+import psutil
 import pytest
 from blake3 import blake3
 
 from raftos.client import AsyncClient, Client
-from raftos.client.files.bundler import Chunk
+from raftos.client.files.bundler import Bundler, Chunk
 from raftos.client.files.sender import MAX_WINDOWS, MIN_WINDOWS, Sender
 from raftos.client.files.upload import Upload
 from raftos.consensus.memory import MemoryCluster
@@ -199,6 +200,23 @@ def test_second_conditional_write_conflicts() -> None:
         with pytest.raises(Conflict, match="at version 1"):
             client.files.put("/a", b"late", expect_version=0)
         assert [each.version for each in client.files.log("/a")] == [1]
+
+
+def test_put_many_keeps_no_small_file_open(tmp_path: Path, monkeypatch) -> None:
+    """A thousand are in flight, which is above the usual limits on open files."""
+    put, most_open = Bundler.put, [0]
+
+    async def counting_put(self, short, group):
+        most_open.append(sum(each.path.endswith(".small") for each in psutil.Process().open_files()))
+        return await put(self, short, group)
+
+    monkeypatch.setattr(Bundler, "put", counting_put)
+    items = [(f"/{number}", tmp_path / f"{number}.small") for number in range(1, 6)]
+    for path, file in items:
+        file.write_text(path)
+    with Client() as client:
+        assert [each.size_bytes for each in client.files.put_many(items)] == [2] * 5
+    assert most_open == [0] * 6
 
 
 def test_put_many_and_get_many_report_errors_per_file(tmp_path: Path) -> None:
