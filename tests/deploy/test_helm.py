@@ -169,7 +169,7 @@ EXAMPLES = {
     "service-examples": Example(
         '"greeting"', after="retry curl -fs -H 'Host: shop.test' 127.0.0.1:8080; raftos service rm shop"
     ),
-    "services": Example("GET /", changes=(("raftos service logs", "interrupted GET raftos service logs"),)),
+    "services": Example("GET /", changes=(("raftos logs", "interrupted GET raftos logs"),)),
     "sessions": Example(
         "tmux-42",
         changes=(

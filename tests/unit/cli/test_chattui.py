@@ -285,7 +285,9 @@ def test_presence_and_typing_are_exchanged_until_the_room_is_left() -> None:
 
 
 @pytest.mark.usefixtures("cluster")
-def test_failed_message_is_kept_and_can_be_retried(agreement: MemoryCluster) -> None:
+def test_failed_message_is_kept_and_can_be_retried(agreement: MemoryCluster, monkeypatch) -> None:
+    # A last attempt that the deadline cuts short would have an unknown outcome instead.
+    monkeypatch.setattr("raftos.client.http.pool.SHORTEST_ATTEMPT_S", 1.5)
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -301,7 +303,7 @@ def test_failed_message_is_kept_and_can_be_retried(agreement: MemoryCluster) -> 
         assert (await screen.texts())[1:] == ["are you there?"]
         await screen.shows("still typing")
 
-    run_scenario(scenario, timeout_s=0.5)
+    run_scenario(scenario, timeout_s=2.5)
 
 
 @pytest.mark.usefixtures("cluster")
