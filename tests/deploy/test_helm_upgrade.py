@@ -26,6 +26,11 @@ SECRET = "kubectl get secret raftos -o jsonpath={.data.secret}"
 PODS = f"kubectl get pods -l {MEMBERS} -o jsonpath={{..metadata.uid}}"
 UPGRADE = "helm upgrade raftos deploy/helm/raftos --reuse-values"
 ON_EACH_NODE = """for node in m1 m2 m3; do raftos task submit --wait --label node=$node -- sh -c '{}'; done"""
+MARK_AGENT_NOT_READY = """
+pod=$(kubectl get pods -l app.kubernetes.io/component=agent -o name | head -n 1)
+kubectl patch $pod --subresource=status -p '{"status":{"conditions":[{"type":"Ready","status":"False"}]}}'
+"""
+"""What Kubernetes does to the running pods of a node that is briefly not ready."""
 INSTALL_RELEASED = f"""
 kubectl create namespace raftos && kubectl config set-context --current --namespace raftos
 kubectl create secret generic raftos --from-literal=secret=$(openssl rand -hex 32)
@@ -56,6 +61,7 @@ def cluster(machines: Kubernetes) -> Kubernetes:
     follow(machines, None, ON_EACH_NODE.format("echo $RAFTOS_TASK_NODE > $HOME/kept"))
     secret = machines.run(SECRET)
     with writing(machines):
+        machines.run(MARK_AGENT_NOT_READY)
         follow(machines, "image.tag=0.4.0", f"{READY}\n{AGENTS_READY}")
     assert machines.run(SECRET) == secret
     return machines

@@ -147,7 +147,10 @@ def execute(pod: str, script: str) -> bytes:
 def copy_homes(*pods: str) -> None:
     for pod in pods:
         if errors := execute(pod, COPY_HOMES):
-            sys.exit(f"cannot copy the homes of {pod}: {errors.decode(errors='replace')}")
+            sys.exit(
+                f"cannot copy the homes of {pod}: {errors.decode(errors='replace')}; if its node is gone, "
+                f"run `kubectl delete pod --force {pod}` and upgrade again"
+            )
 
 
 if __name__ == "__main__":

@@ -46,9 +46,10 @@ metadata:
 {{- $pods := list }}
 {{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
 {{- $isAgent := deepEqual $labels (pick (.metadata.labels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component") }}
-{{- $isReady := false }}
-{{- range .status.conditions }}{{ if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}{{ end }}
-{{- if and $isAgent $isReady (has (dict "name" "work" "mountPath" "/var/tmp") (first .spec.containers).volumeMounts) }}
+{{- $isRunning := false }}
+{{- /* The condition Ready is also false for a running pod whose node was briefly not ready. */}}
+{{- range .status.conditions }}{{ if and (eq .type "ContainersReady") (eq .status "True") }}{{ $isRunning = true }}{{ end }}{{ end }}
+{{- if and $isAgent $isRunning (has (dict "name" "work" "mountPath" "/var/tmp") (first .spec.containers).volumeMounts) }}
 {{- $pods = append $pods .metadata.name }}
 {{- end }}
 {{- end }}
