@@ -98,8 +98,10 @@ def test_restore_repeats_no_schedule_expires_tokens_and_can_pause(cluster, tmp_p
             time.sleep(2)
             assert client.triggers.show("tick").runs == runs
             ok(run("quota", "set", "tasks.scheduling", "1"))
-            wait_until("the trigger fires", lambda: client.triggers.show("tick").runs != runs)
             known = {each.task for each in runs}
+            wait_until(
+                "the trigger fires", lambda: {each.task for each in client.triggers.show("tick").runs} - known
+            )
             new = [each for each in client.triggers.show("tick").runs if each.task not in known]
             assert min(each.time_ms for each in new) > restored_ms
 
