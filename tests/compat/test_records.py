@@ -94,6 +94,7 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
     assert schema_in(tmp_path / "fresh") == schema_in(state), "put the change into a new migration"
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(  # 5460945 has the same level as 69f7414, and each replay is slow.
     "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each == "5460945")) for each in RECORDED]
 )
