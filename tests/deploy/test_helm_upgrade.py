@@ -16,6 +16,7 @@ from tests.deploy.manual import (
     READY,
     REGISTRY,
     SMALL,
+    documented_block,
     follow,
     nodes,
     writing,
@@ -60,11 +61,32 @@ def cluster(machines: Kubernetes) -> Kubernetes:
     follow(machines, None, INSTALL_RELEASED)
     follow(machines, None, ON_EACH_NODE.format("echo $RAFTOS_TASK_NODE > $HOME/kept"))
     secret = machines.run(SECRET)
+    check_unreachable_agent_stops_upgrade(machines)
     with writing(machines):
         machines.run(MARK_AGENT_NOT_READY)
         follow(machines, "image.tag=0.4.0", f"{READY}\n{AGENTS_READY}")
     assert machines.run(SECRET) == secret
     return machines
+
+
+def check_unreachable_agent_stops_upgrade(cluster: Kubernetes) -> None:
+    """The API server cannot reach one kubelet, so that agent's homes cannot be copied."""
+    templates = "kubectl get statefulset,daemonset -o jsonpath={..spec.template}"
+    before = cluster.run(templates)
+    address = cluster.run(
+        "kubectl get node m1 -o jsonpath='{..addresses[?(@.type==\"InternalIP\")].address}'"
+    )
+    rule = f"OUTPUT -p tcp -d {address} --dport 10250 -j REJECT --reject-with tcp-reset"
+    cluster.run(f"iptables -A {rule}")
+    done = cluster.tried(documented_block("image.tag=0.4.0"), cluster.folder)
+    cluster.run(f"iptables -D {rule}")
+    assert done.returncode != 0
+    assert cluster.run(templates) == before
+    agent = cluster.run(
+        "kubectl get pods -l app.kubernetes.io/component=agent --field-selector spec.nodeName=m1 -o name"
+    )
+    messages = cluster.run("kubectl get pods -l job-name=raftos-setup-homes -o jsonpath={..message}")
+    assert f"kubectl delete pod --force {agent.strip().removeprefix('pod/')}" in messages
 
 
 def check_homes(cluster: Kubernetes) -> None:
