@@ -20,6 +20,8 @@ from tests.cluster.harness.daemons import wait_until
 
 IGNORED_FIELDS = {"cluster_id", "member_id", "raft_term", "TTL"}
 REVISIONS = {"revision", "mod_revision", "create_revision", "compact_revision"}
+FIRST_READ_BYTES = 512
+"""etcd reads this much of a stream at once, and may discard the rest when it sends its first response."""
 
 
 def text(value: str | bytes) -> str:
@@ -54,7 +56,9 @@ class Side:
         return response.status, json.load(response)
 
     def _responses(self, path: str, messages: list[Any]) -> Generator[Any]:
-        self._connection.request("POST", path, "".join(map(json.dumps, messages)), self._headers)
+        body = "".join(json.dumps(each, separators=(",", ":")) for each in messages)
+        assert len(body) <= FIRST_READ_BYTES
+        self._connection.request("POST", path, body, self._headers)
         with closing(self._connection), self._connection.getresponse() as response:
             while True:
                 yield json.loads(response.readline())
