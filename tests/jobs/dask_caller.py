@@ -1,13 +1,18 @@
 """The programs that test_dask.py runs in an environment with Dask: `dask_caller.py NAME ARG...`."""
 
 import asyncio
+import fcntl
 import os
 import signal
 import socket
 import ssl
 import sys
+import tempfile
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
+from pathlib import Path
 
 import pytest
 
@@ -62,6 +67,49 @@ def kill_node(victim, member_pid):
                 == frame.groupby("key").value.sum().to_dict()
             )
             assert (address in cluster.nthreads(), cluster.gather(scattered)) == (False, list(range(9)))
+
+
+class Fatal:
+    """Kills the first worker that receives it, at the moment when worker number `count` does."""
+
+    def __init__(self, directory, count):
+        self.directory, self.count = directory, count
+
+    def __setstate__(self, state):
+        vars(self).update(state)
+        with Path(self.directory, "receivers").open("a+") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            print(os.getpid(), file=file, flush=True)
+            file.seek(0)
+            receivers = file.readlines()
+        if len(receivers) == self.count:
+            os.kill(int(receivers[0]), signal.SIGKILL)
+            time.sleep(1)  # The scheduler learns of the loss before it learns of this copy.
+
+
+def scatter():
+    with Client() as client, client.dask(3, **FEW) as cluster:
+
+        def holders(futures):
+            return [set(each) for each in cluster.who_has(futures).values()]
+
+        for count, broadcast in product((2, 1), (False, True)):
+            before = set(cluster.run(os.getpid).values())
+            with tempfile.TemporaryDirectory() as directory:
+                future = cluster.scatter(Fatal(directory, count), hash=False, broadcast=broadcast)
+                assert cluster.submit(getattr, future, "count").result(60) == count
+                assert len(holders([future])[0]) >= 2
+            cluster.wait_for_workers(3, 120)
+            assert len(before - set(cluster.run(os.getpid).values())) == 1
+        workers = [*cluster.nthreads()]
+        spread = holders(cluster.scatter(list(range(6)), hash=False))
+        assert [len(each) for each in spread] == [2] * 6
+        assert Counter(worker for each in spread for worker in each) == dict.fromkeys(workers, 4)
+        assert holders(cluster.scatter(["all"], broadcast=True)) == [set(workers)]
+        assert holders(cluster.scatter(["one"], workers=workers[0])) == [{workers[0]}]
+        for unreadable, error, text in ((None, Exception, "TypeError"), ("/missing", OSError, "their logs")):
+            with pytest.raises(error, match=text):
+                cluster.scatter(Fatal(unreadable, 0), hash=False)
 
 
 def versions_and_tls():

@@ -57,6 +57,10 @@ def test_errors_name_their_cause_and_leave_nothing(call):
     call(CALLER, "errors")
 
 
+def test_scattered_data_has_two_copies_although_a_worker_dies_while_it_is_sent(call):
+    call(CALLER, "scatter")
+
+
 def test_lease_ends_the_cluster_of_a_killed_caller(cluster, python):
     """Two of its five workers have no room, and exit when they get it."""
     with cluster.environment(), subprocess.Popen([python, CALLER, "hold"], stdout=subprocess.PIPE) as caller:
