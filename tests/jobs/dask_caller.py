@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 from itertools import product
 from pathlib import Path
 
@@ -87,6 +88,18 @@ class Fatal:
             time.sleep(1)  # The scheduler learns of the loss before it learns of this copy.
 
 
+class Lethal:
+    """Kills every worker that receives it, as a value above the memory limit does."""
+
+    def __reduce__(self):
+        return os._exit, (1,)
+
+
+class Slow:
+    def __reduce__(self):
+        return time.sleep, (0.5,)
+
+
 def scatter():
     with Client() as client, client.dask(3, **FEW) as cluster:
 
@@ -101,15 +114,50 @@ def scatter():
                 assert len(holders([future])[0]) >= 2
             cluster.wait_for_workers(3, 120)
             assert len(before - set(cluster.run(os.getpid).values())) == 1
+        before = set(cluster.run(os.getpid).values())
+        with pytest.raises(OSError, match="memory"):
+            cluster.scatter(Lethal(), hash=False)
+        cluster.wait_for_workers(3, 120)
+        assert len(before - set(cluster.run(os.getpid).values())) == 2
         workers = [*cluster.nthreads()]
         spread = holders(cluster.scatter(list(range(6)), hash=False))
         assert [len(each) for each in spread] == [2] * 6
         assert Counter(worker for each in spread for worker in each) == dict.fromkeys(workers, 4)
         assert holders(cluster.scatter(["all"], broadcast=True)) == [set(workers)]
         assert holders(cluster.scatter(["one"], workers=workers[0])) == [{workers[0]}]
-        for unreadable, error, text in ((None, Exception, "TypeError"), ("/missing", OSError, "their logs")):
-            with pytest.raises(error, match=text):
-                cluster.scatter(Fatal(unreadable, 0), hash=False)
+        with pytest.raises(Exception, match="TypeError"):
+            cluster.scatter({"readable": 1, "unreadable": Fatal(None, 0)})
+        with ThreadPoolExecutor(1) as pool:
+            earlier = cluster.scatter({"again": Slow()}, broadcast=True)["again"]
+            sending = pool.submit(cluster.scatter, {"again": Slow()})
+            time.sleep(0.7)
+            earlier.release()  # Between the two copies.
+            again = sending.result(60)["again"]
+        assert cluster.submit(str, again).result(60) == "None"
+        stored = cluster.run(lambda dask_worker: list(dask_worker.data)).values()
+        counts = Counter(key for keys in stored for key in keys)
+        assert (counts["readable"], counts["again"]) == (0, 3)
+
+
+def copies_on_two_hosts():
+    """The members of a test cluster share one address, so this cluster runs in the caller."""
+    import distributed
+
+    from raftos.bundled.scripts.dask_node import ReplicatingScheduler
+
+    async def main():
+        async with AsyncExitStack() as stack:
+            start, local = stack.enter_async_context, {"dashboard_address": "127.0.0.1:0"}
+            scheduler = await start(ReplicatingScheduler(host="127.0.0.1", dashboard=False, **local))
+            for host in ("127.0.0.1", "127.0.0.2") * 2:
+                await start(distributed.Worker(scheduler.address, host=host, nthreads=1, **local))
+            cluster = await start(distributed.Client(scheduler.address, asynchronous=True))
+            futures = await cluster.scatter(list(range(12)))
+            for future in futures:
+                hosts = sorted(worker.host for worker in scheduler.tasks[future.key].who_has)
+                assert hosts == ["127.0.0.1", "127.0.0.2"]
+
+    asyncio.run(main())
 
 
 def versions_and_tls():

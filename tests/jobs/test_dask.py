@@ -61,6 +61,10 @@ def test_scattered_data_has_two_copies_although_a_worker_dies_while_it_is_sent(c
     call(CALLER, "scatter")
 
 
+def test_copies_of_scattered_data_are_on_different_nodes(call):
+    call(CALLER, "copies_on_two_hosts")
+
+
 def test_lease_ends_the_cluster_of_a_killed_caller(cluster, python):
     """Two of its five workers have no room, and exit when they get it."""
     with cluster.environment(), subprocess.Popen([python, CALLER, "hold"], stdout=subprocess.PIPE) as caller:

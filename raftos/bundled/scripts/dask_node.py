@@ -5,11 +5,12 @@ every process ends with it. Its value becomes the scheduler's address.
 """
 
 import asyncio
+import functools
 import itertools
 import os
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any
@@ -26,7 +27,8 @@ from raftos.launcher.api import Api, UnreachableError
 POLL_S = 2
 CONNECT_S = 60
 COPIES = 2
-ATTEMPTS = 3
+MAX_FAILURES = 2
+"""A value is not sent again after this many failures, because it may be what kills the workers."""
 
 
 class ReplicatingScheduler(Scheduler):
@@ -36,7 +38,7 @@ class ReplicatingScheduler(Scheduler):
     between. This one keeps the data until both workers have it, and replaces a worker that fails.
     """
 
-    _turns = itertools.count()
+    _turns = tuple(itertools.count() for _ in range(COPIES))
 
     async def scatter(
         self, data: dict, workers: Iterable | None, client: str, broadcast: int = 0, timeout: float = 2
@@ -49,11 +51,18 @@ class ReplicatingScheduler(Scheduler):
             if time.monotonic() > deadline_s:
                 raise TimeoutError("no running worker can take the scattered data")
             await asyncio.sleep(POLL_S / 10)
-        who_has, nbytes = await self._store(data, allowed)
-        self.update_data(who_has=who_has, nbytes=nbytes, client=client)
+        # Otherwise, releasing an earlier future with the same key would delete the new copies.
+        held = [key for key in data if key in self.tasks]
+        self.client_desires_keys(keys=held, client="scatter")
+        try:
+            who_has, nbytes = await self._store(data, allowed)
+            self.update_data(who_has=who_has, nbytes=nbytes, client=client)
+        finally:
+            self.client_releases_keys(keys=held, client="scatter")
         if broadcast is True or broadcast > COPIES:
-            with suppress(ValueError):  # A lost worker leaves too few for that many copies.
-                await self.replicate(list(data), None if broadcast is True else broadcast, allowed)
+            await self._copy(
+                list(data), self._candidates(allowed)[: None if broadcast is True else broadcast]
+            )
         self.log_event([client, "all"], {"action": "scatter", "client": client, "count": len(data)})
         return list(data)
 
@@ -62,34 +71,62 @@ class ReplicatingScheduler(Scheduler):
         return sorted(running, key=lambda each: each.address)
 
     async def _store(self, data: dict, allowed: set[str] | None) -> tuple[dict, dict]:
-        """Send the values round-robin. Returns each key's worker addresses, and each key's size."""
-        holders: dict[Any, set[WorkerState]] = {key: set() for key in data}
-        errors, nbytes = dict[WorkerState, BaseException](), {}
-        for _ in range(ATTEMPTS):
-            candidates = [each for each in self._candidates(allowed) if each not in errors]
-            parts = defaultdict[WorkerState, dict](dict)
-            for key, chosen in holders.items():
-                while len(chosen) < min(COPIES, len(candidates)):
-                    if (worker := candidates[next(self._turns) % len(candidates)]) not in chosen:
-                        chosen.add(worker)
-                        parts[worker][key] = data[key]
-            sends = (self.rpc(worker.address).update_data(data=part) for worker, part in parts.items())
-            for worker, reply in zip(
-                parts, await asyncio.gather(*sends, return_exceptions=True), strict=True
-            ):
+        """Send one copy of each value per round. Returns each key's worker addresses, and its size."""
+        holders: dict[Any, tuple[WorkerState, ...]] = dict.fromkeys(data, ())
+        errors, failures, nbytes = dict[WorkerState, BaseException](), Counter[Any](), {}
+        for _ in range(COPIES + MAX_FAILURES):
+            parts = self._assign(
+                {
+                    key: has
+                    for key, has in holders.items()
+                    if len(has) < COPIES and failures[key] < MAX_FAILURES
+                },
+                [each for each in self._candidates(allowed) if each not in errors],
+            )
+            sends = (
+                self.rpc(worker.address).update_data(data={key: data[key] for key in keys})
+                for worker, keys in parts.items()
+            )
+            replies = await asyncio.gather(*sends, return_exceptions=True)
+            for (worker, keys), reply in zip(parts.items(), replies, strict=True):
                 if isinstance(reply, BaseException):
                     errors[worker] = reply
+                    failures.update(keys)
                 else:
                     nbytes |= reply["nbytes"]
-            for key, chosen in holders.items():
-                holders[key] = {
-                    each for each in chosen if each not in errors and each.status != Status.closed
-                }
-        if not all(holders.values()):
-            # A CommClosedError would close the client's connection instead of reaching the client.
-            lost = OSError("the workers disconnected while receiving the scattered data; see their logs")
-            raise next((each for each in errors.values() if not isinstance(each, OSError)), lost)
-        return {key: [each.address for each in chosen] for key, chosen in holders.items()}, nbytes
+                    holders |= {key: (*holders[key], worker) for key in keys}
+            for key, has in holders.items():
+                holders[key] = tuple(each for each in has if each.status != Status.closed)
+        if all(holders.values()):
+            return {key: [each.address for each in has] for key, has in holders.items()}, nbytes
+        for key, has in holders.items():
+            for worker in has:
+                self.add_keys(worker=worker.address, keys=[key])  # Deletes the copy of an unknown key.
+        # A CommClosedError would close the client's connection instead of reaching the client.
+        lost = OSError("workers were lost while receiving scattered data; check their memory limit and logs")
+        raise next((each for each in errors.values() if not isinstance(each, OSError)), lost)
+
+    def _assign(self, holders: dict, candidates: list[WorkerState]) -> dict[WorkerState, list]:
+        """Choose one more worker for each key, round-robin, and on another node if possible."""
+
+        @functools.cache
+        def choices(has: tuple[WorkerState, ...]) -> list[WorkerState]:
+            others, hosts = [each for each in candidates if each not in has], {each.host for each in has}
+            return [each for each in others if each.host not in hosts] or others
+
+        parts = defaultdict(list)
+        for key, has in holders.items():
+            if workers := choices(has):
+                parts[workers[next(self._turns[len(has)]) % len(workers)]].append(key)
+        return parts
+
+    async def _copy(self, keys: list, workers: list[WorkerState]) -> None:
+        """The workers fetch from each other, in doubling waves. Dask's `replicate` hangs if one is lost."""
+        done = 0
+        while wave := workers[done : 2 * done + COPIES]:
+            who_has, done = self.get_who_has(keys=keys), done + len(wave)
+            running = self.running.intersection(wave)
+            await asyncio.gather(*(self.gather_on_worker(each.address, who_has) for each in running))
 
 
 class ReduceComputedReplicas(ReduceReplicas):
