@@ -139,8 +139,8 @@ def scatter():
         assert (counts["readable"], counts["again"]) == (0, 3)
 
 
-def copies_on_two_hosts():
-    """The members of a test cluster share one address, so this cluster runs in the caller."""
+def in_process(name):
+    """Runs a check on four workers with two addresses. The members of a test cluster share one address."""
     import distributed
 
     from raftos.bundled.scripts.dask_node import ReplicatingScheduler
@@ -149,15 +149,55 @@ def copies_on_two_hosts():
         async with AsyncExitStack() as stack:
             start, local = stack.enter_async_context, {"dashboard_address": "127.0.0.1:0"}
             scheduler = await start(ReplicatingScheduler(host="127.0.0.1", dashboard=False, **local))
-            for host in ("127.0.0.1", "127.0.0.2") * 2:
+            workers = [
                 await start(distributed.Worker(scheduler.address, host=host, nthreads=1, **local))
+                for host in ("127.0.0.1", "127.0.0.2") * 2
+            ]
             cluster = await start(distributed.Client(scheduler.address, asynchronous=True))
-            futures = await cluster.scatter(list(range(12)))
-            for future in futures:
-                hosts = sorted(worker.host for worker in scheduler.tasks[future.key].who_has)
-                assert hosts == ["127.0.0.1", "127.0.0.2"]
+            await asyncio.wait_for(globals()[name](cluster, scheduler, workers), 60)
 
     asyncio.run(main())
+
+
+async def copies_on_two_hosts(cluster, scheduler, _workers):
+    for future in await cluster.scatter(list(range(12))):
+        hosts = sorted(worker.host for worker in scheduler.tasks[future.key].who_has)
+        assert hosts == ["127.0.0.1", "127.0.0.2"]
+
+
+async def overlapping_scatters(cluster, scheduler, workers):
+    """A second scatter of a key begins, ends and is released while the first one waits for a reply."""
+    stored, released, only = asyncio.Event(), asyncio.Event(), workers[0]
+
+    async def reply_late(data):
+        reply = only.update_data(data)
+        if not stored.is_set():
+            stored.set()
+            await released.wait()
+        return reply
+
+    only.handlers["update_data"] = reply_late
+    first = asyncio.create_task(cluster.scatter({"x": 7}, workers=only.address))
+    await stored.wait()
+    (await cluster.scatter({"x": 7}, workers=only.address))["x"].release()
+    await asyncio.sleep(0.5)
+    released.set()
+    future = (await first)["x"]
+    assert only.data.get("x") == 7
+    future.release()
+    while scheduler.tasks or only.data:  # noqa: ASYNC110 - Dask has no event for this.
+        await asyncio.sleep(0.05)
+
+
+async def broadcast_loses_all_copies(cluster, scheduler, _workers):
+    async def lose_holders(_address, who_has):
+        for address in who_has["x"]:
+            await scheduler.remove_worker(address, stimulus_id="test")
+
+    scheduler.gather_on_worker = lose_holders
+    with pytest.raises(OSError, match="workers were lost"):
+        await cluster.scatter({"x": 1, "y": 2}, broadcast=True)
+    assert not scheduler.tasks
 
 
 def versions_and_tls():

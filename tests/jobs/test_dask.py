@@ -61,8 +61,11 @@ def test_scattered_data_has_two_copies_although_a_worker_dies_while_it_is_sent(c
     call(CALLER, "scatter")
 
 
-def test_copies_of_scattered_data_are_on_different_nodes(call):
-    call(CALLER, "copies_on_two_hosts")
+@pytest.mark.parametrize(
+    "check", ["copies_on_two_hosts", "overlapping_scatters", "broadcast_loses_all_copies"]
+)
+def test_scheduler_places_and_keeps_scattered_data(call, check):
+    call(CALLER, "in_process", check)
 
 
 def test_lease_ends_the_cluster_of_a_killed_caller(cluster, python):

@@ -12,7 +12,7 @@ import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import dask
@@ -29,6 +29,9 @@ CONNECT_S = 60
 COPIES = 2
 MAX_FAILURES = 2
 """A value is not sent again after this many failures, because it may be what kills the workers."""
+HOLDER = "scatter"
+"""The client in whose name the scheduler holds the keys that it is sending."""
+LOST = "workers were lost while receiving scattered data; check their memory limit and logs"
 
 
 class ReplicatingScheduler(Scheduler):
@@ -38,7 +41,10 @@ class ReplicatingScheduler(Scheduler):
     between. This one keeps the data until both workers have it, and replaces a worker that fails.
     """
 
-    _turns = tuple(itertools.count() for _ in range(COPIES))
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._turns = [itertools.count() for _ in range(COPIES)]
+        self._sending = Counter[Any]()
 
     async def scatter(
         self, data: dict, workers: Iterable | None, client: str, broadcast: int = 0, timeout: float = 2
@@ -51,20 +57,31 @@ class ReplicatingScheduler(Scheduler):
             if time.monotonic() > deadline_s:
                 raise TimeoutError("no running worker can take the scattered data")
             await asyncio.sleep(POLL_S / 10)
-        # Otherwise, releasing an earlier future with the same key would delete the new copies.
-        held = [key for key in data if key in self.tasks]
-        self.client_desires_keys(keys=held, client="scatter")
+        keys = list(data)
+        with self._holding(keys):
+            try:
+                who_has, nbytes = await self._store(data, allowed)
+            finally:
+                data.clear()  # Tracebacks would keep the values in memory.
+            self.update_data(who_has=who_has, nbytes=nbytes, client=HOLDER)
+            if broadcast is True or broadcast > COPIES:
+                await self._copy(keys, self._candidates(allowed)[: None if broadcast is True else broadcast])
+            if not all(self.get_who_has(keys=keys).values()):
+                raise OSError(LOST)
+            self.client_desires_keys(keys=keys, client=client)
+        self.log_event([client, "all"], {"action": "scatter", "client": client, "count": len(keys)})
+        return keys
+
+    @contextmanager
+    def _holding(self, keys: list) -> Iterator[None]:
+        """Hold keys until their last scatter ends, so that releasing another future cannot delete them."""
+        self._sending += Counter(keys)
+        self.client_desires_keys(keys=[key for key in keys if key in self.tasks], client=HOLDER)
         try:
-            who_has, nbytes = await self._store(data, allowed)
-            self.update_data(who_has=who_has, nbytes=nbytes, client=client)
+            yield
         finally:
-            self.client_releases_keys(keys=held, client="scatter")
-        if broadcast is True or broadcast > COPIES:
-            await self._copy(
-                list(data), self._candidates(allowed)[: None if broadcast is True else broadcast]
-            )
-        self.log_event([client, "all"], {"action": "scatter", "client": client, "count": len(data)})
-        return list(data)
+            self._sending -= Counter(keys)
+            self.client_releases_keys(keys=[key for key in keys if key not in self._sending], client=HOLDER)
 
     def _candidates(self, allowed: set[str] | None) -> list[WorkerState]:
         running = (each for each in self.running if allowed is None or each.address in allowed)
@@ -83,11 +100,9 @@ class ReplicatingScheduler(Scheduler):
                 },
                 [each for each in self._candidates(allowed) if each not in errors],
             )
-            sends = (
-                self.rpc(worker.address).update_data(data={key: data[key] for key in keys})
-                for worker, keys in parts.items()
+            replies = await asyncio.gather(
+                *(self._send(worker, keys, data) for worker, keys in parts.items())
             )
-            replies = await asyncio.gather(*sends, return_exceptions=True)
             for (worker, keys), reply in zip(parts.items(), replies, strict=True):
                 if isinstance(reply, BaseException):
                     errors[worker] = reply
@@ -100,11 +115,18 @@ class ReplicatingScheduler(Scheduler):
         if all(holders.values()):
             return {key: [each.address for each in has] for key, has in holders.items()}, nbytes
         for key, has in holders.items():
-            for worker in has:
+            for worker in has if self._sending[key] == 1 else ():
                 self.add_keys(worker=worker.address, keys=[key])  # Deletes the copy of an unknown key.
         # A CommClosedError would close the client's connection instead of reaching the client.
-        lost = OSError("workers were lost while receiving scattered data; check their memory limit and logs")
-        raise next((each for each in errors.values() if not isinstance(each, OSError)), lost)
+        raise next((each for each in errors.values() if not isinstance(each, OSError)), OSError(LOST))
+
+    async def _send(self, worker: WorkerState, keys: list, data: dict) -> dict | Exception:
+        """Returns the reply, or the error without the frames that refer to the values."""
+        try:
+            return await self.rpc(worker.address).update_data(data={key: data[key] for key in keys})
+        except Exception as error:  # noqa: BLE001 - `_store` raises it unless another worker succeeds.
+            error.__cause__ = error.__context__ = None
+            return error.with_traceback(None)
 
     def _assign(self, holders: dict, candidates: list[WorkerState]) -> dict[WorkerState, list]:
         """Choose one more worker for each key, round-robin, and on another node if possible."""
