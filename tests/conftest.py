@@ -1,9 +1,7 @@
-"""Global pytest hooks: async tests, a network namespace per worker, and a time budget for the run.
+"""Global pytest hooks: async tests, a network namespace per worker, and the run's exit status.
 
 When run as root, each xdist worker gets its own network namespace. Otherwise another worker's cluster could
 take the ports of a killed member before it restarts.
-
-`--seconds` protects `nightly.py` on slow hosts: tests that have not started by then are skipped.
 """
 
 from __future__ import annotations
@@ -13,12 +11,10 @@ import ctypes
 import fcntl
 import gc
 import inspect
-import math
 import os
 import signal
 import socket
 import struct
-import time
 
 import pytest
 
@@ -27,19 +23,13 @@ SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 
 
-BEGAN_S = time.monotonic()
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--seconds", type=float, default=math.inf, help="skip tests not started after this many seconds"
-    )
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    seconds = item.config.getoption("--seconds")
-    if time.monotonic() - BEGAN_S > seconds:
-        pytest.skip(f"the {seconds:g} s for all tests were over")
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Fail a run in which every test was skipped."""
+    if hasattr(session.config, "workerinput") or session.exitstatus != pytest.ExitCode.OK:
+        return
+    outcomes = session.config.pluginmanager.get_plugin("terminalreporter").stats
+    if "skipped" in outcomes and "passed" not in outcomes:
+        session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
 
 
 def pytest_configure() -> None:

@@ -1,408 +1,174 @@
-"""Runs the tests that are too slow for `tox`, in named parts: `tox -e nightly` runs all of them.
+"""Runs the tests that are too slow for `tox`, in the named parts of `nightly.toml`.
 
-    tox -e nightly -- --list            list the parts and their contents
-    tox -e nightly -- faults networks   run these two parts
-    tox -e nightly -- --due             run this commit's part; each commit rotates to the next
+    tox -e nightly                          run all parts, as a release must
+    tox -e nightly -- --list                list the parts and their contents
+    tox -e nightly -- faults networks       run these two parts
+    tox -e nightly -- --commits main..HEAD  run the parts that cover what these commits changed
 
-A test marked `nightly` belongs to the part that lists its file, or else to `daemons`. Each part should take
-at most ten minutes on two cores, so that CI can run one after every `tox`. A part that takes longer is
-reported, and should be split.
+A test marked `nightly` belongs to the part that lists its file, or else to `daemons`. A part is `green` only
+if each of its commands ran to its end, tested something and passed. Otherwise the exit status is 1.
+
+Only the standard library is used, because CI lists the Debian packages outside any environment.
 """
 
 from __future__ import annotations
 
 import argparse
 import math
+import signal
 import subprocess
 import sys
 import time
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePath
 
 ROOT = Path(__file__).parents[1]
-BUDGET_S = 600
 REST = "daemons"
 TESTS = ("pytest", "-m", "nightly", "--no-loadscope-reorder")
+GREEN, RED, INCOMPLETE = "green", "RED", "incomplete"
+NO_TEST_RAN = 5
+"""pytest's exit status. `conftest.py` also uses it if every test was skipped."""
+TEARDOWN_S = 60
 
 
 @dataclass(frozen=True)
 class Part:
-    """One part: its test paths, the modules to run afterwards, and the Debian packages that it needs.
-
-    Each worker has an isolated network (`conftest.py`), so parts that download anything use `workers=0`.
-    """
-
     about: str
-    paths: tuple[str, ...] = ()
-    modules: tuple[tuple[str, ...], ...] = ()
-    packages: tuple[str, ...] = ()
+    duration_s: int
+    """An estimate for two cores. A part that takes much more than ten minutes should be split."""
+    covers: Sequence[str]
+    """The files and directories, besides its tests, whose changes call for this part."""
+    paths: Sequence[str] = ()
+    """Its test files and directories."""
+    modules: Sequence[Sequence[str]] = ()
+    """Further commands, as arguments for `python -m`."""
+    packages: Sequence[str] = ()
+    """The Debian packages that it needs."""
     workers: int = 2
+    """Each worker has an isolated network (`conftest.py`), so parts that download anything use 0."""
     distribution: str = "loadfile"
     """How xdist spreads the tests: by file, or `load` for each test."""
 
 
-CONTAINERS = (
-    "aardvark-dns",
-    "buildah",
-    "debootstrap",
-    "iptables",
-    "netavark",
-    "podman",
-    "podman-compose",
-    "runc",
-)
-KUBERNETES = (
-    *CONTAINERS,
-    "containerd",
-    "containernetworking-plugins",
-    "curl",
-    "iproute2",
-    "nftables",
-    "openssl",
-)
 PARTS = {
-    REST: Part(
-        "clusters of real daemons, and every nightly test that no other part names",
-        # Only the s3 environment has s3fs, which needs its own version of botocore.
-        modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "s3fs"),),
-        packages=("rclone", "restic", "s3cmd"),
-    ),
-    "data": Part("events, chat, locks, beacons and the ledger on real daemons", ("tests/cluster/data",)),
-    "disks": Part("full, corrupt and encrypted disks, and the state's quota", ("tests/cluster/disks",)),
-    "mount": Part(
-        "the mount under git, SQLite, vim, tar and random operations, while members are killed",
-        ("tests/cluster/files/test_mount.py", "tests/cluster/files/test_mount_workloads.py"),
-        packages=("fuse3", "git", "vim"),
-    ),
-    "team": Part(
-        "two users on the cluster of the team how-to",
-        ("tests/cluster/security/test_team.py", "tests/cluster/compute/test_trigger_reports.py"),
-        packages=("python3", "tmux"),
-    ),
-    "backup": Part(
-        "backup and restore, and a job on Python's standard library from start to end",
-        ("tests/cluster/backup/test_backup.py", "tests/cluster/compute/test_stdlib_job.py"),
-        packages=("curl",),
-    ),
-    "restore": Part(
-        "restores, and recovery from a lost quorum",
-        (
-            "tests/cluster/backup/test_restore.py",
-            "tests/cluster/backup/test_disaster_recovery.py",
-            "tests/damage/test_backups.py",
-        ),
-    ),
-    "jobs": Part(
-        "`raftos run` and flows, also on isolated nodes and while a node is killed",
-        ("tests/cluster/compute/test_jobs.py", "tests/cluster/compute/test_flows.py"),
-        packages=("python3",),
-    ),
-    "checkpoints": Part(
-        "checkpoints while nodes are killed, and flows that repeat only what changed",
-        ("tests/cluster/compute/test_checkpoints.py", "tests/cluster/compute/test_flow_reuse.py"),
-        packages=("python3",),
-    ),
-    "bundled": Part(
-        "projects, the bundled jobs, torchrun and OTLP export, with their libraries",
-        modules=(("tox", "run", "-e", "jobs", "--", "-k", "not test_dask.py"),),
-        packages=("libgomp1", "openssl", "python3"),
-    ),
-    "dask": Part(
-        "`client.dask` under scikit-learn and a dataframe while a node is killed, and its lease",
-        modules=(("tox", "run", "-e", "jobs", "--", "-k", "test_dask.py"),),
-    ),
-    "portable": Part(
-        "the client under Wine, its types for macOS and Windows, and `fs sync` compared with rsync",
-        ("tests/portable", "tests/cluster/files/test_rsync.py"),
-        packages=("binutils", "git", "rsync", "wine", "wine64"),
-        workers=0,
-    ),
-    "compat": Part("released versions, built from git history, with this one", ("tests/compat",)),
-    "programs": Part(
-        "the SDKs and examples of released versions against this one, and the reverse",
-        ("tests/compat/test_released_programs.py",),
-        distribution="load",
-    ),
-    "kills": Part(
-        "members that are killed, paused or too few, one after another or all at once",
-        (
-            "tests/cluster/consensus/test_failover.py",
-            "tests/cluster/consensus/test_handover.py",
-            "tests/cluster/consensus/test_kill.py",
-            "tests/cluster/consensus/test_lost_data.py",
-            "tests/cluster/consensus/test_no_quorum.py",
-            "tests/cluster/consensus/test_pause.py",
-        ),
-    ),
-    "damage": Part(
-        "500 kinds of damage to a member's state, journal and snapshots",
-        ("tests/damage",),
-        distribution="load",
-    ),
-    "chunks": Part(
-        "500 kinds of damage to small and large chunks", ("tests/damage/test_chunks.py",), distribution="load"
-    ),
-    "space": Part(
-        "small disks, purging and compaction",
-        (
-            "tests/cluster/disks/test_compaction.py",
-            "tests/cluster/files/test_file_space.py",
-            "tests/cluster/disks/test_small_disks.py",
-        ),
-    ),
-    "services": Part(
-        "services through updates, outages and load", ("tests/cluster/services/test_services.py",)
-    ),
-    "volumes": Part(
-        "volumes, secret files and outages on real nodes, and the shop example with its databases",
-        ("tests/cluster/services/test_shop.py", "tests/cluster/services/test_volumes.py"),
-        packages=("haproxy", "libnss-wrapper", "openssl", "postgresql", "python3", "redis-server"),
-        workers=0,  # Django and Celery are installed from the package index.
-    ),
-    "triggers": Part(
-        "triggers through leader kills, `raftos apply`, and fair share",
-        ("tests/cluster/compute/test_triggers.py", "tests/cluster/compute/test_fair_share.py"),
-    ),
-    "sessions": Part(
-        "sessions with their limits, apps and SSH, and containers",
-        (
-            "tests/cluster/compute/test_sessions.py",
-            "tests/cluster/compute/test_session_access.py",
-            "tests/cluster/compute/test_session_apps.py",
-            "tests/cluster/compute/test_containers.py",
-        ),
-        packages=(
-            "busybox-static",
-            "chromium",
-            "git",
-            "libnss-wrapper",
-            "netavark",
-            "novnc",
-            "openssh-client",
-            "openssh-server",
-            "podman",
-            "python3",
-            "rsync",
-            "runc",
-            "tigervnc-standalone-server",
-            "tigervnc-tools",
-            "tmux",
-            "xterm",
-        ),
-        workers=0,  # JupyterLab is installed from the package index.
-    ),
-    "discovery": Part(
-        "services with dig, HAProxy, Prometheus and Redis, mutual TLS, and ACME",
-        (
-            "tests/cluster/services/test_discovery.py",
-            "tests/cluster/services/test_gateway_certificates.py",
-            "tests/cluster/services/test_gateway_haproxy.py",
-            "tests/cluster/services/test_mutual_tls.py",
-        ),
-        packages=(
-            "bind9-dnsutils",
-            "curl",
-            "haproxy",
-            "lego",
-            "pebble",
-            "openssl",
-            "prometheus",
-            "python3",
-            "redis-server",
-        ),
-    ),
-    "freezes": Part(
-        "task leases through 30 freezes of the leader", ("tests/cluster/compute/test_freezes.py",)
-    ),
-    "endurance": Part(
-        "resource leaks under a long mixed load: `tox -e endurance` at half scale",
-        modules=(("tests.endurance", "--scale", "0.5"),),
-    ),
-    "faults": Part(
-        "processes, disks and clocks that fail under load, in short and in long sequences",
-        (
-            "tests/cluster/disks/test_bad_disks.py",
-            "tests/cluster/consensus/test_changes.py",
-            "tests/cluster/consensus/test_clocks.py",
-            "tests/cluster/consensus/test_faults.py",
-        ),
-        packages=("gcc", "libc6-dev"),
-    ),
-    "networks": Part(
-        "network partitions, and slow, throttled or broken connections",
-        ("tests/cluster/consensus/test_lines.py", "tests/network"),
-        packages=("iproute2", "nftables"),
-    ),
-    "etcd": Part(
-        "the etcd gateway compared with etcd, under etcdctl, and under faults",
-        ("tests/etcd",),
-        packages=("etcd-client", "etcd-server", "openssl"),
-    ),
-    "pods": Part(
-        "members under a StatefulSet, whatever Kubernetes does to their pods and volumes",
-        ("tests/deploy/test_pods.py",),
-    ),
-    "kubernetes": Part(
-        "docs/operations/ followed in Kubernetes itself, on three machines of our own",
-        ("tests/deploy/test_kubernetes.py",),
-        packages=KUBERNETES,
-        workers=0,
-    ),
-    "store": Part(
-        "Kubernetes with raftos in place of etcd, while the leader is killed, frozen and partitioned",
-        ("tests/deploy/test_store.py",),
-        packages=(*KUBERNETES, "busybox-static"),
-        workers=0,
-    ),
-    "helm": Part(
-        "one `helm install`, then the first example of each how-to, a backup to S3 and a restore",
-        ("tests/deploy/test_helm.py",),
-        packages=(*KUBERNETES, "awscli", "bind9-dnsutils", "fuse3"),
-        workers=0,
-    ),
-    "rollout": Part(
-        "an upgrade from the released chart and image, restarts, volume growth and a reinstallation",
-        ("tests/deploy/test_helm_upgrade.py",),
-        packages=KUBERNETES,
-        workers=0,
-    ),
-    "systemd": Part(
-        "restarts, containers and OOM kills under the systemd units and cgroup v2, in QEMU",
-        ("tests/deploy/test_systemd.py",),
-        # The test downloads and unpacks the kernel, BusyBox, crun and an image itself.
-        packages=("libnss-wrapper", "podman", "python3", "qemu-system-x86", "systemd", "tmux"),
-        workers=0,
-    ),
-    "simulator": Part(
-        "the simulation's own tests, named seeds, 200 seeds that are always the same; links on asyncio",
-        ("tests/unit/consensus",),
-        (("tests.simulation", "--seeds", "200"),),
-    ),
-    "seeds": Part(
-        "500 new random seeds of the simulation",
-        modules=(("tests.simulation", "--seeds", "500", "--fresh"),),
-    ),
-    "terminal": Part(
-        "shells, the terminal chat, and what the documentation shows of a terminal",
-        ("tests/cluster/data/test_chattui.py", "tests/docs", "tests/unit/cli"),
-        packages=("fish", "zsh"),
-    ),
-    "browser": Part(
-        "the dashboard and the API's page in Chromium, and finding problems with them and the CLI",
-        ("tests/web",),
-        packages=("chromium", "fonts-dejavu-core"),
-    ),
-    "deploy": Part(
-        "the image, a cluster of containers, systemd's, Prometheus' and Kubernetes' view of `deploy/`",
-        ("tests/deploy",),
-        # Only the deploy environment has the manifest validators.
-        (
-            (
-                "tox",
-                "run",
-                "-e",
-                "deploy",
-                "--",
-                "tests/deploy/test_manifests.py",
-                "tests/deploy/test_chart.py",
-            ),
-        ),
-        packages=(*CONTAINERS, "iproute2", "prometheus", "systemd"),
-        workers=0,
-    ),
-    "roles": Part(
-        "the API fuzzed against its OpenAPI description, with each role",
-        # Only the security environment has schemathesis.
-        modules=(
-            ("tox", "run", "-e", "security", "--", "-n", "2", "tests/unit/security/test_schemathesis.py"),
-        ),
-    ),
-    "install": Part(
-        "the README's command, pipx and uv, and TLS clusters on conda-forge's newest Python",
-        ("tests/install",),
-        packages=("gcc", "libc6-dev"),
-        workers=0,
-    ),
-    "newest": Part(
-        "the unit tests on conda-forge's newest Python",
-        modules=(("tests.install.conda",), ("tox", "run", "-e", "conda", "--")),
-        packages=("gcc", "libc6-dev"),
-    ),
-    "pythons": Part(
-        "the unit tests on Python 3.12 and 3.13, and the documentation as pages",
-        # One command each, so that they share the part's time limit.
-        modules=tuple(("tox", "run", "-e", name, "--") for name in ("site", "py312", "py313")),
-    ),
+    name: Part(**keys) for name, keys in tomllib.loads((ROOT / "tests/nightly.toml").read_text()).items()
 }
 
 
-def main() -> int:
-    arguments = _parser().parse_args()
+def main(argv: Sequence[str] | None = None) -> int:
+    parser = _parser()
+    arguments = parser.parse_args(argv)
     if unknown := set(arguments.parts) - PARTS.keys():
-        sys.exit(f"there is no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
-    names = [due()] if arguments.due else arguments.parts or list(PARTS)
+        parser.error(f"there is no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
+    names = arguments.parts or list(PARTS)
+    if arguments.commits is not None:
+        names = [name for name in rank_parts(changed_files(arguments.commits)) if name in names]
+    planned = fit(names, arguments.within)
     if arguments.list:
-        print(*(f"{name:<10} {PARTS[name].about}" for name in names), sep="\n")
+        for name in planned:
+            print(f"{name:<12}{PARTS[name].duration_s:>5} s  {PARTS[name].about}")
         return 0
     if arguments.packages:
-        print(*(package for name in names for package in PARTS[name].packages))
+        print(*sorted({package for name in planned for package in PARTS[name].packages}))
         return 0
-    ended = [run(name, arguments.seconds) for name in names]
-    print("", *(summary for summary, _ in ended), sep="\n")
-    return 0 if all(is_green for _, is_green in ended) else 1
+    deadline, results = time.monotonic() + arguments.within, {}
+    for name in planned:
+        began = time.monotonic()
+        # Earlier parts may have exceeded their estimates.
+        if not results or began + PARTS[name].duration_s <= deadline:
+            results[name] = run_part(name, arguments.seconds), time.monotonic() - began
+    print()
+    for name, (verdict, took_s) in results.items():
+        print(f"{name}: {verdict} after {took_s:.0f} s (estimate: {PARTS[name].duration_s} s)")
+    if left_out := [name for name in names if name not in results]:
+        print("not run, for lack of time:", *left_out)
+    elif not names:
+        print("no part covers these changes")
+    return 0 if all(verdict == GREEN for verdict, _ in results.values()) else 1
 
 
-def due() -> str:
-    """Return the part to run for this commit, chosen round-robin by the commit count."""
-    counted = subprocess.run(
-        ["git", "rev-list", "--count", "HEAD"], cwd=ROOT, check=False, capture_output=True, text=True
-    )
-    return list(PARTS)[int(counted.stdout or 0) % len(PARTS)]
+def changed_files(commits: str) -> set[str]:
+    """Return the paths that a range of commits touched, including both names of a renamed file."""
+    log = ["git", "log", "-z", "--format=", "--name-only", "--no-renames", commits, "--"]
+    done = subprocess.run(log, cwd=ROOT, check=False, capture_output=True, text=True)
+    if done.returncode:
+        sys.exit(f"cannot list the commits {commits!r}: {done.stderr.strip()}")
+    return set(done.stdout.split("\0")) - {""}
 
 
-def run(name: str, seconds: float) -> tuple[str, bool]:
-    """Run all commands of one part, even after a failure. Returns a summary line and whether all passed."""
+def parts_for(file: str) -> set[str]:
+    """Return the parts that cover a file, and the one that runs it if it is a test."""
+    is_in = PurePath(file).is_relative_to
+    names = {name for name, part in PARTS.items() if any(map(is_in, part.covers))}
+    if is_in("tests"):
+        owners = {path: name for name, part in PARTS.items() for path in part.paths if is_in(path)}
+        names.add(owners[max(owners, key=len)] if owners else REST)
+    return names
+
+
+def rank_parts(files: Iterable[str]) -> list[str]:
+    """Return the parts for changed files, most relevant first. Each file divides one vote among its parts."""
+    votes = defaultdict(float)
+    for file in sorted(files):
+        for name in (names := parts_for(file)):
+            votes[name] += 1 / len(names)
+    return sorted(votes, key=lambda name: (-votes[name], name))
+
+
+def fit(names: Iterable[str], left_s: float) -> list[str]:
+    """Return the parts whose estimates fit into the time, preferring earlier ones."""
+    chosen = []
+    for name in names:
+        if PARTS[name].duration_s <= left_s:
+            chosen.append(name)
+            left_s -= PARTS[name].duration_s
+    return chosen
+
+
+def run_part(name: str, timeout_s: float) -> str:
+    """Run all commands of one part, even after a failure, and return the worst verdict."""
     print(f"\n{name}: {PARTS[name].about}", flush=True)
-    began, is_green = time.monotonic(), True
-    for command in commands(name):
-        left_s = max(0.0, began + seconds - time.monotonic())
-        done = subprocess.run(
-            [sys.executable, "-m", *command, "--seconds", f"{left_s:.0f}"], cwd=ROOT, check=False
-        )
-        is_green = is_green and done.returncode == 0
-    took_s = time.monotonic() - began
-    too_long = f", which is more than {BUDGET_S} s: divide it" if took_s > BUDGET_S else ""
-    return f"{name}: {'green' if is_green else 'RED'} after {took_s:.0f} s{too_long}", is_green
+    deadline = time.monotonic() + timeout_s
+    verdicts = [run_command(command, deadline - time.monotonic()) for command in commands(name)]
+    return min(verdicts, key=(RED, INCOMPLETE, GREEN).index, default=INCOMPLETE)
 
 
-def commands(name: str) -> list[tuple[str, ...]]:
+def run_command(command: Sequence[str], timeout_s: float) -> str:
+    if timeout_s <= 0:
+        return INCOMPLETE
+    with subprocess.Popen([sys.executable, "-m", *command], cwd=ROOT) as process:
+        try:
+            status = process.wait(timeout_s)
+        except subprocess.TimeoutExpired:
+            process.send_signal(signal.SIGINT)  # Lets the fixtures stop their daemons.
+            try:
+                process.wait(TEARDOWN_S)
+            except subprocess.TimeoutExpired:
+                process.kill()
+            return INCOMPLETE
+    return {0: GREEN, NO_TEST_RAN: INCOMPLETE}.get(status, RED)
+
+
+def commands(name: str) -> list[Sequence[str]]:
     """Return a part's commands as arguments for `python -m`, with pytest first."""
     part = PARTS[name]
     paths = ("tests",) if name == REST else part.paths
     others = [path for other in PARTS.values() if other is not part for path in other.paths]
-    elsewhere = [path for path in others if any(path.startswith(f"{folder}/") for folder in paths)]
-    tests = (
-        *TESTS,
-        "--dist",
-        part.distribution,
-        "-n",
-        str(part.workers),
-        *paths,
-        *(f"--ignore={path}" for path in elsewhere),
-    )
+    ignored = [f"--ignore={path}" for path in others if any(path.startswith(f"{own}/") for own in paths)]
+    tests = (*TESTS, "--dist", part.distribution, "-n", str(part.workers), *paths, *ignored)
     return [*([tests] if paths else []), *part.modules]
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="tox -e nightly --", description=__doc__.splitlines()[0])
+    seconds = {"type": float, "default": math.inf, "metavar": "S"}
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; all if none is named")
-    parser.add_argument("--due", action="store_true", help="run the part assigned to this commit")
-    parser.add_argument(
-        "--seconds",
-        type=float,
-        default=math.inf,
-        help="start no more tests in a part after this many seconds",
-    )
+    parser.add_argument("--commits", metavar="A..B", help="only the parts that cover these commits")
+    parser.add_argument("--within", **seconds, help="start only the parts that fit, and list the others")
+    parser.add_argument("--seconds", **seconds, help="interrupt a part after this time, as incomplete")
     parser.add_argument("--list", action="store_true", help="list the parts and exit")
     parser.add_argument("--packages", action="store_true", help="list the required Debian packages and exit")
     return parser

@@ -30,7 +30,6 @@ LOADS = {
     "exec": (sessions.execs, 1_000),
 }
 ROUNDS = 10
-MIN_ROUNDS = 4
 SETTLE_S = 50
 """Longer than the 30 s after which a member drops an abandoned session or a stalled transfer."""
 
@@ -62,7 +61,7 @@ def settle(cluster, processes, baseline=None):
         time.sleep(1)
 
 
-def endure(cluster, names, scale, seconds):
+def endure(cluster, names, scale):
     """Run the test on a started cluster; one message for each failure."""
     began_s, baseline, memory = time.monotonic(), None, []
     with cluster.client() as client:
@@ -79,9 +78,6 @@ def endure(cluster, names, scale, seconds):
             baseline, leaks = settle(cluster, processes)
             if leaks:
                 return leaks
-        if MIN_ROUNDS <= number < ROUNDS and time.monotonic() - began_s + SETTLE_S > seconds:
-            print(f"out of time: skipping {ROUNDS - number} rounds")
-            break
     counts, leaks = settle(cluster, processes, baseline)
     for key in sorted(counts):
         print(f"{' '.join(key):<42}{baseline[key]:>5} -> {counts[key]}")
@@ -92,7 +88,6 @@ def main():
     parser = argparse.ArgumentParser(prog="tox -e endurance --", description=__doc__.splitlines()[0])
     parser.add_argument("loads", nargs="*", metavar="LOAD", help=f"{', '.join(LOADS)}; default: all")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of operations")
-    parser.add_argument("--seconds", type=float, default=math.inf, help="skip rounds to end near this time")
     arguments = parser.parse_args()
     if unknown := set(arguments.loads) - LOADS.keys():
         parser.error(f"unknown load: {', '.join(sorted(unknown))}")
@@ -103,7 +98,7 @@ def main():
         running_cluster(Path(folder), 3) as cluster,
     ):
         cluster.start()
-        failures = endure(cluster, arguments.loads or list(LOADS), arguments.scale, arguments.seconds)
+        failures = endure(cluster, arguments.loads or list(LOADS), arguments.scale)
         for failure in failures:
             print(f"FAILED {failure}")
     print(f"endurance: {'failed' if failures else 'passed'}")
