@@ -28,7 +28,17 @@ from raftos_cli.common.output import FORMATS, Output, report_error
 from raftos_cli.common.wait_notice import waiting
 
 if TYPE_CHECKING:
+    from click import ParamType as ParamType
+
     from raftos.client import Client
+else:
+
+    class ParamType(click.ParamType):
+        """Accepts a type argument, which click's own class does only from 8.4."""
+
+        def __class_getitem__(cls, _: object) -> type:
+            return cls
+
 
 DEFAULT_TIMEOUT_S = 10.0
 
@@ -120,7 +130,7 @@ stale_option = click.option(
 )
 
 
-class Parsed(click.ParamType[Any]):
+class Parsed(ParamType[Any]):
     """A parameter type backed by a parse function that raises ValueError for invalid text."""
 
     name = "value"
@@ -194,7 +204,7 @@ class WholeNumber(Parsed):
         super().__init__(lambda text: parsers().whole_number(least, most)(text))  # noqa: PLW0108 - defers the import
 
 
-class Text(click.ParamType[str]):
+class Text(ParamType[str]):
     """A string parameter that must be valid UTF-8, such as a key or a name."""
 
     name = "text"

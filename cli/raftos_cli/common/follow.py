@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import click
 
-from raftos_cli.common.base import Invocation
+from raftos_cli.common.base import Invocation, ParamType
 from raftos_cli.common.output import check_reader
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class Follower(Protocol[Value_co]):
     def news(self) -> Sequence[Value_co | Bookmark | Interruption]: ...
 
 
-class Revision(click.ParamType[int]):
+class Revision(ParamType[int]):
     """A revision; a negative number counts from the newest."""
 
     name = "revision"

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
-from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
+from raftos_cli.common.base import Group, Invocation, ParamType, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.dev.location import Place, check_not_running, locked_cluster
 
@@ -43,7 +43,7 @@ dev = Group(
 )
 
 
-class Number(click.ParamType[int]):
+class Number(ParamType[int]):
     """A member's 1-based number. Its name, such as n2, is also accepted."""
 
     name = "N"

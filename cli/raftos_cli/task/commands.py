@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.base import Group, Invocation, ParamType, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.task.display import description, print_tasks, state_text
 from raftos_cli.task.submit import submit
@@ -39,7 +39,7 @@ def task_ids(client: Client, _typed: str) -> list[str]:
     return [each.id for each in client.tasks.list(limit=100, stale=True)]
 
 
-class TaskId(click.ParamType[str]):
+class TaskId(ParamType[str]):
     """The id of a submission, or of one task of an array."""
 
     name = "id"
