@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections import Counter
 from pathlib import Path
@@ -337,6 +338,8 @@ def sync(
     texts = [read_text(file, MAX_PATTERNS_BYTES) for file in exclude_from]
     # As in .gitignore, trailing spaces do not count: an invisible one would upload what should stay here.
     lines = [line.rstrip(" \t") for text in texts for line in text.split("\n")]
+    # Skipped entries are reported below, in the chosen output format.
+    logging.getLogger("raftos.client.files.dir_sync").handlers = [logging.NullHandler()]
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(
             local,

@@ -6,6 +6,7 @@ Nothing is deleted until every file that is not obstructed has been transferred.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -29,6 +30,8 @@ HASHED_AT_ONCE_BYTES = 2**20
 SHOWN_ERRORS = 10
 
 Action = Literal["create", "send", "update", "delete"]
+
+_log = logging.getLogger(__name__)
 
 
 class Skipped(msgspec.Struct, frozen=True):
@@ -75,9 +78,12 @@ async def synchronize(
     newer = _newer_files(copy) if update else set()
     try:
         plan = _Plan(copy, await _equal_files(copy, cache, newer), newer, cache, delete=delete)
-        return plan.preview() if dry_run else await plan.apply()
+        done = plan.preview() if dry_run else await plan.apply()
     finally:
         await asyncio.to_thread(cache.save)
+    for each in (*done.skipped, *(Skipped(path, "it has vanished") for path in done.vanished)):
+        _log.warning("the sync skipped %r: %s", each.path, each.reason)
+    return done
 
 
 def _newer_files(copy: TreeUpload | TreeDownload) -> set[str]:

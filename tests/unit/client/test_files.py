@@ -343,3 +343,12 @@ def test_insertion_sends_one_chunk_from_any_source():
             file.write(b"xy" + LONG)
         assert client.files.put("/b", b"xy" + LONG).sent_bytes == 0
         assert client.files.cat("/a") == b"xy" + LONG
+
+
+def test_sync_warns_about_what_it_skips(tmp_path, caplog) -> None:
+    (local := tmp_path / "local").mkdir()
+    (local / "a\tb").touch()
+    with Client() as client:
+        [skipped] = client.files.sync(local, "/copy").skipped
+    [message] = caplog.messages
+    assert repr(skipped.path) in message
