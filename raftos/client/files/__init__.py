@@ -23,6 +23,7 @@ from raftos.client.files.dir_sync import Synced, synchronize
 from raftos.client.files.download import Download, Downloaded
 from raftos.client.files.excludes import Excludes
 from raftos.client.files.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
+from raftos.client.files.modes import WriteMode, check_mode
 from raftos.client.files.remote import Found as Found
 from raftos.client.files.salvage import drop_lost
 from raftos.client.files.scrub import check_deeply
@@ -279,17 +280,19 @@ class AsyncFiles:
     @overload
     def open(self, path: str, mode: Literal["rb"] = "rb") -> AsyncReading: ...
     @overload
-    def open(self, path: str, mode: Literal["wb"], *, expect_version: int | None = None) -> AsyncWriting: ...
+    def open(self, path: str, mode: WriteMode, *, expect_version: int | None = None) -> AsyncWriting: ...
     def open(
-        self, path: str, mode: Literal["rb", "wb"] = "rb", *, expect_version: int | None = None
+        self, path: str, mode: str = "rb", *, expect_version: int | None = None
     ) -> AsyncReading | AsyncWriting:
         """Open a file for streaming: `async with client.files.open("/a", "wb") as file:`.
 
-        Writes are committed when the block exits, and discarded if it raises.
+        Writes are committed when the block exits, and discarded if it raises. The modes are `rb`, `wb`, `ab`
+        and `xb`, optionally with `+`. Except with `w`, the commit raises Conflict if the file has changed.
         """
-        if mode == "rb":
+        check_mode(mode)
+        if mode in {"rb", "br"}:
             return AsyncReading(self._core, path)
-        return AsyncWriting(self._core, self._sender, path, expect_version)
+        return AsyncWriting(self._core, self._sender, path, expect_version, mode)
 
     # Listing, creating, moving and deleting files and folders
 
@@ -492,8 +495,8 @@ class AsyncFiles:
         `delete` removes entries that only the destination has. `exclude` takes rsync patterns, and `include`
         exceptions to them. `links` keeps symbolic links, `update` files that are newer in the destination,
         and `dry_run` only lists the changes. Files of the same size are compared by their SHA-256, and
-        contents that the cluster has lost are sent again. Entries that cannot be copied are in `skipped`.
-        Raises OSError, NotFound, Conflict, LimitReached.
+        contents that the cluster has lost are sent again. Entries that cannot be copied are in `skipped`,
+        and are logged as warnings. Raises OSError, NotFound, Conflict, LimitReached.
         """
         if down and not (local and remote):
             raise InvalidInput("a path is empty; use . for the working directory, or / for the root folder")
@@ -541,18 +544,19 @@ class BlockingFiles(Blocking):
     @overload
     def open(self, path: str, mode: Literal["rb"] = "rb") -> BufferedReader: ...
     @overload
-    def open(self, path: str, mode: Literal["wb"], *, expect_version: int | None = None) -> Writing: ...
+    def open(self, path: str, mode: WriteMode, *, expect_version: int | None = None) -> Writing: ...
     def open(
-        self, path: str, mode: Literal["rb", "wb"] = "rb", *, expect_version: int | None = None
+        self, path: str, mode: str = "rb", *, expect_version: int | None = None
     ) -> BufferedReader | Writing:
         """Open a standard binary file object: `with client.files.open("/a", "wb") as file:`.
 
         Writes are committed when the block exits, and discarded if it raises. Without a block, they are
         committed on `close`.
         """
-        if mode == "rb":
-            return BufferedReader(Reading(self._background, self._verbs.open(path)), CHUNK_BYTES)
-        return Writing(self._background, self._verbs.open(path, "wb", expect_version=expect_version))
+        file = self._verbs.open(path, mode, expect_version=expect_version)  # type: ignore[call-overload]
+        if isinstance(file, AsyncReading):
+            return BufferedReader(Reading(self._background, file), CHUNK_BYTES)
+        return Writing(self._background, file, mode)
 
 
 async def _transfer_all(

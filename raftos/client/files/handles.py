@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
+import logging
 import os
 import sys
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
+from tempfile import TemporaryFile
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, BinaryIO, Self
+from typing import IO, TYPE_CHECKING, Any, BinaryIO, Self
 
 import msgspec
 from blake3 import blake3
@@ -24,12 +28,13 @@ from raftos.client.files.chunker import Chunker
 from raftos.client.files.download import read_range
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload, Uploaded
-from raftos.errors import Conflict, InvalidInput
+from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
+_log = logging.getLogger(__name__)
 _decode_opened = msgspec.msgpack.Decoder(Opened).decode
 
 
@@ -83,32 +88,128 @@ class AsyncReading:
 class AsyncWriting:
     """A file writer. The file is committed when the block exits, and discarded if it raises."""
 
-    def __init__(self, core: Core, sender: Sender, path: str, expect_version: int | None) -> None:
+    def __init__(
+        self, core: Core, sender: Sender, path: str, expect_version: int | None, mode: str = "wb"
+    ) -> None:
+        self._core, self._sender, self._path, self._mode = core, sender, path, mode
         self._upload = Upload(core, sender, path)
-        self._prepare = partial(sender.prepare, path)
         self._chunker: Chunker | None = None
         self._expect_version = expect_version
         self._sha256 = sha256()
         self._buffer = bytearray()
-        self._has_gap = False
+        self._has_gap = self._has_begun = self._is_finished = False
+        self._write_lock = asyncio.Lock()
+        # The version that the new one is derived from.
+        self._base: Opened | None = None
+        # With `+`, the contents stay in a local file until the commit.
+        self._spool: IO[bytes] | None = None
+        # Set by the first change.
+        self._warning: weakref.finalize[..., AsyncWriting] | None = None
         self.uploaded: Uploaded | None = None
         """The file version that was committed; None until the `async with` block has exited."""
 
     async def __aenter__(self) -> Self:
+        await self._begin()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             await self.commit()
         else:
-            await self._upload.abandon()
+            await self._abandon()
+
+    async def _begin(self) -> None:
+        if self._is_finished:
+            raise InvalidInput(f"{self._path} is closed; open it again")
+        if self._has_begun:
+            return
+        self._has_begun = True
+        try:
+            if "+" in self._mode:
+                self._spool = TemporaryFile()  # noqa: SIM115 - `_finish` closes it
+                weakref.finalize(self, self._spool.close)
+            if "w" not in self._mode:
+                await self._load()
+        except BaseException:
+            await self._abandon()
+            raise
+
+    async def _load(self) -> None:
+        """Start with the current contents, and make the commit conditional on their version."""
+        reading = AsyncReading(self._core, self._path)
+        with suppress(NotFound):
+            self._base = await reading.opened()
+        version = self._base.version if self._base else 0
+        if version and "x" in self._mode:
+            raise Conflict(f"{self._path} already exists")
+        if self._expect_version not in {None, version}:
+            raise Conflict(f"{self._path} is at version {version}, not {self._expect_version}")
+        self._expect_version = version
+        if self._base is None:
+            if "r" in self._mode:  # Released programs may rely on this.
+                _log.warning("%r does not exist, so mode %r creates it", self._path, self._mode)
+            return
+        permissions = Attributes(Attributes.from_headers(self._base.headers).mode)
+        self._upload = Upload(self._core, self._sender, self._path, permissions)
+        while data := await reading.read(CHUNK_BYTES):
+            await self._store(data)
+        if "r" in self._mode:
+            await self.seek(0)
 
     async def write(self, data: bytes | bytearray | memoryview) -> int:
-        """Append bytes. Raises RaftosError, possibly for an earlier write."""
+        """Write bytes. Raises RaftosError, possibly for an earlier write."""
+        async with self._write_lock:
+            await self._begin()
+            self._mark_changed()
+            await self._store(data)
+        return len(data)
+
+    async def tell(self) -> int:
+        """Return the current position."""
+        await self._begin()
+        return self._spool.tell() if self._spool else self._upload.size_bytes + len(self._buffer)
+
+    async def read(self, size_bytes: int = -1) -> bytes:
+        """Read the next bytes, by default all that remain. Needs a mode with `+`."""
+        return await asyncio.to_thread((await self._spooled()).read, size_bytes)
+
+    async def readline(self, size_bytes: int = -1) -> bytes:
+        """Read the next line. Needs a mode with `+`."""
+        return await asyncio.to_thread((await self._spooled()).readline, size_bytes)
+
+    async def seek(self, at: int, whence: int = io.SEEK_SET) -> int:
+        """Move the position and return the new one. Needs a mode with `+`."""
+        return (await self._spooled()).seek(at, whence)
+
+    async def truncate(self, size_bytes: int | None = None) -> int:
+        """Resize the file, by default to the current position. Needs a mode with `+`."""
+        size_bytes = (await self._spooled()).truncate(size_bytes)
+        self._mark_changed()
+        return size_bytes
+
+    async def _spooled(self) -> IO[bytes]:
+        await self._begin()
+        if self._spool is None:
+            raise io.UnsupportedOperation(f"mode {self._mode!r} only writes sequentially; add '+' to it")
+        return self._spool
+
+    def _mark_changed(self) -> None:
+        self._warning = self._warning or weakref.finalize(self, _warn_unclosed, self._path, os.getpid())
+
+    async def _store(self, data: bytes | bytearray | memoryview) -> None:
+        if self._spool is None:
+            await self._send(data)
+            return
+        had_gap, self._has_gap = self._has_gap, True
+        if "a" in self._mode:
+            self._spool.seek(0, io.SEEK_END)
+        await asyncio.to_thread(self._spool.write, data)
+        self._has_gap = had_gap
+
+    async def _send(self, data: bytes | bytearray | memoryview) -> None:
         self._buffer += data
         while len(self._buffer) >= CHUNK_BYTES:
             await self._add_chunk()
-        return len(data)
 
     async def _add_chunk(self) -> None:
         if self._has_gap:
@@ -117,7 +218,7 @@ class AsyncWriting:
         self._has_gap = True
         content = memoryview(self._buffer[:CHUNK_BYTES])
         if len(content) == CHUNK_BYTES:
-            self._chunker = self._chunker or Chunker(await self._prepare())
+            self._chunker = self._chunker or Chunker(await self._sender.prepare(self._path))
             content = self._chunker.cut(content)
         del self._buffer[: len(content)]
         self._sha256.update(content)
@@ -126,14 +227,54 @@ class AsyncWriting:
 
     async def commit(self) -> Uploaded:
         """Commit the file. Raises Conflict, LimitReached."""
-        try:
-            if self._buffer or self._has_gap:
-                await self._add_chunk()
-            self.uploaded = await self._upload.commit(self._sha256.hexdigest(), self._expect_version)
-        except BaseException:
-            await self._upload.abandon()
-            raise
+        if self.uploaded is None:
+            await self._begin()
+            try:
+                self.uploaded = await self._commit()
+            except BaseException:
+                await self._abandon()
+                raise
+            self._finish()
         return self.uploaded
+
+    async def _commit(self) -> Uploaded:
+        if (base := self._base) and self._warning is None:
+            await self._upload.abandon()
+            return Uploaded(base.path, base.version, base.size_bytes, base.sha256, 0)
+        if self._spool:
+            self._spool.seek(0)
+            while data := await self.read(CHUNK_BYTES):
+                await self._send(data)
+        if self._buffer or self._has_gap:
+            await self._add_chunk()
+        if base:
+            # Another file at this path may have the same version number, so compare as late as possible.
+            await self._upload.flush()
+            if await self._current_etag() != base.etag:
+                raise Conflict(f"{self._path} has changed since it was opened; open it and write again")
+        return await self._upload.commit(self._sha256.hexdigest(), self._expect_version)
+
+    async def _current_etag(self) -> str | None:
+        with suppress(NotFound):
+            return (await AsyncReading(self._core, self._path).opened()).etag
+        return None
+
+    async def _abandon(self) -> None:
+        self._finish()
+        await self._upload.abandon()
+
+    def _finish(self) -> None:
+        self._is_finished = True
+        if self._warning:
+            self._warning.detach()
+        if self._spool:
+            with suppress(OSError):  # Its buffer is no longer needed.
+                self._spool.close()
+
+
+def _warn_unclosed(path: str, pid: int) -> None:
+    if pid == os.getpid():
+        _log.warning("%r was never closed, so its changes were discarded; open it in a `with` block", path)
 
 
 class Reading(io.RawIOBase):
@@ -158,10 +299,14 @@ class Reading(io.RawIOBase):
         return self._background.run(self._reading.read())
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        view = memoryview(buffer).cast("B")
-        content = self._background.run(self._reading.read(len(view)))
-        view[: len(content)] = content
-        return len(content)
+        return _read_into(buffer, self._background, self._reading)
+
+
+def _read_into(buffer: WriteableBuffer, background: Background, source: AsyncReading | AsyncWriting) -> int:
+    view = memoryview(buffer).cast("B")
+    content = background.run(source.read(len(view)))
+    view[: len(content)] = content
+    return len(content)
 
 
 class Writing(io.RawIOBase):
@@ -169,17 +314,49 @@ class Writing(io.RawIOBase):
     raises.
     """
 
-    def __init__(self, background: Background, writing: AsyncWriting) -> None:
+    def __init__(self, background: Background, writing: AsyncWriting, mode: str = "wb") -> None:
         self._background = background
         self._writing = writing
         self._is_finished = False
         self._in_block = False
+        self._is_updating = "+" in mode
+        background.run(writing.__aenter__())
+
+    def _open_writer(self) -> AsyncWriting:
+        if self._is_finished:
+            raise ValueError("I/O operation on closed file")
+        return self._writing
+
+    def readable(self) -> bool:
+        return self._is_updating
+
+    def seekable(self) -> bool:
+        return self._is_updating
+
+    def tell(self) -> int:
+        return self._background.run(self._open_writer().tell())
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        return self._background.run(self._open_writer().seek(offset, whence))
+
+    def truncate(self, size: int | None = None, /) -> int:
+        return self._background.run(self._open_writer().truncate(size))
+
+    def readall(self) -> bytes:
+        return self._background.run(self._open_writer().read())
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        """Read a line in one call; the default implementation reads a byte at a time."""
+        return self._background.run(self._open_writer().readline(-1 if size is None else size))
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        return _read_into(buffer, self._background, self._open_writer())
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: Any, /) -> int:
-        return self._background.run(self._writing.write(memoryview(data).cast("B")))
+        return self._background.run(self._open_writer().write(memoryview(data).cast("B")))
 
     def __enter__(self) -> Self:
         self._in_block = True

@@ -135,6 +135,10 @@ class Upload:
             self._flights.append(asyncio.create_task(self._sender.send(chunks, groups)))
         await self._wait_for_flights(self.windows - 1)
 
+    async def flush(self) -> None:
+        """Wait until the chunks in flight are stored."""
+        await self._wait_for_flights(0)
+
     async def _wait_for_flights(self, max_in_flight: int) -> None:
         while len(self._flights) > max_in_flight:
             self.sent_bytes += await self._flights[0]
