@@ -143,8 +143,10 @@ class AsyncDask:
                 await asyncio.sleep(POLL_S)
 
     async def _renew(self, lease: str, lease_s: float) -> None:
+        due_s = 0.0  # The response that created the lease may have been late.
         while True:
-            await asyncio.sleep(lease_s / 6)
+            await asyncio.sleep(due_s - time.monotonic())
+            due_s = time.monotonic() + lease_s / 6
             try:
                 await self._kv.touch(lease, ttl_s=lease_s)
             except NotFound:

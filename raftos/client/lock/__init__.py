@@ -48,7 +48,8 @@ from raftos.client import at_fork
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.kv import AsyncKv, Item
-from raftos.client.lock.acquire import Claim, Holder, Lease, holder_of, lease_end_s, now_s
+from raftos.client.lock.acquire import RENEWALS as RENEWALS
+from raftos.client.lock.acquire import Claim, Holder, Lease, holder_of, lease_end_s, now_s, renewal_due_s
 from raftos.client.lock.leases import Leases
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.state.domains.kv import LOCKED, MAX_LOCK_TTL_MS
@@ -58,8 +59,6 @@ TTL_S = 15.0
 SHORTEST_TTL_S, LONGEST_TTL_S = 1.0, MAX_LOCK_TTL_MS / 1000
 MAX_NAME_BYTES = 500
 MAX_OWNER_BYTES = 200
-RENEWALS = 3
-"""The number of renewals per TTL."""
 RETRY_S = 0.1
 FAREWELL_S = 1.0
 """How long closing the client waits to release locks that requests with an unknown outcome may have
@@ -201,7 +200,7 @@ class AsyncLock:
 
     async def _renew_once(self) -> float:
         """Wait until a renewal is due, renew with retries, and return when the new lease expires."""
-        pause_s = self._ttl_s / RENEWALS
+        pause_s = renewal_due_s(self._ends_s, self._ttl_s) - now_s()
         while True:
             await asyncio.sleep(pause_s)
             sent_s = now_s()

@@ -7,6 +7,7 @@ can win repeatedly.
 | result of an attempt         | next step                                                             |
 |------------------------------|-----------------------------------------------------------------------|
 | acquired                     | the client counts the lease from when the attempt was *sent*          |
+| acquired, but confirmed late | renew it first; if it has expired, try again                          |
 | held by another client       | wait; after the timeout, raise Conflict, which names the holder       |
 | held by this claim           | an earlier unconfirmed attempt succeeded: renew the lease and use it  |
 | unknown outcome              | the claim is in doubt: read the lock and retry until the timeout      |
@@ -40,6 +41,8 @@ from raftos.errors import (
 
 LEASE_SHARE = 0.99
 """The fraction of the TTL that the holder relies on, which allows for clock drift."""
+RENEWALS = 3
+"""The number of renewals per TTL."""
 PAUSE_S = (0.2, 0.6)
 """The range of the random delay between polls of a lock, used when no watch is available."""
 
@@ -70,6 +73,11 @@ def lease_end_s(sent_s: float, ttl_s: float) -> float:
     return sent_s + LEASE_SHARE * ttl_s
 
 
+def renewal_due_s(ends_s: float, ttl_s: float) -> float:
+    """Return when to renew a lease that ends at `ends_s`: a third of its TTL after it was requested."""
+    return ends_s - LEASE_SHARE * ttl_s + ttl_s / RENEWALS
+
+
 _decode_holder = msgspec.json.Decoder(Holder).decode
 
 
@@ -96,7 +104,7 @@ class Claim:
         self._holder = holder
         self._ttl_s = ttl_s
         self._deadline_s = float("inf") if wait_s is None else now_s() + wait_s
-        self._is_waiting = False
+        self._is_waiting = self._was_late = False
         self._taking: asyncio.Future[int] | None = None
         self.in_doubt = False
         """Whether an attempt may have acquired the lock without a confirmation."""
@@ -111,6 +119,8 @@ class Claim:
         while True:
             try:
                 lease = await self._attempt() or await self._wait_for_holder()
+                if lease is not None and now_s() >= renewal_due_s(lease.ends_s, self._ttl_s):
+                    lease = await self._renew_late_grant(lease.token)
             except Unavailable as error:
                 if self._is_past_deadline() or not (self._is_waiting or self.in_doubt):
                     raise self._final_error(error) from error
@@ -157,7 +167,7 @@ class Claim:
         if item is None:
             return None
         if self.in_doubt and self._is_ours(item):
-            return await self._adopt(item)
+            return await self._adopt(item.revision)
         if self._is_past_deadline():
             owner = holder_of(item).owner
             raise Conflict(
@@ -170,15 +180,26 @@ class Claim:
                     await _pause()
         return None
 
-    async def _adopt(self, item: Item) -> Lease | None:
+    async def _renew_late_grant(self, token: int) -> Lease | None:
+        """Return a lease with time left to work, or None to try again. Raises Unavailable if that recurs."""
+        self.in_doubt = True
+        lease = await self._adopt(token)
+        if lease is not None and lease.ends_s - now_s() > self._ttl_s / RENEWALS:
+            return lease
+        was_late, self._was_late, self.in_doubt = self._was_late, True, True
+        if was_late:
+            raise OutcomeUnknown("the cluster responds too slowly for this TTL")
+        return None
+
+    async def _adopt(self, token: int) -> Lease | None:
         """Renew and return the lease that an unconfirmed attempt acquired; None if it is gone."""
         sent_s = now_s()
         try:
-            await self._leases.renew(self._name, item.revision, ttl_s=self._ttl_s)
+            await self._leases.renew(self._name, token, ttl_s=self._ttl_s)
         except (NotFound, Conflict):
             return None
         self.in_doubt = False
-        return Lease(item.revision, lease_end_s(sent_s, self._ttl_s))
+        return Lease(token, lease_end_s(sent_s, self._ttl_s))
 
     async def _wait_for_change(self) -> bool:
         """Watch until another attempt may succeed and return True. If watching fails, poll once instead."""

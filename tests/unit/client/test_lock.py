@@ -19,6 +19,7 @@ import pytest
 from raftos.client import AsyncClient
 from raftos.client.lock import AsyncLock
 from raftos.client.lock.acquire import now_s
+from raftos.client.lock.leases import Leases
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import (
     Conflict,
@@ -468,3 +469,68 @@ async def test_owner_defaults_to_user_at_host(monkeypatch: pytest.MonkeyPatch) -
             monkeypatch.delenv(name, raising=False)
         monkeypatch.setattr("os.getuid", lambda: 54_321)
         assert client.lock("a").owner == f"54321@{socket.gethostname()}"
+
+
+# Late responses.
+
+
+@pytest.fixture
+def late(monkeypatch):
+    """`late(method, *seconds)` advances the client's clock during that method's next requests."""
+    skipped = []
+    monkeypatch.setattr("raftos.client.lock.acquire.uptime_s", lambda: time.monotonic() + sum(skipped))
+
+    def delay(method, *seconds, meanwhile=None):
+        send, left = getattr(Leases, method), list(seconds)
+
+        async def delayed(*arguments, **options):
+            response = await send(*arguments, **options)
+            if left:
+                skipped.append(left.pop(0))
+                if meanwhile:
+                    await meanwhile()
+            return response
+
+        monkeypatch.setattr(Leases, method, delayed)
+        return left
+
+    return delay
+
+
+@pytest.mark.parametrize("late_s", [400, 600])
+async def test_late_grant_is_renewed_before_it_is_returned(late, late_s) -> None:
+    late("take", late_s, late_s)
+    async with AsyncClient() as client, client.lock("a", ttl_s=500, wait_s=0) as held:
+        assert not held.lost
+        assert (await client.lock.acquire("b", ttl_s=500)).expires_in_s > 400
+
+
+async def test_late_grant_that_passed_to_another_holder_is_not_returned(late) -> None:
+    async def pass_on() -> None:
+        await force_release(client)
+        await client.lock.acquire("a", owner="next")
+
+    late("take", 600, meanwhile=pass_on)
+    async with AsyncClient() as client:
+        with pytest.raises(Conflict, match="next"):
+            await client.lock("a", ttl_s=500, wait_s=0).acquire()
+
+
+async def test_lock_is_withdrawn_if_every_response_is_late(late) -> None:
+    late("take", 600)
+    late("renew", *[600] * 100)
+    async with AsyncClient() as client:
+        with pytest.raises(OutcomeUnknown):
+            await client.lock("a", ttl_s=500, wait_s=0).acquire()
+        await until("the lock is released", lambda: is_free(client))
+
+
+async def test_late_renewal_is_followed_by_the_next_immediately(late) -> None:
+    async def has_renewed() -> bool:
+        return not renewals
+
+    late("take", 200)
+    renewals = late("renew", 200, 200, 0)
+    async with AsyncClient() as client, client.lock("a", ttl_s=500) as held:
+        await until("the lock is renewed", has_renewed)
+        assert not held.lost
