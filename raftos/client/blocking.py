@@ -66,6 +66,10 @@ class Background:
         self._worker = _Worker(farewell)
         self.stop = weakref.finalize(self, self._worker.stop)
 
+    def on_restart(self, each: Value, resume: Callable[[Value], None]) -> None:
+        """Call `resume(each)` on the loop when a forked child starts it. `each` is referenced weakly."""
+        self._worker.resumers[each] = resume
+
     def run(self, work: Work[Value]) -> Value:
         """Run the coroutine on the loop and return its result. Raises InvalidInput like `start`."""
         future = self.start(work)
@@ -94,6 +98,7 @@ class _Worker:
         self._open = True
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self.resumers: weakref.WeakKeyDictionary[Any, Callable[[Any], None]] = weakref.WeakKeyDictionary()
         at_fork.tell(self, _Worker._forked)
 
     def _forked(self) -> None:
@@ -120,6 +125,8 @@ class _Worker:
             target=_serve, args=(loop, self._farewell), name="raftos-client", daemon=True
         )
         self._thread.start()
+        for each, resume in list(self.resumers.items()):
+            loop.call_soon_threadsafe(resume, each)
         return loop
 
     def stop(self) -> None:

@@ -190,7 +190,8 @@ class AsyncKv:
 
         Changes arrive within milliseconds, and reads are local. `on_change(key, value)` is called on the
         event loop for each later change, with None for a deleted key. Consecutive changes to a key may be
-        coalesced.
+        coalesced. An `async def` callback is awaited, one call at a time. A mirror with a callback runs until
+        it or its client is closed.
         """
         return AsyncMirror(Copy(self._core, self, prefix, on_change))
 

@@ -13,12 +13,14 @@ value if its key has changed again; the old value then stays until the later eve
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import threading
 import time
-from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any, Protocol, Self
 
 from raftos.client import at_fork
@@ -39,10 +41,12 @@ class KeySource(Protocol):
 
 LONGEST_PAUSE_S = 5.0
 
-OnChange = Callable[[str, bytes | None], None]
-"""A callback that receives a key and its new value, or None if the key was deleted."""
+OnChange = Callable[[str, bytes | None], object]
+"""A callback that receives a key and its new value, or None if the key was deleted. It may be async."""
 
 _log = logging.getLogger(__name__)
+_subscribed: set[Copy] = set()
+"""The open mirrors that have a callback. They run even if the program keeps no reference to them."""
 
 
 class Copy:
@@ -56,10 +60,11 @@ class Copy:
         self._task: asyncio.Task[None] | None = None
         self._following: AsyncFollowing[KeyChange] | None = None
         self._fresh_at = 0.0
+        self._reloading: asyncio.Task[None] | None = None
+        self._awaiting: asyncio.Task[None] | None = None
+        self._callbacks: deque[tuple[str, Coroutine[Any, Any, object]]] = deque()
         self.gate = threading.Lock()
         """Held while changes are applied, so that readers never see part of a revision."""
-        self.opening = threading.Lock()
-        """Held by the thread that reopens the mirror in a forked child."""
         self.values: dict[str, bytes] | None = None
         """The mirrored keys and values; None until they are loaded."""
         self.revision = 0
@@ -75,8 +80,20 @@ class Copy:
         """Load the keys and start the update task. Raises RaftosError, and then starts no task."""
         self._start_updates(await self._load())
 
+    def resume(self) -> None:
+        """In a forked child, start to reload, unless that is in progress."""
+        if self.was_forked and self._reloading is None:
+            self._reloading = asyncio.get_running_loop().create_task(self._reload())
+            self._core.open_pool()  # Only a client that was used closes its streams.
+            self._core.closes(self)
+
     async def open_again(self) -> None:
         """Reload in a forked child. If that fails, serve the parent's contents until a retry succeeds."""
+        self.resume()
+        if self._reloading is not None:
+            await asyncio.wait([self._reloading])
+
+    async def _reload(self) -> None:
         following = None
         with suppress(RaftosError):
             following = await self._load()
@@ -87,23 +104,31 @@ class Copy:
         at_fork.tell(self, Copy._forked)
         self._task = asyncio.get_running_loop().create_task(self._run_updates(following))
         self._core.closes(self)
+        if self._on_change is not None:
+            _subscribed.add(self)
+            self._task.add_done_callback(lambda _: _subscribed.discard(self))
 
     async def aclose(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        self.was_forked = False
+        while self._callbacks:
+            _, unstarted = self._callbacks.pop()
+            unstarted.close()
+        # A callback that closes its own mirror runs to its end.
+        tasks = {self._reloading, self._task, self._awaiting} - {asyncio.current_task()}
+        if cancelled := [task for task in tasks if task is not None and task.cancel()]:
+            await asyncio.wait(cancelled)
 
     def forget(self) -> None:
-        """Cancel the update task from any thread, without waiting for it."""
-        if self._task is not None:
+        """Cancel the update task from any thread, without waiting for it, unless a callback needs it."""
+        if self._task is not None and self._on_change is None:
             # If the event loop is already closed, the update task has ended and needs no cancelling.
             with suppress(RuntimeError):
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     def _forked(self) -> None:
-        self.was_forked = self._task is not None and not self._task.done()
-        self._task = self._following = None
-        self.gate, self.opening = threading.Lock(), threading.Lock()
+        self.was_forked |= self._task is not None and not self._task.done()
+        self._task = self._reloading = self._awaiting = self._following = None
+        self.gate = threading.Lock()
 
     async def _run_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
         failures = 0
@@ -179,7 +204,17 @@ class Copy:
             self.revision = revision
         if self._on_change is not None:
             for key, value in new:
-                _call(self._on_change, key, value)
+                with _logging_failure(key):
+                    if inspect.iscoroutine(result := self._on_change(key, value)):
+                        self._callbacks.append((key, result))
+        if self._callbacks and (self._awaiting is None or self._awaiting.done()):
+            self._awaiting = asyncio.create_task(self._await_callbacks())
+
+    async def _await_callbacks(self) -> None:
+        while self._callbacks:
+            key, callback = self._callbacks.popleft()
+            with _logging_failure(key):
+                await callback
 
 
 def _changes(updates: Sequence[News[KeyChange]]) -> Iterator[KeyChange]:
@@ -198,8 +233,15 @@ def _merge(loaded: dict[str, tuple[int, bytes]], change: KeyChange) -> None:
 
 
 def _call(on_change: OnChange, key: str, value: bytes | None) -> None:
+    with _logging_failure(key):
+        if inspect.iscoroutine(result := on_change(key, value)):
+            asyncio.run(result)
+
+
+@contextmanager
+def _logging_failure(key: str) -> Iterator[None]:
     try:
-        on_change(key, value)
+        yield
     except Exception:  # noqa: BLE001 - a failing callback must not stop the mirror
         _log.exception("the callback of a mirror failed for key %r", key)
 
@@ -210,7 +252,11 @@ class Mirrored(Mapping[str, bytes]):
     def __init__(self, source: Copy) -> None:
         self.source = source
 
+    def _resume(self) -> None:
+        """Reload in a forked child, if this kind of mirror can."""
+
     def _values(self) -> dict[str, bytes]:
+        self._resume()
         if self.source.values is None:
             raise InvalidInput("this mirror is not loaded yet; await it, or enter it with `async with`")
         if self.source.was_forked:
@@ -220,11 +266,13 @@ class Mirrored(Mapping[str, bytes]):
     @property
     def revision(self) -> int:
         """The cluster revision that the mirror has reached."""
+        self._resume()
         return self.source.revision
 
     @property
     def age_ms(self) -> int:
         """Milliseconds since the mirror was last known to be current."""
+        self._resume()
         return self.source.age_ms
 
     def copy(self) -> dict[str, bytes]:
@@ -295,14 +343,13 @@ class Mirror(Mirrored):
         # Keep a reference to the async mirror: its garbage collection would stop the updates.
         self._mirror = mirror
         background.run(mirror.source.open())
+        background.on_restart(self.source, Copy.resume)
 
-    def _values(self) -> dict[str, bytes]:
+    def _resume(self) -> None:
         if self.source.was_forked:
             # Reload before returning, because the contents inherited from the parent may be hours old.
-            with self.source.opening:
-                if self.source.was_forked:
-                    self._background.run(self.source.open_again())
-        return super()._values()
+            with suppress(InvalidInput):  # The client is closed.
+                self._background.run(self.source.open_again())
 
     def close(self) -> None:
         """Stop updating and keep the current contents."""

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
+import queue
 import random
 import threading
 import time
+import weakref
 from collections.abc import Callable
 
 import pytest
@@ -117,7 +120,7 @@ async def test_reading_an_unloaded_mirror_raises() -> None:
 
 
 def test_blocking_client_has_mirrors() -> None:
-    """The callback runs on another thread and may use the client. A garbage-collected mirror stops."""
+    """The callback runs on another thread and may use the client. An unused mirror without one stops."""
     copied = threading.Event()
     with Client() as client:
 
@@ -129,8 +132,7 @@ def test_blocking_client_has_mirrors() -> None:
         client.kv.put("c/a", "1")
         assert copied.wait(WAIT_S)
         assert (dict(mirror), client.kv.get("copy/c/a").value) == ({"c/a": b"1"}, b"1")
-        source = mirror.source
-        del mirror
+        source = client.kv.mirror("c/").source
         assert source._task is not None
         while not source._task.done():
             time.sleep(0.002)
@@ -168,3 +170,67 @@ wait_for(b"3")
 def test_mirror_resumes_in_a_forked_child() -> None:
     ended = run(FORKING)
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
+
+
+USED_AFTER_FORK = """
+import gc, os, queue, sys
+from raftos import Client
+
+client, changes = Client(), queue.SimpleQueue()
+client.kv.mirror("", on_change=lambda key, _: changes.put((os.getpid(), key)))
+config = client.kv.mirror("")
+for use in ("client.status()", "config.age_ms", "config.revision"):
+    if not os.fork():
+        if os.fork():  # Twice, as a server that daemonizes does.
+            os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+        gc.collect()
+        eval(use)
+        Client().kv.put(use, "1")
+        while changes.get(timeout=10) != (os.getpid(), use):
+            pass
+        sys.exit()
+    assert os.wait()[1] == 0, use
+"""
+
+
+def test_any_use_resumes_the_mirrors_of_a_forked_child() -> None:
+    ended = run(USED_AFTER_FORK)
+    assert (ended.returncode, ended.stderr) == (0, "")
+
+
+def test_blocking_mirror_without_a_variable_calls_back_until_the_client_closes() -> None:
+    changes = queue.SimpleQueue()
+
+    async def awaited(key, _):
+        await asyncio.sleep(0)
+        changes.put(key)
+
+    with Client() as client:
+        source = weakref.ref(client.kv.mirror("a", on_change=lambda key, _: changes.put(key)).source)
+        client.kv.mirror("b", on_change=awaited)
+        gc.collect()
+        for key in "ab":
+            client.kv.put(key, "1")
+            assert changes.get(timeout=WAIT_S) == key
+    gc.collect()
+    assert source() is None
+
+
+async def test_async_callbacks_run_in_order_without_delaying_the_mirror(caplog) -> None:
+    started, proceed = [], asyncio.Semaphore(0)
+
+    async def on_change(key, _):
+        started.append(key)
+        await proceed.acquire()
+        raise RuntimeError
+
+    async with AsyncClient() as client:
+        mirror = await client.kv.mirror("", on_change=on_change)
+        for key in "abc":
+            await client.kv.put(key, "1")
+        await until(lambda: "c" in mirror and bool(started))
+        assert started == ["a"]
+        proceed.release()
+        await until(lambda: started == ["a", "b"])
+    assert "failed for key 'a'" in caplog.text
+    assert asyncio.all_tasks() == {asyncio.current_task()}
