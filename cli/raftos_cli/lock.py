@@ -99,7 +99,7 @@ def acquire(
     Without CMD, prints the token; use it to renew or release the lock before it expires. With CMD, holds the
     lock while CMD runs, with RAFTOS_LOCK_NAME and RAFTOS_LOCK_TOKEN in its environment, and exits with CMD's
     exit code: 126 if it cannot be run, 127 if it is not found, 125 if the lock was not acquired or was lost.
-    Losing the lock terminates CMD.
+    Losing the lock terminates CMD and the processes that it started.
 
     With --once-per, every host can have the same crontab line: one runs CMD, and the others exit 0. The lock
     is not released afterwards, even if CMD fails. It expires after five sixths of the period, so the next run

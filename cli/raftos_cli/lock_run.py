@@ -13,6 +13,9 @@ The command runs in the foreground, with the CLI's terminal, streams and process
 Termination signals are forwarded, and the lock is held until the command exits. Signals from the terminal
 (Ctrl-C) already reach the whole foreground group, so they are not forwarded again.
 
+After such a signal, the loss of the lock or the command's death by a signal, all its descendants are stopped
+before the lock is released. After a normal exit they keep running, because they may be daemons.
+
 With --once-per, the lock only records that the command ran, and is left to expire. It needs no renewal, so
 the command replaces this process.
 
@@ -25,7 +28,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
 import sys
 from asyncio.subprocess import Process
 from collections.abc import Sequence
@@ -35,14 +37,15 @@ from typing import Self
 from raftos.client.aio import AsyncClient
 from raftos.client.lock import AsyncLock
 from raftos.common.portable import IS_WINDOWS, available_signals
+from raftos.common.process_tree import ProcessTree, run_command
 from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.wait_notice import waiting
 
 FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
-GRACE_S = 5.0
 FROM_TERMINAL = available_signals("SIGINT", "SIGQUIT", "SIGBREAK")
-FORWARDED = (*FROM_TERMINAL, *available_signals("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2"))
+TERMINATING = (*FROM_TERMINAL, *available_signals("SIGTERM", "SIGHUP"))
+FORWARDED = (*TERMINATING, *available_signals("SIGUSR1", "SIGUSR2"))
 
 
 def hold(
@@ -103,7 +106,7 @@ def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, 
     environment = os.environ | {"RAFTOS_LOCK_NAME": name, "RAFTOS_LOCK_TOKEN": str(mark.token)}
     try:
         if run.shell is not None or IS_WINDOWS:
-            return _exit_code(subprocess.run(words, env=environment, check=False).returncode)
+            return _exit_code(run_command(words, env=environment).returncode)
         sys.stdout.flush()
         os.execvpe(words[0], list(words), environment)  # noqa: S606 - runs the command without a shell
     except OSError as error:
@@ -122,17 +125,24 @@ def _not_run(run: Invocation, program: str, error: OSError) -> int:
 
 async def _run(held: AsyncLock, words: Sequence[str], run: Invocation) -> int:
     variables = {"RAFTOS_LOCK_NAME": held.name, "RAFTOS_LOCK_TOKEN": str(held.token)}
-    with _Signals() as signals:
+    tree = ProcessTree()
+    with tree.adopting(), _Signals(tree) as signals:
         try:
             command = await asyncio.create_subprocess_exec(*words, env=os.environ | variables)
         except OSError as error:
             return _not_run(run, words[0], error)
+        tree.track(command.pid)
         signals.forward_to(command)
         reason = await _wait_for_exit_or_loss(command, held)
-        if reason is None:
-            assert command.returncode is not None
-            return _exit_code(command.returncode)
-        await _terminate(command)
+        is_normal = reason is None and not signals.was_terminated and await command.wait() >= 0
+        if not is_normal and (survivors := await asyncio.to_thread(tree.stop)):
+            raise Conflict(
+                f"{reason or 'the command was terminated'}, but these processes cannot be stopped and "
+                f"continue without the lock: {', '.join(map(str, survivors))}"
+            )
+        code = await command.wait()
+    if reason is None:
+        return _exit_code(code)
     run.report(Conflict(f"{reason}: another client may hold it; the command has stopped"))
     return FAILED
 
@@ -150,24 +160,15 @@ async def _wait_for_exit_or_loss(command: Process, held: AsyncLock) -> str | Non
     return await lost
 
 
-async def _terminate(command: Process) -> None:
-    with suppress(ProcessLookupError):
-        command.terminate()
-    try:
-        async with asyncio.timeout(GRACE_S):
-            await command.wait()
-    except TimeoutError:
-        command.kill()
-        await command.wait()
-
-
 class _Signals:
     """Forwards signals to the command, including those that arrive while it is starting.
 
     Otherwise they would terminate this process and leave the command running without its lock.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tree: ProcessTree) -> None:
+        self.was_terminated = False
+        self._tree = tree
         self._command: Process | None = None
         self._early: list[signal.Signals] = []
         self._handlers = ExitStack()
@@ -175,8 +176,9 @@ class _Signals:
     def __enter__(self) -> Self:
         loop = asyncio.get_running_loop()
         for number in FORWARDED:
-            if IS_WINDOWS:  # Ignore the signal: the Windows console also sends it to the child command.
-                self._handlers.callback(signal.signal, number, signal.signal(number, lambda *_: None))
+            if IS_WINDOWS:  # Do not forward it: the Windows console also sends it to the child command.
+                previous = signal.signal(number, lambda *_: self._note_termination())
+                self._handlers.callback(signal.signal, number, previous)
             else:
                 loop.add_signal_handler(number, self._on_signal, number)
                 self._handlers.callback(loop.remove_signal_handler, number)
@@ -187,10 +189,21 @@ class _Signals:
 
     def forward_to(self, command: Process) -> None:
         self._command = command
+        if sys.platform == "linux":
+            loop = asyncio.get_running_loop()
+            loop.add_signal_handler(signal.SIGCHLD, self._tree.reap)
+            self._handlers.callback(loop.remove_signal_handler, signal.SIGCHLD)
+            self._tree.reap()
         for number in self._early:
             self._on_signal(number)
 
+    def _note_termination(self) -> None:
+        self.was_terminated = True
+        self._tree.scan()  # Except on Linux, the children cannot be found once the command has exited.
+
     def _on_signal(self, number: signal.Signals) -> None:
+        if number in TERMINATING:
+            self._note_termination()
         if self._command is None:
             self._early.append(number)
         elif number not in FROM_TERMINAL or not _is_foreground():

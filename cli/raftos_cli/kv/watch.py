@@ -9,8 +9,12 @@ is skipped; the command runs for the newer change, so the last run always sees t
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
-from collections.abc import Sequence
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -84,6 +88,8 @@ def _as_json(change: KeyChange) -> dict[str, Any]:
 
 def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
     """Run the command for one change, skipping superseded puts. Raises InvalidInput if it cannot start."""
+    from raftos.common.process_tree import run_command
+
     if change.kind == "put" and change.value is None:
         return
     variables = {
@@ -92,10 +98,33 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
         "RAFTOS_REVISION": str(change.revision),
     }
     try:
-        done = subprocess.run(words, input=change.value or b"", env=os.environ | variables, check=False)
+        with _unwinding_on_sigterm():
+            done = run_command(
+                words, data=change.value or b"", stdin=subprocess.PIPE, env=os.environ | variables
+            )
     except OSError as error:
         raise InvalidInput(f"{words[0]!r} cannot be run: {error.strerror or error}") from error
     if done.returncode != 0:
         run.output.say(
             f"{words[0]} exited with {done.returncode} for revision {change.revision} of {change.key}"
         )
+
+
+@contextmanager
+def _unwinding_on_sigterm() -> Iterator[None]:
+    """Let the block clean up before SIGTERM ends this process."""
+    if (
+        threading.current_thread() is not threading.main_thread()
+        or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL
+    ):
+        yield
+        return
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    try:
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    except SystemExit:
+        signal.raise_signal(signal.SIGTERM)
+        raise
