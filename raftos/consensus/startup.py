@@ -66,8 +66,8 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
         journal.close()
         raise StartupError(
             f"the journal of this member is missing from {folder}, and with it entries and votes that other "
-            "members depend on; mount or restore it, or let this member rejoin under a new id (`raftos dev "
-            "rejoin`, `raftos start --rejoin`)"
+            "members depend on; mount its volume, or let this member rejoin under a new id (`raftos dev "
+            "rejoin`, `raftos start --rejoin`); do not restore an older copy, which can lose committed writes"
         )
     snapshots = SnapshotStore(_storage(folder / "snapshots"), cluster_id)
     opened = open_member(

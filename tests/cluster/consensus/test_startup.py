@@ -203,7 +203,9 @@ def test_new_member_reports_a_full_disk(used: Used, spare_kib: int) -> None:
 def test_empty_replacement_disk_is_rejected(used: Used) -> None:
     """With its disk unmounted or replaced, the member would start without its log and votes."""
     with mounted(used.data_dir, "size=4m"):
-        assert "the journal of this member is missing" in startup_error(used.config_file)
+        message = startup_error(used.config_file)
+        assert "the journal of this member is missing" in message
+        assert "do not restore" in message
     used.works_again()
 
 
