@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -54,14 +55,18 @@ class S3Target:
         try:
             if bundle := os.environ.get("AWS_CA_BUNDLE"):
                 options["root_certificate"] = Path(bundle).read_bytes()
-            self._store = S3Store(
+            # Some stores lack `DeleteObjects`.
+            connect = partial(
+                S3Store,
                 bucket,
                 prefix=prefix.strip("/") or None,
                 client_options=options,
-                # Object Lock rejects a write without a checksum, and some stores lack `DeleteObjects`.
-                checksum_algorithm=os.environ.get("AWS_CHECKSUM_ALGORITHM") or "SHA256",
                 disable_bulk_delete=True,
             )
+            # Object Lock rejects a write without a checksum, and some stores reject one with it.
+            algorithm = os.environ.get("AWS_CHECKSUM_ALGORITHM")
+            self._store = connect(checksum_algorithm=algorithm or "SHA256")
+            self._fallback = None if algorithm else connect()
         except (BaseError, OSError, ValueError) as error:
             cause = _cause(error)
             if "No CA certificates" in str(error):  # The HTTP client needs them even for an http:// endpoint.
@@ -91,8 +96,20 @@ class S3Target:
     def write(self, name: str, content: bytes) -> None:
         self._check_lease()
         with self._errors("write", name):
-            self._store.put(name, content, use_multipart=False)
+            self._put(name, content)
         self._check_lease()
+
+    def _put(self, name: str, content: bytes) -> None:
+        """The first write that succeeds decides whether later ones carry a checksum."""
+        fallback = self._fallback
+        try:
+            self._store.put(name, content, use_multipart=False)
+        except (BaseError, OSError) as error:
+            if fallback is None or not re.search(r"status code: (4\d\d|501)", str(error)):
+                raise
+            fallback.put(name, content, use_multipart=False)
+            self._store = fallback
+        self._fallback = None
 
     def delete(self, name: str) -> None:
         self._check_lease()
@@ -105,11 +122,18 @@ class S3Target:
         released = threading.Event()
 
         def keep_renewing() -> None:
-            while not released.wait(RENEW_S):
+            sent_s = began_s
+            while not released.wait(sent_s + RENEW_S - time.monotonic()):
+                sent_s = time.monotonic()
                 with suppress(RaftosError):  # The next write reports a lease that has run out.
                     self._renew(name)
 
+        began_s = time.monotonic()
         self._renew(name)
+        if time.monotonic() - began_s > RENEW_S:
+            # Start the lease again. That is safe, because the other writers are listed afterwards.
+            self._renewed_s = None
+            self._renew(name)
         renewer = threading.Thread(target=keep_renewing, name="raftos-backup-lock", daemon=True)
         renewer.start()
         try:

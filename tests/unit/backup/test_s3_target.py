@@ -5,19 +5,25 @@ import hashlib
 import os
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 
 import pytest
 
+from raftos.backup.results import TargetError
 from raftos.backup.s3_target import S3Target, require_credentials
 from raftos.errors import InvalidInput
 
 
 class StrictBucket(BaseHTTPRequestHandler):
-    """Requires a checksum, as Object Lock does, and has no `DeleteObjects`."""
+    """Requires a checksum, as Object Lock does, or rejects it. It has no `DeleteObjects`."""
 
     def do_PUT(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        if self.headers["x-amz-checksum-sha256"] != base64.b64encode(hashlib.sha256(body).digest()).decode():
+        self.server.checksums.append(checksum := self.headers["x-amz-checksum-sha256"])
+        if self.server.rejection:
+            if checksum:
+                return self.answer(self.server.rejection)
+        elif checksum != base64.b64encode(hashlib.sha256(body).digest()).decode():
             return self.answer(400)
         self.server.objects[self.path] = body
         return self.answer(200)
@@ -29,11 +35,15 @@ class StrictBucket(BaseHTTPRequestHandler):
     def do_POST(self):
         self.answer(405)
 
-    def answer(self, status):
+    def do_GET(self):
+        self.answer(200, b"<ListBucketResult></ListBucketResult>")
+
+    def answer(self, status, body=b""):
         self.send_response(status)
         self.send_header("ETag", '"1"')
-        self.send_header("Content-Length", "0")
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
     def log_message(self, *_):
         pass
@@ -45,22 +55,44 @@ def no_aws_variables(monkeypatch):
         monkeypatch.delenv(name)
 
 
-def test_writes_have_a_checksum_and_deletes_are_single(monkeypatch):
+@pytest.fixture
+def server(monkeypatch):
     with HTTPServer(("127.0.0.1", 0), StrictBucket) as server:
-        server.objects = {}
+        server.objects, server.checksums, server.rejection = {}, [], None
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
         monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"http://127.0.0.1:{server.server_port}")
         monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-        try:
-            target = S3Target("s3://bucket/main")
-            target.write("a", b"content")
-            assert server.objects == {"/bucket/main/a": b"content"}
-            target.delete("a")
-            assert not server.objects
-        finally:
-            server.shutdown()
+        yield server
+        server.shutdown()
+
+
+def test_writes_have_a_checksum_and_deletes_are_single(server):
+    target = S3Target("s3://bucket/main")
+    target.write("a", b"content")
+    assert server.objects == {"/bucket/main/a": b"content"}
+    target.delete("a")
+    assert not server.objects
+
+
+@pytest.mark.parametrize("status", [400, 403, pytest.param(501, marks=pytest.mark.nightly)])
+def test_rejected_checksum_is_omitted(server, status):
+    server.rejection = status
+    target = S3Target("s3://bucket")
+    target.write("a", b"1")
+    server.checksums.clear()
+    target.write("b", b"2")
+    assert (server.objects, server.checksums) == ({"/bucket/a": b"1", "/bucket/b": b"2"}, [None])
+
+
+def test_checksum_stays_once_the_store_has_accepted_one(server):
+    target = S3Target("s3://bucket")
+    target.write("a", b"1")
+    server.rejection = 400
+    with pytest.raises(TargetError):
+        target.write("b", b"2")
+    assert all(server.checksums)
 
 
 @pytest.mark.parametrize(
@@ -77,3 +109,14 @@ def test_incomplete_credentials_are_rejected(monkeypatch, given, missing):
         require_credentials("s3://bucket")
     monkeypatch.setenv(missing, "unused")
     require_credentials("s3://bucket")
+
+
+def test_lock_that_is_granted_late_is_renewed_before_use(server, monkeypatch):
+    def clock():
+        return 40 * bool(server.checksums)
+
+    monkeypatch.setattr("raftos.backup.s3_target.time", SimpleNamespace(time=clock, monotonic=clock))
+    target = S3Target("s3://bucket")
+    with target.lock():
+        target.write("a", b"1")
+    assert server.objects == {"/bucket/a": b"1"}
