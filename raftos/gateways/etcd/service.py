@@ -154,7 +154,7 @@ class EtcdService:
         query = ranges.paged(etcd.Range(**wire.range_fields(request)))
         found = await self._query(who, query, deadline, stale=request.serializable)
         read = partial(self._query, who, deadline=deadline, stale=True)
-        return ranges.response(query, found, self._header(found.revision), read)
+        return await ranges.response(query, found, self._header, read, self.member)
 
     async def put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Message:
         return await self._run_single_op(who, wire.put_step(request), deadline)

@@ -109,6 +109,9 @@ def test_etcd_streams_a_range_and_rejects_what_it_cannot_stream(member):
         found = call("range", **everything, limit=limit)
         assert [each["key"] for each in found["kvs"]] == keys[:count]
         assert (found["count"], found.get("more", False)) == ("11", count < 11)
+        found = call("range", **everything, limit=limit, sort_target="MOD", sort_order="DESCEND")
+        assert [each["key"] for each in found["kvs"]] == keys[::-1][:count]
+        assert {each["value"] for each in found["kvs"]} == {text(VALUE)}
     reads = [{"request_range": everything}] * 6
     with pytest.raises(OSError, match="400") as caught:
         call("txn", success=[{"request_put": {"key": text(b"z")}}, *reads])

@@ -65,6 +65,25 @@ def test_large_values_and_paged_ranges(served, monkeypatch):
     served(scenario)
 
 
+def test_sorted_range_may_exceed_the_response_limit(served, monkeypatch):
+    requests = [
+        {"key": b"0", "range_end": b"9", "sort_target": target, "sort_order": order, **options}
+        for target in ("KEY", "VERSION", "CREATE", "MOD", "VALUE")
+        for order in ("NONE", "ASCEND", "DESCEND")
+        for options in ({}, {"limit": 7}, {"revision": 9}, {"keys_only": True})
+    ]
+
+    async def scenario(client, *_):
+        for at, key in enumerate(b"31405267414"):
+            await client.call("Put", key=bytes([key]), value=Random(at).randbytes(1_000))
+        whole = [await client.call("Range", **request) for request in requests]
+        monkeypatch.setattr(ranges, "PAGE_BYTES", 1_500)
+        monkeypatch.setattr("raftos.state.domains.etcd.queries.MAX_RESPONSE_BYTES", 4_000)
+        assert [await client.call("Range", **request) for request in requests] == whole
+
+    served(scenario)
+
+
 def test_slow_watch_delays_only_itself_and_misses_nothing(served, monkeypatch):
     monkeypatch.setattr(call, "FULL_BYTES", 50_000)
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from enum import IntEnum
 from itertools import chain
 from math import ceil
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from raftos.errors import InvalidInput, TooLarge
 from raftos.state.command import Command
@@ -24,6 +26,7 @@ from raftos.state.domains.etcd.rows import (
     selected_pairs,
 )
 from raftos.state.domains.etcd.types import (
+    IS_COMPACTED,
     LARGE_RESPONSE,
     MAX_DELETED,
     MAX_ENDING,
@@ -63,6 +66,7 @@ _NOW = (
 _POSITION = f"{_NOW}, (SELECT value FROM tallies WHERE name = '{CLUSTER_LEVEL}')"  # noqa: S608 - constants, here and below
 _CHANGES = "SELECT key, created, mod, version, lease, sub FROM etcd_rows WHERE mod >= ? ORDER BY mod, sub"
 _VALUE = "SELECT {value} FROM etcd_rows WHERE mod = ? AND sub = ?"
+_VALUE_OF_PAIR = "SELECT {value} FROM etcd_rows WHERE mod = ? AND key = ? AND version = ? ORDER BY sub DESC"
 _PREVIOUS = f"""
     SELECT key, created, mod, version, {{value}}, lease FROM etcd_rows INDEXED BY etcd_past
     WHERE until = ?1 AND key = ?2 AND until < {NEWEST} AND mod < ?1 AND version > 0
@@ -135,6 +139,20 @@ def _find(
                     )
                 )
     return Found(revision, pairs, count), size_bytes
+
+
+def with_values(db: sqlite3.Connection, pairs: Sequence[Pair], page_bytes: int) -> list[Pair]:
+    """Return a page of `pairs` with their values. Raises InvalidInput if one has been compacted."""
+    page: list[Pair] = []
+    with _snapshot(db) as position:
+        select = _VALUE_OF_PAIR.format(value=position.layout.value)
+        for pair in pairs:
+            if (row := db.execute(select, (pair.mod, pair.key, pair.version)).fetchone()) is None:
+                raise InvalidInput(IS_COMPACTED)
+            page.append(replace(pair, value=row[0]))
+            if (page_bytes := page_bytes - PAIR_BYTES - len(pair.key) - len(row[0])) <= 0:
+                break
+    return page
 
 
 def read_transaction(db: sqlite3.Connection, txn: Txn) -> Done:
