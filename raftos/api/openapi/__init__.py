@@ -33,7 +33,7 @@ from raftos.api.openapi.operations import (
     ok_response,
     operation,
 )
-from raftos.api.openapi.schemas import FOLDER, Catalogue, Schema, parameters, sentence, without
+from raftos.api.openapi.schemas import ALIASES, FOLDER, Catalogue, Schema, parameters, sentence, without
 from raftos.api.routes.domains import path_of
 from raftos.api.routes.swagger import compressed_response
 from raftos.errors import BY_CODE, ErrorBody
@@ -124,6 +124,7 @@ def _catalogue() -> Catalogue:
         for event in domain.events:
             _add_stream_fields(catalogue.schema(event))
     catalogue.schema(ErrorBody)["properties"]["code"]["enum"] = sorted(BY_CODE)
+    catalogue.schemas |= {alias: catalogue.schemas[name] for alias, name in ALIASES.items()}
     return catalogue
 
 

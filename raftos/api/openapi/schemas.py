@@ -10,17 +10,27 @@ msgspec generates the schemas, and this module adapts them to the API's conventi
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
 from raftos.api.http.codec import SUFFIX
+from raftos.rpc import agents, cluster, machines
+from raftos.state.domains import ledger
 
 Schema = dict[str, Any]
 
 FOLDER = "#/components/schemas/"
+NAMES: dict[type, str] = {
+    agents.Stop: "raftos.services.agents.Stop",
+    machines.Stop: "raftos.services.machines.Stop",
+    cluster.Transfer: "raftos.services.cluster.Transfer",
+    ledger.Transfer: "raftos.state.domains.ledger.types.Transfer",
+}
+"""The public names of classes that share a name. msgspec would use their module paths, which can change."""
+ALIASES = {"raftos.state.domains.ledger.vocabulary.Transfer": NAMES[ledger.Transfer]}
+"""Other names under which a release served a schema."""
 
 
 class Catalogue:
@@ -34,11 +44,9 @@ class Catalogue:
         """Add the schemas of these types and their nested types, with `prefix` before each name."""
         unique = list(dict.fromkeys(kinds))
         references, schemas = msgspec.json.schema_components(unique, ref_template=f"{FOLDER}{prefix}{{name}}")
-        # msgspec qualifies same-named classes with their module path. Schema names are public, so replace
-        # `raftos.rpc` with the released path, `raftos.services`.
-        pinned = re.sub(
-            rb"raftos\.rpc(?=\.\w+\.[A-Z])", b"raftos.services", msgspec.json.encode((references, schemas))
-        )
+        pinned = msgspec.json.encode((references, schemas)).decode()
+        for kind, name in NAMES.items():
+            pinned = pinned.replace(f'{kind.__module__}.{kind.__qualname__}"', f'{name}"')
         references, schemas = msgspec.json.decode(pinned)
         self._references.update(zip(unique, references, strict=True))
         self.schemas.update({f"{prefix}{name}": tidy(schema) for name, schema in schemas.items()})

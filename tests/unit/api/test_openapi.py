@@ -267,3 +267,11 @@ def test_non_domain_responses_match_the_document(tmp_path: Path, target: str) ->
 def test_undescribed_route_raises() -> None:
     with pytest.raises(KeyError):
         document({"/v1/new": {"GET": None}}, OPEN, "1")
+
+
+def test_released_schema_names_stay_and_no_new_name_has_a_module_path() -> None:
+    """If two classes now have one name, rename the new one, or add both to `schemas.NAMES`."""
+    released = set(Path(__file__).with_name("released_schemas.txt").read_text().split())
+    served = DOCUMENT["components"]["schemas"].keys()
+    assert released - served == set()
+    assert [name for name in served - released if "raftos." in name] == []
