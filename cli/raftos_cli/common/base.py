@@ -377,7 +377,8 @@ class Group(Command, click.Group):
 
     def invoke(self, ctx: click.Context) -> Any:
         # Detect a missing subcommand in the same way as click.Group.invoke.
-        if not (ctx._protected_args or ctx.args or ctx.resilient_parsing):  # noqa: SLF001
+        subcommand = vars(ctx).get("_protected_args") or vars(ctx).get("protected_args")  # Renamed in 8.2.
+        if not (subcommand or ctx.args or ctx.resilient_parsing):
             click.echo(ctx.get_help(), err=ctx.parent is not None)
             ctx.exit(2 if ctx.parent is not None else 0)
         return super().invoke(ctx)
