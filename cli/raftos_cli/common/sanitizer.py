@@ -1,7 +1,7 @@
 """Make untrusted text safe to print on a terminal.
 
 Control characters, direction overrides and invisible characters become U+FFFD. Spaces of every width and
-the joiners that emoji and some scripts need are kept. Raw data (`kv get`, task output) is never sanitized.
+the joiners that emoji and some scripts need are kept. Raw data (`kv get`, `exec`) is never sanitized.
 """
 
 from __future__ import annotations

@@ -118,9 +118,9 @@ def show(run: Invocation, id: str, output_dir: str | None, otlp: str | None) -> 
 @pass_invocation
 def logs(run: Invocation, id: str, step: str | None, follow: bool, tail: int | None) -> int:
     """Print the output of STEP, or of every step in order. Exits 1 if part of it is missing."""
-    from raftos_cli.task.printer import AttemptFilter, Printer
+    from raftos_cli.task.printer import AttemptFilter, TextPrinter
 
-    printer = Printer(run)
+    printer = TextPrinter(run)
     with run.client() as client:
         for name in [step] if step else [each.name for each in client.flows.show(id).steps]:
             if not step:

@@ -52,14 +52,14 @@ def logs(
     ambiguous, write KIND/NAME. Why a task waits or failed is printed on stderr. Exits 1 if part of the output
     is missing.
     """
-    from raftos_cli.logs.reader import LogReader, TextPrinter
+    from raftos_cli.logs.reader import LogReader
     from raftos_cli.logs.resolve import resolve
     from raftos_cli.service.logs import Selection, print_service
+    from raftos_cli.task.printer import TextPrinter
 
     if previous and attempt:
         raise click.UsageError("Give either --previous or --attempt.")
     printer = TextPrinter(run)
-    click.get_current_context().call_on_close(printer.reset_colours)
     selection = Selection(follow, tail, since_ms=since)
     with run.client() as client:
         work, reader = resolve(client, name), LogReader(client, printer, selection)

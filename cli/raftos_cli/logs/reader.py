@@ -2,52 +2,21 @@
 
 from __future__ import annotations
 
-import codecs
-import re
-import sys
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
-from msgspec.structs import replace
-
 from raftos.client import Client
-from raftos.client.tasks.output import MissingOutput, OutputEvent
+from raftos.client.tasks.output import OutputEvent
 from raftos.errors import InvalidInput, NotFound
 from raftos.rpc.machines import Piece
-from raftos_cli.common.base import Invocation
-from raftos_cli.common.sanitizer import one_line, sanitize
+from raftos_cli.common.sanitizer import one_line
 from raftos_cli.service.logs import Selection
 from raftos_cli.task.display import outcome_line
 from raftos_cli.task.printer import AttemptFilter, Printer
 
 SHOWN_FAILURES = 10
-_STYLE = re.compile(r"(\x1b\[[0-9;:]{0,64}m|\x1b\[[0-2]?K)")
-"""Colours, and the erasure of the current line."""
 
 Event = TypeVar("Event", bound=OutputEvent)
-
-
-class TextPrinter(Printer):
-    """Keeps output from controlling a terminal. Colours and progress bars still work."""
-
-    def __init__(self, run: Invocation) -> None:
-        super().__init__(run)
-        self._decoders = {
-            name: codecs.getincrementaldecoder("utf-8")("replace")
-            for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr))
-            if stream.isatty() and not run.output.as_json
-        }
-
-    def write(self, task: str, piece: Piece | MissingOutput, *, gap_is_error: bool = True) -> None:
-        if isinstance(piece, Piece) and (decoder := self._decoders.get(piece.stream)):
-            parts = _STYLE.split(decoder.decode(piece.data))
-            parts[::2] = [sanitize(part, keep="\n\t\r") for part in parts[::2]]
-            piece = replace(piece, data="".join(parts).encode())
-        super().write(task, piece, gap_is_error=gap_is_error)
-
-    def reset_colours(self) -> None:
-        for name in self._decoders:
-            getattr(sys, name).write("\x1b[0m")
 
 
 class LogReader:

@@ -217,9 +217,9 @@ def call(run: Invocation, /, targets: tuple[str, ...], data: str | None, **optio
 def logs(run: Invocation, /, name: str, **options: Any) -> int:
     """Print the output of all instances. Exits 1 if that of one is unavailable."""
     from raftos_cli.service.logs import Selection, print_service
-    from raftos_cli.task.printer import Printer
+    from raftos_cli.task.printer import TextPrinter
 
-    printer = Printer(run)
+    printer = TextPrinter(run)
     print_service(run, printer, name, Selection(**options))
     return 0 if printer.is_complete else 1
 

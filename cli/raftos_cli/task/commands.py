@@ -148,9 +148,9 @@ def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int 
 
     Stdout and stderr stay separate. Exits 1 if part of the output is missing.
     """
-    from raftos_cli.task.printer import AttemptFilter, Printer
+    from raftos_cli.task.printer import AttemptFilter, TextPrinter
 
-    printer = Printer(run)
+    printer = TextPrinter(run)
     with run.client() as client:
         if "." in id or attempt is not None or not client.tasks.show(id).states:
             for piece in client.tasks.logs(id, attempt=attempt, tail=tail, follow=follow):

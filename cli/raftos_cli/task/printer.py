@@ -7,7 +7,9 @@ If a later attempt printed something else, the output counts as incomplete. Stde
 
 from __future__ import annotations
 
+import codecs
 import hashlib
+import re
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -23,9 +25,12 @@ from raftos.rpc.machines import Piece
 from raftos.state.domains.tasks.types import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.output import json_line
+from raftos_cli.common.sanitizer import sanitize
 from raftos_cli.common.streams import write_piece
 
 SPOOL_MEMORY_BYTES = 1 << 20
+_STYLE = re.compile(r"(\x1b\[[0-9;:]{0,64}m|\x1b\[[0-2]?K)")
+"""Colours, and the erasure of the current line."""
 
 
 class Printer:
@@ -72,6 +77,31 @@ class Printer:
                 click.echo("]," + json_line(fields)[1:] if fields else "]}")
             elif self.run.output.as_json and fields:
                 click.echo(json_line(fields))
+
+
+class TextPrinter(Printer):
+    """Keeps output from controlling a terminal. Colours and progress bars still work."""
+
+    def __init__(self, run: Invocation) -> None:
+        super().__init__(run)
+        self._decoders = {
+            name: codecs.getincrementaldecoder("utf-8")("replace")
+            for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr))
+            if stream.isatty() and not run.output.as_json
+        }
+        if context := click.get_current_context(silent=True):
+            context.call_on_close(self._reset_colours)
+
+    def write(self, task: str, piece: Piece | MissingOutput, *, gap_is_error: bool = True) -> None:
+        if isinstance(piece, Piece) and (decoder := self._decoders.get(piece.stream)):
+            parts = _STYLE.split(decoder.decode(piece.data))
+            parts[::2] = [sanitize(part, keep="\n\t\r") for part in parts[::2]]
+            piece = msgspec.structs.replace(piece, data="".join(parts).encode())
+        super().write(task, piece, gap_is_error=gap_is_error)
+
+    def _reset_colours(self) -> None:
+        for name in self._decoders:
+            getattr(sys, name).write("\x1b[0m")
 
 
 class AttemptFilter:

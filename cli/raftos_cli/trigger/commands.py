@@ -93,9 +93,9 @@ def show(run: Invocation, name: str) -> None:
 @pass_invocation
 def logs(run: Invocation, name: str, failed: bool, follow: bool, tail: int | None) -> int:
     """Print the output of the latest run. Exits 3 if there is none or it has expired."""
-    from raftos_cli.task.printer import AttemptFilter, Printer
+    from raftos_cli.task.printer import AttemptFilter, TextPrinter
 
-    printer = Printer(run)
+    printer = TextPrinter(run)
     with run.client() as client, AttemptFilter.open(printer, hold=False) as attempts:
         for event in client.triggers.logs(name, failed=failed, follow=follow, tail=tail):
             attempts.feed(event)

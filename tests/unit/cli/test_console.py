@@ -9,8 +9,8 @@ from raftos.rpc.machines import Piece
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.grammar import ALIASES
 from raftos_cli.dev import cluster as dev_cluster
-from raftos_cli.logs.reader import TextPrinter
 from raftos_cli.main import root
+from raftos_cli.task.printer import TextPrinter
 
 
 def test_every_alias_names_a_command():
