@@ -18,6 +18,7 @@ import msgspec
 import psutil
 import structlog
 
+from raftos.agent import programs
 from raftos.agent.supervisor.run import RESULT, Order
 from raftos.agent.supervisor.spawn import oom_score
 from raftos.state.domains.tasks.instance import ImageDigests
@@ -139,20 +140,7 @@ class ContainerEngine:
 
     async def _call(self, *arguments: str, timeout_s: float = PODMAN_TIMEOUT_S) -> str:
         """Run podman, and kill it if this is cancelled. Raises OSError, SubprocessError."""
-        command = [self._podman, "--cgroup-manager=cgroupfs", *arguments]
-        process = await asyncio.create_subprocess_exec(
-            *command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-        )
-        try:
-            async with asyncio.timeout(timeout_s):
-                output, errors = (each.decode(errors="replace") for each in await process.communicate())
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
-        if process.returncode:
-            raise subprocess.CalledProcessError(process.returncode, command, output, errors)
-        return output
+        return await programs.run([self._podman, "--cgroup-manager=cgroupfs", *arguments], timeout_s)
 
 
 def _signal_of(value: object) -> int | None:

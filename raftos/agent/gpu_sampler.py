@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 import shutil
-from contextlib import suppress
+import subprocess
 
 import structlog
 
+from raftos.agent import programs
 from raftos.rpc.agents import MAX_GPUS, GpuLoad
 
 INTERVAL_S = 10.0
@@ -35,31 +36,15 @@ class GpuSampler:
         while program:
             try:
                 self.latest, was_working = parse(await self._query(program)), True
-            except OSError as error:
+            except (OSError, subprocess.SubprocessError) as error:
                 if was_working:
                     _log.warning("cannot sample the GPUs", reason=str(error) or "nvidia-smi timed out")
                 self.latest, was_working = (), False
             await asyncio.sleep(INTERVAL_S)
 
     async def _query(self, program: str) -> str:
-        process = await asyncio.create_subprocess_exec(
-            program,
-            f"--query-gpu=uuid,{','.join(_FIELDS)}",
-            "--format=csv,noheader,nounits",
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
-        )
-        try:
-            output, _ = await asyncio.wait_for(process.communicate(), TIMEOUT_S)
-        except BaseException:
-            with suppress(ProcessLookupError):
-                process.kill()
-            await asyncio.wait_for(process.wait(), TIMEOUT_S)
-            raise
-        if process.returncode:
-            raise OSError(f"nvidia-smi exited with {process.returncode}")
-        return output.decode(errors="replace")
+        argv = [program, f"--query-gpu=uuid,{','.join(_FIELDS)}", "--format=csv,noheader,nounits"]
+        return await programs.run(argv, TIMEOUT_S)
 
 
 def parse(output: str) -> tuple[GpuLoad, ...]:

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import structlog
 
+from raftos.agent import programs
+
 TIMEOUT_S = 15.0
 _DEVICE = re.compile(r"nvidia([0-9]+)")
 
@@ -32,11 +34,8 @@ def _query_uuids() -> tuple[str, ...]:
     if (program := shutil.which("nvidia-smi")) is None:
         return ()
     try:
-        done = subprocess.run(
-            [program, "--query-gpu=uuid", "--format=csv,noheader"],
-            stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=True,
-        )  # fmt: skip
+        output = programs.run_blocking([program, "--query-gpu=uuid", "--format=csv,noheader"], TIMEOUT_S)
     except (OSError, subprocess.SubprocessError) as error:
         _log.warning("nvidia-smi failed; counting the GPUs' device files instead", reason=str(error))
         return ()
-    return tuple(re.findall(r"^GPU-[\w-]+", done.stdout.decode(errors="replace"), re.MULTILINE))
+    return tuple(re.findall(r"^GPU-[\w-]+", output, re.MULTILINE))

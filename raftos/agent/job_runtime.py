@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from raftos.agent import programs
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.spawn import SHELL_PATH
 from raftos.launcher import layout
@@ -76,9 +77,9 @@ class JobRuntime:
             return True
         account = pwd.getpwnam(self._user)
         with suppress(OSError, subprocess.SubprocessError):
-            subprocess.run(
-                [program, *arguments], user=account.pw_uid, group=account.pw_gid, extra_groups=[],
-                env={"PATH": SHELL_PATH}, cwd="/", capture_output=True, timeout=PROBE_S, check=True,
+            programs.run_blocking(
+                [program, *arguments], PROBE_S, user=account.pw_uid, group=account.pw_gid, extra_groups=[],
+                env={"PATH": SHELL_PATH}, cwd="/",
             )  # fmt: skip
             return True
         return False

@@ -4,8 +4,11 @@ import asyncio
 
 import pytest
 
-from raftos.agent import gpu_sampler
+from raftos.agent import gpu_sampler, gpus
+from raftos.agent.containers import ContainerEngine
 from raftos.rpc.agents import GpuLoad
+from tests.unit.agent.kept import is_alive, until
+from tests.unit.agent.test_agent import pid_in
 
 
 def install_nvidia_smi(folder, monkeypatch, script):
@@ -33,3 +36,20 @@ async def test_failed_or_hanging_program_clears_the_sample(tmp_path, monkeypatch
         await asyncio.sleep(0.01)
     assert task.cancel(), "the sampler keeps running"
     await asyncio.wait([task])
+
+
+@pytest.mark.parametrize("caller", ["sampler", "podman", "detection"])
+async def test_hanging_wrapper_is_killed_with_its_child(tmp_path, monkeypatch, caller):
+    install_nvidia_smi(tmp_path, monkeypatch, f"sleep 30 >&- 2>&- & echo $! >{tmp_path}/pid; wait")
+    if caller == "detection":
+        monkeypatch.setattr(gpus, "TIMEOUT_S", 0.5)
+        assert gpus._query_uuids() == ()
+    else:
+        engine = ContainerEngine(str(tmp_path / "nvidia-smi"), "node")
+        task = asyncio.create_task(
+            engine.sweep(bool) if caller == "podman" else gpu_sampler.GpuSampler().run()
+        )
+        await until(lambda: pid_in(tmp_path))
+        task.cancel()
+        await asyncio.wait([task])
+    await until(lambda: not is_alive(pid_in(tmp_path)))
