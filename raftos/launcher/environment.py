@@ -9,8 +9,11 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import json
+import operator
 import os
+import re
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +27,14 @@ UNUSED_S = 14 * 86_400
 INSTALL_S = 3_600
 SITE_VARIABLE = "RAFTOS_PROJECT_SITE"
 _SITE_HOOK = f"import os, site; path = os.environ.get({SITE_VARIABLE!r}); path and site.addsitedir(path)\n"
+_COMPARISONS = {
+    "==": operator.eq,
+    "!=": operator.ne,
+    ">=": operator.ge,
+    "<=": operator.le,
+    ">": operator.gt,
+    "<": operator.lt,
+}
 
 
 def cache_directory(name: str) -> Path:
@@ -32,17 +43,47 @@ def cache_directory(name: str) -> Path:
     return cache
 
 
+def is_met_by_node(staged: StagedFiles, table: FileTable, scratch: Path) -> bool:
+    """Whether a script requires nothing but a version of Python that this one has."""
+    if "env.py.lock" not in table or (_entry_of(table) / "has-packages").exists():
+        return False
+    import tomllib
+
+    staged.extract({"env.py.lock": table["env.py.lock"]}, scratch)
+    lock = tomllib.loads((scratch / "env.py.lock").read_text("utf-8"))
+    if lock.get("package"):
+        (_entry_of(table) / "has-packages").touch()  # Later tasks need not download the lock.
+        return False
+    return satisfies(sys.version_info[:3], lock.get("requires-python", ""))
+
+
+def satisfies(version: tuple[int, ...], specifiers: str) -> bool:
+    """Evaluate `requires-python` as uv writes it in a lock; False for any other form."""
+    for specifier in specifiers.replace(" ", "").split(","):
+        if not (found := re.fullmatch(r"([=!]=|[<>]=?)(\d+(?:\.\d+){0,2})(\.\*)?", specifier)):
+            return False
+        wanted = tuple(map(int, found[2].split(".")))
+        size = len(wanted) if found[3] else 3
+        if not _COMPARISONS[found[1]](version[:size], (*wanted, 0, 0)[:size]):
+            return False
+    return True
+
+
+def _entry_of(table: FileTable) -> Path:
+    entry = cache_directory("jobs") / hashlib.sha256(json.dumps(table).encode()).hexdigest()[:32]
+    entry.mkdir(exist_ok=True)
+    return entry
+
+
 @contextmanager
 def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> Iterator[Path]:
-    cache = cache_directory("jobs")
-    entry = cache / hashlib.sha256(json.dumps(table).encode()).hexdigest()[:32]
-    entry.mkdir(parents=True, exist_ok=True)
+    entry = _entry_of(table)
     with (entry / "in-use").open("w") as in_use:
         fcntl.flock(in_use, fcntl.LOCK_SH)
         with (entry / "installing").open("w") as installing:
             fcntl.flock(installing, fcntl.LOCK_EX)
             if not ((entry / "ready").exists() and (entry / "venv/bin/python3").exists()):
-                evict_unused(cache)
+                evict_unused(entry.parent)
                 staged.extract(table, entry)
                 _install(entry, work)
             (entry / "ready").touch()

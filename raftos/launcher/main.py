@@ -18,7 +18,7 @@ from typing import Any
 from raftos.launcher import layout
 from raftos.launcher.api import Api, JobError
 from raftos.launcher.checkpoint import Checkpoint
-from raftos.launcher.environment import install_packages, virtual_environment
+from raftos.launcher.environment import install_packages, is_met_by_node, virtual_environment
 from raftos.launcher.files import StagedFiles, listing_of
 from raftos.launcher.outputs import store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
@@ -99,7 +99,7 @@ def _prepare_environment(
     if manifest["python"]:
         env.setdefault("PYTHONUNBUFFERED", "1")
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
-    if manifest["environment"]:
+    if manifest["environment"] and not is_met_by_node(staged, manifest["environment"], work.parent):
         venv = stack.enter_context(virtual_environment(staged, manifest["environment"], work))
         env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
         if packages:

@@ -1,6 +1,7 @@
 """Jobs get the libraries and the Python that they ask for."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,20 @@ def test_requirements_may_name_a_package_in_the_project(cluster, line):
     write({"job.sh": "app"})
     ran = cluster.cli("run", "--project", ".", "job.sh")
     assert ran.stdout == "1.15.0 3\n", ran.stderr
+
+
+def test_requirements_are_installed_for_the_python_version_file(cluster):
+    write(
+        {"requirements.txt": "six==1.15.0", ".python-version": f"3.{sys.version_info.minor}", "a.py": VERSION}
+    )
+    ran = cluster.cli("run", "--project", ".", "a.py")
+    assert ran.stdout == "1.15.0\n", ran.stderr
+
+
+def test_script_without_dependencies_uses_the_nodes_python_if_it_fits(cluster):
+    write({"a.py": '# /// script\n# requires-python = ">=3.11.1"\n# ///\nimport msgspec; print("found")'})
+    ran = cluster.cli("run", "a.py")
+    assert ran.stdout == "found\n", ran.stderr
 
 
 def test_options_of_uv_run_are_applied(cluster):

@@ -110,9 +110,8 @@ class Project:
             shutil.copy(self.root / name, directory / name, follow_symlinks=False)
         subject, options = self.root / source, ["--no-header", "--no-annotate"]
         if source == REQUIREMENTS:
-            found = run_uv(
-                subject, directory, "python", "find", "--show-version"
-            )  # Checks `requires-python`.
+            # This also checks `requires-python`.
+            found = run_uv(subject, directory, "python", "find", "--show-version", quiet=False)
             options += ["--universal", "--emit-index-url", "--emit-find-links"]
             version = found.strip() if self._has(PYTHON) else OLDEST_PYTHON
             compiled = run_uv(

@@ -40,13 +40,13 @@ def find_uv() -> str | None:
     return shutil.which("uv", path=_search_path())
 
 
-def run_uv(subject: Path, directory: Path | None, *arguments: str | Path) -> str:
+def run_uv(subject: Path, directory: Path | None, *arguments: str | Path, quiet: bool = True) -> str:
     """Return uv's output. Errors name `subject`. Raises InvalidInput."""
     if (uv := find_uv()) is None:
         raise InvalidInput(f"{subject} has dependencies, which need uv: pip install 'raftos-cluster[jobs]'")
     try:
         return subprocess.run(
-            [uv, "--quiet", "--color", "never", *arguments],
+            [uv, *["--quiet"] * quiet, "--color", "never", *arguments],
             env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "PATH": _search_path()}, cwd=directory,
             stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", timeout=LOCK_S, check=True,
         ).stdout  # fmt: skip

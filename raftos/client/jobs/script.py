@@ -96,7 +96,9 @@ def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
     try:
         words = iter(shlex.split(shebang.partition("uv run")[2], comments=True))
     except ValueError as error:
-        raise InvalidInput(f"{file}: in the `#!` line: {error}") from error
+        warn(f"{file}: the options in the `#!` line are not applied: {error}")
+        return {}
+    ignored = []
     for word in words:
         flag, _, value = word.partition("=")
         if flag in {"--with", "-w"}:
@@ -105,11 +107,16 @@ def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
             asked.setdefault("dependencies", []).extend(packages)
         elif flag in {"--python", "-p"}:
             version = (value or next(words, "")).removeprefix("python")
-            asked["requires-python"] = f"=={version}.*" if version[:1].isdigit() else version
+            if re.fullmatch(r"[\d.]+|[<>=!~].*|", version):
+                asked["requires-python"] = f"=={version}.*" if version[:1].isdigit() else version
+            else:
+                ignored.append(flag)
         elif not _HARMLESS_OPTION.fullmatch(word):
-            raise InvalidInput(
-                f"{file}: a job cannot apply `uv run {word}`; use a `# /// script` block or --project"
-            )
+            ignored.append(word)
+    if ignored:
+        # Only the flags are named, because a value such as an index URL may have a password.
+        flags = " ".join(word.partition("=")[0] for word in ignored if word.startswith("-")) or ignored[0]
+        warn(f"{file}: `uv run {flags}` is not applied; use a `# /// script` block or --project")
     return asked
 
 
@@ -122,9 +129,12 @@ def _dependency_block(text: str, file: Path, asked: dict[str, Any]) -> bytes | N
         metadata = _metadata(body)
     except InvalidInput as error:
         raise InvalidInput(f"{file}: in the `# /// script` block: {error}") from error
-    if asked:
-        if "tool" in metadata or not isinstance(listed := metadata.get("dependencies", []), list):
-            raise InvalidInput(f"{file}: move the options of `uv run` into the `# /// script` block")
+    listed = metadata.get("dependencies", [])
+    if asked and ("tool" in metadata or not isinstance(listed, list)):
+        warn(f"{file}: the options of `uv run` are not applied; move them into the `# /// script` block")
+    elif asked and find_uv() is None:
+        warn(f"{file}: the options of `uv run` are not applied, because uv is not installed")
+    elif asked:
         metadata |= asked | {"dependencies": [*listed, *asked.get("dependencies", ())]}
         body = "".join(f"# {key} = {json.dumps(value, default=str)}\n" for key, value in metadata.items())
     if not metadata.get("dependencies"):

@@ -2,14 +2,17 @@
 
 import json
 import subprocess
+from itertools import product
 from pathlib import Path
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.script import read_script
 from raftos.errors import InvalidInput, TooLarge
+from raftos.launcher.environment import satisfies
 from raftos.state.domains.tasks.spec import Spec
 from tests.trees import write
 
@@ -125,16 +128,37 @@ def test_dependencies_that_are_not_installed_draw_a_warning(caplog, name):
     assert f"{name} is not used" in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [("a.pl", ""), ("a.ipynb", "{}"), ("a.py", "#!/usr/bin/env -S uv run --with-requirements r.txt\n")],
-)
+@pytest.mark.parametrize(("name", "text"), [("a.pl", ""), ("a.ipynb", "{}")])
 def test_script_that_would_run_wrongly_is_rejected(name, text):
     write({name: text})
     with pytest.raises(InvalidInput, match=name):
         read_script(Path(name))
 
 
+@pytest.mark.parametrize(
+    ("options", "block"),
+    [
+        ("--no-sync", ""),
+        ("--with-requirements r.txt", ""),
+        ("--python /opt/python", ""),
+        ("--with 'six", ""),
+        ("--with six", "# /// script\n# [tool.a]\n# ///\n"),
+    ],
+)
+def test_option_of_uv_run_that_is_not_applied_draws_a_warning(caplog, options, block):
+    write({"a.py": f"#!/usr/bin/env -S uv run {options}\n{block}"})
+    assert read_script(Path("a.py"))[1:] == (["python3"], True, {})
+    assert "not applied" in caplog.text
+
+
 def test_block_may_have_its_end_marker_in_a_string():
     write({"a.py": '# /// script\n# requires-python = ">=3.9"\n# [tool.a]\n# b = """\n# ///\n# """\n# ///\n'})
     assert read_script(Path("a.py")).environment == {}
+
+
+@pytest.mark.parametrize("operator", ["==", "!=", ">=", "<=", ">", "<"])
+def test_launcher_compares_python_versions_as_pip_does(operator):
+    bounds = ["3", "3.11", "3.11.2", "3.12", *(["3.11.*", "3.*"] if operator in {"==", "!="} else [])]
+    for bound, version in product(bounds, [(3, 11, 0), (3, 11, 2), (3, 11, 10), (3, 12, 0), (3, 13, 1)]):
+        wanted = f"{operator}{bound}, <3.13"
+        assert satisfies(version, wanted) == (".".join(map(str, version)) in SpecifierSet(wanted))
