@@ -38,6 +38,7 @@ from raftos.agent.preparations import Preparations
 from raftos.agent.session import tmux
 from raftos.agent.session.monitor import SessionMonitor
 from raftos.agent.settings import Settings
+from raftos.agent.supervisor.directory_locks import DirectoryLocks
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import Ended, Running, SupervisorClient
 from raftos.agent.volumes import VolumeStore
@@ -64,8 +65,14 @@ class Agent:
     ) -> None:
         self._settings = settings
         self._gpus = GpuSampler()
+        volumes = settings.volumes or folder / "volumes"
+        self.locks = DirectoryLocks([str(settings.work), settings.accounts.homes, str(volumes)])
         self.supervisor = SupervisorClient(
-            folder, self._on_event, kind=kind, stand_in=_lease_renewer_command(settings)
+            folder,
+            self._on_event,
+            kind=kind,
+            stand_in=_lease_renewer_command(settings),
+            protected=self.locks.paths,
         )
         self.sessions = SessionMonitor(self.supervisor, self._gpus)
         self.output_store = OutputStore(folder / "output")
@@ -82,7 +89,7 @@ class Agent:
         self._certificates = InstanceCertificates(
             settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request)
         )
-        self._volumes = VolumeStore(settings.volumes or folder / "volumes")
+        self._volumes = VolumeStore(volumes)
         self._orders = OrderBuilder(
             settings,
             self._certificates,
@@ -139,7 +146,7 @@ class Agent:
     async def _serve(self) -> None:
         supervisor = asyncio.create_task(self.supervisor.run(), name="keeping")
         try:
-            self._volumes.open()
+            self.locks.acquire()
             # Adopt or end the attempts of the previous daemon before sending the first heartbeat.
             await first_of(supervisor, self.supervisor.caught_up.wait())
             await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
@@ -159,6 +166,7 @@ class Agent:
             self._instances.close()
             self._preparations.close()
             self._volumes.close()
+            self.locks.release()
             # The agent's next start removes the files of the tasks that were not cleaned up.
             self._to_clean.clear()
             self._ports.retain(())
@@ -213,6 +221,7 @@ class Agent:
             self.supervisor.forget(event.run)
             return
         if isinstance(event, Running):
+            self.locks.acquire()
             allocation = msgspec.convert(event.note, Allocation)
             self._attempts.on_running(event.run, allocation)
             self._instances.watch(event.run, allocation)

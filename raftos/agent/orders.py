@@ -79,6 +79,9 @@ class OrderBuilder:
     def _with_launcher(self, order: Order) -> Order:
         argv, defaults = self._settings.jobs.prepare(order.argv) if self._settings.jobs else (order.argv, {})
         stop = {layout.STOP_VARIABLE: f"{order.stop_signal or signal.SIGTERM:d} {order.signals_main_only:d}"}
+        stop[layout.GRACE_VARIABLE] = str(order.grace_s or GRACE_S)
+        # An instance's lease may never expire, and its service replaces one that cannot start.
+        stop[layout.LEASE_VARIABLE] = str(0 if "service" in order.note else order.note.get("lease_s", 0))
         return order._replace(argv=argv, environment={**defaults, **order.environment, **stop})
 
     @staticmethod
@@ -93,7 +96,6 @@ class OrderBuilder:
         for volume in service.volumes if service else ():
             owner = None if in_container else (order.uid, order.uid) if order.uid else user(order.user)[1:3]
             await asyncio.to_thread(self._volumes.prepare, volume, owner)
-            self._volumes.open()
             source = str(self._volumes.path(volume))
             mounts.append(Mount(source, volume.path or f"/volumes/{volume.name}"))
             variables[volume_variable(volume.name)] = mounts[-1].target if in_container else source

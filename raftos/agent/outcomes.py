@@ -39,6 +39,8 @@ def _outcome(end: End) -> tuple[int | None, str]:
     match end.reason:
         case "lease":
             return None, "the node lost contact with the cluster"
+        case "lost":  # The exit code is the task's response to the signal, not its result.
+            return None, end.message if end.exit_code is None else "its node shut down"
         case "unenforced":
             return None, "its node could not enforce its limits"
         case "time_limit":

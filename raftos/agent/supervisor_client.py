@@ -108,8 +108,13 @@ class SupervisorClient:
         *,
         kind: str = "cgroup",
         stand_in: tuple[Sequence[str], str] | None = None,
+        protected: Sequence[str] = (),
     ) -> None:
-        """`stand_in` is the argv and stdin of the lease renewer, which acts while this daemon is down."""
+        """`stand_in` is the argv and stdin of the lease renewer, which acts while this daemon is down.
+
+        The supervisor keeps the directories `protected` locked; that of version 0.4.0 ignores the message.
+        """
+        self._protected = protected
         self.folder = folder
         self.here: Here | None = None
         """The connected supervisor's first message, with its pid and features; None while disconnected."""
@@ -314,6 +319,7 @@ class SupervisorClient:
         if self._renewer is not None:
             argv, say = self._renewer
             self._send({"do": "lead", "argv": argv, "say": say})
+        self._send({"do": "protect", "paths": self._protected})
         self._connected.set()
         self.caught_up.set()
         for order in list(self._orders.values()):

@@ -9,7 +9,6 @@ So an instance can neither open its volume to other users nor replace it with a 
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import re
 import shutil
@@ -33,23 +32,12 @@ _log = structlog.get_logger(__name__)
 class VolumeStore:
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._lock: int | None = None
         self._deletions: dict[str, asyncio.Task[None]] = {}
-
-    def open(self) -> None:
-        """Lock the directory if it exists: systemd-tmpfiles skips it then when it cleans /var/tmp."""
-        with suppress(OSError):
-            if self._lock is None:
-                self._lock = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY)
-                fcntl.flock(self._lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
     def close(self) -> None:
         for task in self._deletions.values():
             task.cancel()
         self._deletions.clear()
-        if self._lock is not None:
-            os.close(self._lock)
-            self._lock = None
 
     def path(self, mount: VolumeMount) -> Path:
         return self._outer(mount.directory) / "data"

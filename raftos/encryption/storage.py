@@ -184,12 +184,12 @@ def unlock_node(config_file: Path) -> bytes | None:
 
 
 @contextmanager
-def locked(path: Path, refusal: str) -> Iterator[None]:
+def locked(path: Path, refusal: str, mode: int = fcntl.LOCK_EX) -> Iterator[None]:
     """Hold the lock on a file or directory. Raises Conflict with `refusal`, OSError."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
         except BlockingIOError:
             raise Conflict(refusal) from None
         yield

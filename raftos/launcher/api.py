@@ -20,7 +20,10 @@ from io import BytesIO
 from typing import IO, Any
 from urllib.parse import quote, urlencode
 
+from raftos.launcher.layout import LEASE_VARIABLE
+
 RETRY_S = 60.0
+"""How much longer than the task's lease a request is retried, so that an outage never fails a task."""
 CONNECT_S = 3.0
 SILENCE_S = 30.0
 PAUSE_S = 0.1
@@ -52,6 +55,7 @@ class Api(threading.local):
         if not self._token:
             raise JobError("the task has no credential; submit it with --access user")
         self._endpoints = os.environ["RAFTOS_ENDPOINTS"].split(",")
+        self._retry_s = RETRY_S + float(os.environ.get(LEASE_VARIABLE, "0"))
         self._connection: HTTPConnection | None = None
 
     def query(self, name: str, /, **fields: object) -> Any:
@@ -135,9 +139,9 @@ class Api(threading.local):
                 cause = error["message"]
             except (OSError, HTTPException, ValueError) as failure:
                 cause = str(failure)
-            deadline_s = deadline_s or time.monotonic() + RETRY_S
+            deadline_s = deadline_s or time.monotonic() + self._retry_s
             if time.monotonic() > deadline_s:
-                raise UnreachableError(f"{method} {target} failed for {RETRY_S:g} s: {cause}")
+                raise UnreachableError(f"{method} {target} failed for {self._retry_s:g} s: {cause}")
             if self._connection:
                 self._connection.close()
             self._connection = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sqlite3
 from collections.abc import Iterator
@@ -31,7 +32,9 @@ def protected(file: Path, config: Config | AgentConfig, key: bytes | None) -> It
                     ensure_encrypted(directory, key, 0o711)
                     require_own(directory)
                     # systemd-tmpfiles skips a locked directory. A deleted one would come back unencrypted.
-                    stack.enter_context(locked(directory, f"another daemon uses {directory}; stop it first"))
+                    # The lock is shared with the supervisor.
+                    refusal = f"another daemon uses {directory}; stop it first"
+                    stack.enter_context(locked(directory, refusal, fcntl.LOCK_SH))
             for warning in storage.warnings(file, config):
                 _log.warning("encryption is incomplete", reason=warning)
         yield

@@ -74,13 +74,14 @@ def configure(unit):
     )
 
 
-def install_member():
+def install_member(*, is_new=True):
     """Follow "One host at a time" in the manual, and return a client."""
     [unit] = re.findall(r"```ini\n(.*?ExecStart=.*?)```", MANUAL.read_text(), re.DOTALL)
     (UNITS / "raftos.service").write_text(unit)
     configure("raftos")
     os.environ["RAFTOS_HOME"] = "/var/lib/raftos"
-    run("raftos", "init", "--prepare", "--name", "worker", "--advertise", "vm")
+    if is_new:
+        run("raftos", "init", "--prepare", "--name", "worker", "--advertise", "vm")
     run("systemctl", "start", "raftos")
     wait_for("the member's port", lambda: socket.create_connection(("vm", 4001))).close()
     return raftos.Client(timeout_s=120, attempt_timeout_s=30)

@@ -22,6 +22,7 @@ from tests.deploy.tools import output, program
 ROOT = Path(__file__).parents[2]
 CACHE = ROOT / ".tox" / "qemu"
 MODULES = ("drivers/virtio", "net/9p", "fs/9p", "fs/netfs", "fs/fscache", "fs/overlayfs")
+DISK_MODULES = ("virtio_blk", "crc32c_generic", "crc16", "mbcache", "jbd2", "ext4")
 IMAGE_PACKAGES = ("base-files", "coreutils", "dash", "libc6", "passwd")
 """A part of Debian that is small enough to unpack in an emulator. `passwd` has setuid programs."""
 PYTHON = "/usr/bin/python3"
@@ -30,12 +31,15 @@ INIT = f"""#!/bin/busybox sh
 set -e
 /bin/busybox --install -s /bin
 depmod
-modprobe -a virtio_pci 9pnet_virtio 9p overlay
+modprobe -a virtio_pci 9pnet_virtio 9p overlay {" ".join(DISK_MODULES)}
 mkdir /new
 mount -t tmpfs -o mode=755 root /new
 cd /new
-mkdir -p dev proc sys run var/lib etc/systemd/system etc/containers opt/raftos/bin
-mkdir -m 1777 tmp var/tmp
+mkdir -p dev proc sys run var etc/systemd/system etc/containers opt/raftos/bin
+mount -t devtmpfs dev dev
+[ ! -e dev/vda ] || mount -t ext4 dev/vda var
+mkdir -p var/lib
+mkdir -p -m 1777 tmp var/tmp
 for name in usr source packages unpacked; do
     mkdir $name
     mount -t 9p -o ro,trans=virtio,cache=loose,msize=512000 $name $name
@@ -51,7 +55,6 @@ echo 127.0.0.1 localhost vm >etc/hosts
 echo vm >etc/hostname
 touch etc/machine-id
 cp /test.service etc/systemd/system/
-mount -t devtmpfs dev dev
 chroot . {PYTHON} -m venv --without-pip /opt/raftos
 cp /raftos opt/raftos/bin/
 cp /raftos.pth opt/raftos/lib/python*/site-packages/
@@ -75,8 +78,13 @@ StandardOutput=tty
 """
 
 
-def run_modules(modules: Sequence[str], folder: Path, timeout_s: float) -> list[str]:
-    """Run each `MODULE [ARGUMENT]` as root in its own guest, concurrently, and return their consoles."""
+def run_modules(
+    modules: Sequence[str], folder: Path, timeout_s: float, disk: Path | None = None
+) -> list[str]:
+    """Run each `MODULE [ARGUMENT]` as root in its own guest, concurrently, and return their consoles.
+
+    A guest exits when it powers off or reboots. `disk` is an ext4 image for a single guest's `/var`.
+    """
     qemu = program("qemu-system-x86_64", "qemu-system-x86")
     program("systemctl", "systemd")
     program("podman", "podman")
@@ -89,6 +97,7 @@ def run_modules(modules: Sequence[str], folder: Path, timeout_s: float) -> list[
         guests = []
         for module, console in zip(modules, consoles, strict=True):
             command = [qemu, *_arguments(module, console)]
+            command += ["-drive", f"file={disk},format=raw,if=virtio"] if disk else []
             # Linux shares CPU time between sessions, and every test daemon has its own.
             guest = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True)
             guests.append(stack.enter_context(guest))
@@ -156,6 +165,9 @@ def _build_initrd(module: str, folder: Path) -> Path:
     [modules] = CACHE.glob("lib/modules/*/kernel")
     for name in MODULES:
         shutil.copytree(modules / name, tree / modules.relative_to(CACHE) / name)
+    for name in DISK_MODULES:
+        for file in modules.rglob(f"{name}.ko*"):
+            shutil.copy(file, tree / modules.relative_to(CACHE))
     (tree / "bin").mkdir()
     shutil.copy(busybox, tree / "bin")
     for name, text, mode in (

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import InvalidInput, NotFound
+from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, json_line, print_table
 from raftos_cli.common.sanitizer import one_line
@@ -64,18 +64,32 @@ def run_file(run: Invocation, /, file: str, reuse: str | None, **options: Any) -
 @click.option("--task", envvar="RAFTOS_TASK_ID", required=True, help="The task of the trigger.")
 @pass_invocation
 def run_scheduled(run: Invocation, task: str) -> int:
-    """The command of `trigger add --flow`. Stopping it cancels the flow."""
+    """The command of `trigger add --flow`. Stopping it cancels the flow, unless its node is the cause."""
+    from raftos.client.flows.scheduled import is_task_lost
+
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with run.client() as client:
         started = client.flows.submit_scheduled(task).id
         try:
             run.output.say(f"Started run {started}; `raftos flow logs {started}` prints its steps' output.")
-            _follow(run, client.flows, started)
+            done = _follow_through_outages(run, client.flows, started)
         except KeyboardInterrupt:
-            client.flows.cancel(started)
+            if not is_task_lost():
+                client.flows.cancel(started)
             raise
-        _report(run, client.flows, done := client.flows.show(started), None, None)
+        _report(run, client.flows, done, None, None)
     return 0 if done.state == "succeeded" else 1
+
+
+def _follow_through_outages(run: Invocation, flows: BlockingFlows, id: str) -> FlowRun:
+    """The task's lease is the deadline: its supervisor stops it if an outage lasts longer."""
+    while True:
+        try:
+            _follow(run, flows, id)
+            return flows.show(id)
+        except Unavailable as error:
+            run.output.warn(f"{error.message}; retrying")
+            time.sleep(1)
 
 
 @flow.command(examples="raftos flow retry 5d41402abc4b2a76")

@@ -139,7 +139,10 @@ def guard(supervisor_pid: int, shared: mmap.mmap) -> None:
 
 
 def clean_up(record: Record) -> None:
-    """Kill the commands that a previous supervisor left running, and record them as lost."""
+    """Kill the commands that a previous supervisor left running, and record them as lost.
+
+    So is a command whose exit was not reported before a reboot, as the shutdown may have caused that exit.
+    """
     unfinished = [known for known in record.known.values() if "end" not in known]
     boot = procfs.boot_id()
     ungrouped = [known for known in unfinished if known["boot"] == boot and known["kind"] == Tree.kind]
@@ -149,6 +152,9 @@ def clean_up(record: Record) -> None:
     now_ms = time.time_ns() // 1_000_000
     for known in unfinished:
         record.remember({"run": known["run"], "end": lost(now_ms)})
+    for known in list(record.known.values()):
+        if known.get("boot", boot) != boot and known["end"]["reason"] == "exited":
+            record.remember({"run": known["run"], "end": {**known["end"], "reason": "lost"}})
 
 
 def belongs_to_command(process: procfs.ProcessStat, known: dict[str, Any]) -> bool:

@@ -55,10 +55,12 @@ class Commands:
         record: Record,
         containment: Containment,
         notify: Callable[[str], None],
+        has_daemon: Callable[[], bool],
     ) -> None:
         self.containment = containment
         self.runs: dict[str, Run] = {}
         """The commands that have not ended, by run name."""
+        self._has_daemon = has_daemon
         self._selector = selector
         self._record = record
         self._notify = notify
@@ -207,7 +209,8 @@ class Commands:
                     self._finish_if_drained(run)
 
     def _finish_if_drained(self, run: Run) -> None:
-        if run.state == "closing" and not run.open_streams:
+        is_drained = run.state == "closing" and not run.open_streams
+        if is_drained and boot_s() >= run.settled_s(has_daemon=self._has_daemon()):
             self._finish(run)
 
     def _finish(self, run: Run) -> None:
@@ -230,7 +233,11 @@ class Commands:
         next_s = now_s + MEASURE_S
         for run in list(self.runs.values()):
             next_s = min(next_s, run.check(now_s))
-            if run.state == "closing" and (not run.open_streams or now_s >= run.closing_s + DRAIN_S):
+            if run.state != "closing":
+                continue
+            if now_s < (settled_s := run.settled_s(has_daemon=self._has_daemon())):
+                next_s = min(next_s, settled_s)
+            elif not run.open_streams or now_s >= run.closing_s + DRAIN_S:
                 self._finish(run)
         if now_s >= self._measured_s + MEASURE_S:
             self._measured_s = now_s

@@ -8,6 +8,7 @@ The agent connects to a Unix socket in the supervisor's directory. Each line is 
     {"do": "forget", "run": ID}                     the cluster has acknowledged the run's end
     {"do": "count"}                                 list the pids of each command
     {"do": "lead", "argv": [...], "say": "..."}     sent by the daemon: configures its lease renewer
+    {"do": "protect", "paths": [...]}               sent by the daemon: directories to keep locked
     {"do": "stand_in"}                              sent by the lease renewer (`agent/lease_renewer.py`)
 
     {"is": "here", "pid": ..., "level": ..., "containment": ..., "limits_memory": ..., "runs": N}   then N of:
@@ -39,6 +40,7 @@ from typing import Any
 
 from raftos.agent.supervisor.commands import Commands
 from raftos.agent.supervisor.containment import Containment
+from raftos.agent.supervisor.directory_locks import DirectoryLocks
 from raftos.agent.supervisor.record import Record, encode
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.levels import LEVEL
@@ -124,7 +126,8 @@ class Supervisor:
         self._record = record
         self._publish_deadline = due
         self._selector = selectors.DefaultSelector()
-        self._commands = Commands(self._selector, record, containment, self._notify)
+        self._commands = Commands(self._selector, record, containment, self._notify, self._has_daemon)
+        self._locks = DirectoryLocks()
         self._peers: set[Peer] = set()
         self._owners: dict[str, Peer] = {}
         self._daemon: Peer | None = None
@@ -171,6 +174,9 @@ class Supervisor:
                         self._next_s = min(self._next_s, peer.flush_s)
                     elif peer.unsent:
                         self._flush(peer)
+
+    def _has_daemon(self) -> bool:
+        return any(peer is not self._renewer for peer in self._peers)
 
     def _is_needed(self) -> bool:
         if self._peers:
@@ -254,6 +260,10 @@ class Supervisor:
                 self._daemon, self._renewer_launch = peer, message
                 self._commands.resume_limits()
                 self._notify_renewer()
+            case "protect":
+                self._locks.release()
+                self._locks = DirectoryLocks(message["paths"])
+                self._locks.acquire()
             case "stand_in":
                 self._renewer = peer
                 self._notify_renewer()
@@ -288,6 +298,7 @@ class Supervisor:
             if streams:
                 self._owners[order.run] = peer
             self._commands.start(order, streams)
+            self._locks.acquire()
             self._update_deadline()
         for stream in streams:
             os.close(stream)

@@ -12,6 +12,9 @@ not cut its children short. A process that was not signalled gets the signal onc
 
 If its lease is not renewed, a command gets the signal shortly before the expiry and SIGKILL at the expiry.
 
+A shutdown signals the processes of a host in any order. So a task that exits by itself stays closing for a
+moment (`settled_s`), and is lost if the supervisor gets SIGTERM meanwhile.
+
 Times are seconds of CLOCK_BOOTTIME, which runs during suspend and ignores changes to the wall clock.
 """
 
@@ -51,12 +54,18 @@ ORPHANS_S = 0.05
 """The interval at which the processes that outlive a stopped command's main process are checked."""
 DRAIN_S = 1.0
 """How long output is read after a command exits, as a surviving process may hold the pipe open."""
+SETTLE_S = 1.0
+"""How long a task's exit is held back if it looks like a shutdown: after SIGTERM, or without a daemon."""
+BRIEF_SETTLE_S, BRIEF_SETTLE_SHARE = 0.1, 0.01
+"""Any other exit after `SETTLE_S` is held back this long, but at most for this share of the run time."""
 OOM_EXIT_S = 2.0
 """If a command that survives OOM kills exits within this time of one, the kill is taken as the cause."""
 MAX_RESULT_BYTES = 64 * 1024
 STDERR_TAIL_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
 RESULT = ".raftos-result"
+LOST_MARKER = ".raftos-lost"
+"""As in `launcher/layout.py`, which the supervisor does not import."""
 ENGINE_BYTES, ENGINE_PROCESSES = 128 * 2**20, 128
 """The allowance for podman, which shares a task's cgroup. The container's own cgroup has the exact limits."""
 
@@ -199,9 +208,13 @@ class Run:
 
     def stop(self, reason: Reason, now_s: float, grace_s: float | None = None) -> None:
         """Send the stop signal, and schedule SIGKILL for the end of the grace period."""
-        if self.state == "running":
+        if self.state == "running" or reason == "lost":
             self._reason = self._reason or reason
+        if self.state == "running":
             if self._kill_s == NEVER_S:
+                if reason in {"lease", "lost"} and self.order.scratch is not None:
+                    with suppress(OSError):
+                        os.mkdir(f"{self.order.scratch}/{LOST_MARKER}")
                 self._signal(self.pid if self.order.signals_main_only else -self.pid)
             grace_s = (self.order.grace_s or GRACE_S) if grace_s is None else grace_s
             self._kill_s = min(self._kill_s, now_s + grace_s)
@@ -317,6 +330,15 @@ class Run:
             self._stderr_tail = (self._stderr_tail + data)[-STDERR_TAIL_BYTES:]
 
     # Reporting how the command ended.
+
+    def settled_s(self, *, has_daemon: bool) -> float:
+        """The time from which the exit of a closing command counts as its result."""
+        if self._reason is not None or self.until_s is None:
+            return 0.0
+        if not has_daemon or self._exit_code() == 128 + signal.SIGTERM:
+            return self.closing_s + SETTLE_S
+        ran_s = self.closing_s - self.began_s
+        return self.closing_s + min(BRIEF_SETTLE_S, ran_s * BRIEF_SETTLE_SHARE) if ran_s > SETTLE_S else 0.0
 
     def end(self) -> dict[str, Any]:
         """Mark the run as ended, and return the `end` record for the agent."""

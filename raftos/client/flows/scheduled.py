@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import os
 import tempfile
+import time
 from pathlib import Path
 
 import msgspec
@@ -31,6 +32,10 @@ from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import VARIABLE_PREFIX
 
 PLAN_FILE = "flow.json"
+LOST_WITHIN_S = 2.5
+"""A shutdown may signal a task before its supervisor. And the supervisor of version 0.4.0 does not mark a
+lost task, but kills it within this time.
+"""
 _COMMAND = ("sh", "-c", f'exec "${layout.CLI_VARIABLE}" flow run-scheduled')
 
 
@@ -49,6 +54,14 @@ class Plan(msgspec.Struct, frozen=True):
             env = {**step.arguments.get("env", {}), **dict(sorted(variables.items()))}
             steps.append(replace(step, arguments={**step.arguments, "argv": argv, "env": env}))
         return replace(self.manifest, nonce=hashlib.sha256(task.encode()).hexdigest()[:32], steps=steps)
+
+
+def is_task_lost() -> bool:
+    """In a trigger's task after its stop signal: whether a shutdown or its lease is the cause. Blocks."""
+    marker = Path(os.environ["RAFTOS_RESULT"]).with_name(layout.LOST_MARKER)
+    if not marker.exists():
+        time.sleep(min(LOST_WITHIN_S, float(os.environ.get(layout.GRACE_VARIABLE, "0")) / 4))
+    return marker.exists()
 
 
 async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spec:

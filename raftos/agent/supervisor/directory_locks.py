@@ -1,0 +1,28 @@
+"""Shared locks on directories, which systemd-tmpfiles then skips when it cleans /var/tmp."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+
+
+class DirectoryLocks:
+    def __init__(self, paths: Sequence[str] = ()) -> None:
+        self.paths = paths
+        self._descriptors: dict[str, int] = {}
+
+    def acquire(self) -> None:
+        """Lock the directories that exist by now. One that cannot be locked is tried at the next call."""
+        for path in self.paths - self._descriptors.keys():
+            with suppress(OSError), ExitStack() as on_failure:
+                descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+                on_failure.callback(os.close, descriptor)
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                self._descriptors[path] = descriptor
+                on_failure.pop_all()
+
+    def release(self) -> None:
+        while self._descriptors:
+            os.close(self._descriptors.popitem()[1])
