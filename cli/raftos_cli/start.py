@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 import msgspec
 
-from raftos.backup.rejoin import REQUEST_FILE
+from raftos.backup.rejoin import REQUEST_FILE, VOLUMES
 from raftos.common.durable import write_file
 from raftos.common.home import home
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
@@ -78,8 +78,8 @@ CREDENTIAL_CHECK_S = 2.0
     type=click.Path(path_type=Path),
     help="Data directory.  [default: member/ in RAFTOS_HOME]",
 )
-@click.option("--rejoin", is_flag=True, help="Join with a new id; keeps file contents, moves the rest aside.")
-@click.option("--purge", is_flag=True, help="With --rejoin: delete the old data, including file contents.")
+@click.option("--rejoin", is_flag=True, help="Join with a new id; keeps file contents, volumes and settings.")
+@click.option("--purge", is_flag=True, help="With --rejoin: delete the old data, except volumes and homes.")
 @click.option(
     "--offline", is_flag=True, help="With --rejoin, for a member with seeds: rejoin at its next start."
 )
@@ -298,7 +298,12 @@ def _begin_rejoin(
         raise InvalidInput(f"{home.folder} contains no member to rejoin")
     home.check_not_in_use()
     with _client(run, through) as client:
+        client.members.show()  # The tasks keep running if the cluster is unavailable.
+        home.stop_tasks()
         force_remove(client, config.member_id)
+    volumes = Path(config.data_dir, VOLUMES)
+    if volumes.exists() and volumes.resolve() != (home.data / VOLUMES).resolve():
+        run.output.warn(f"the data directory becomes {home.data}; move {volumes} to {home.data / VOLUMES}")
     home.begin_rejoin(config, role, port=port, purge=purge)
 
 

@@ -1,59 +1,93 @@
-"""What a member retains when it rejoins under a new id: its chunks, and the settings that locate them.
+"""What a member retains when it rejoins under a new id: its chunks, volumes, homes and settings.
 
 Its chunks may be the only replicas. Every step can be repeated after a kill.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
+from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
 
 import msgspec
 
-from raftos.common.durable import sync_folder, write_json
-from raftos.config import Config, load
+from raftos.common.durable import sync_folder, write_file
+from raftos.config import FIRST_ID_SUFFIX, Config, load, storage_id
+from raftos.config.env import ADDRESSES, IDENTITY
 from raftos.encryption import fscrypt
 from raftos.errors import UNDECODABLE, StartupError
 
-CHUNKS = "files"
+CHUNKS, VOLUMES = "files", "agent/volumes"
 REQUEST_FILE = "rejoin"
 """Beside `member.json`: a member with seeds rejoins at its next start."""
+FORMER_CONFIG = "member.was.json"
+"""The old configuration, until the new one is saved."""
+_REPLACED = (*IDENTITY, *ADDRESSES, "cluster", "name", "data_dir", "secret_file")
 SETTINGS_FILE = "storage.json"
+"""Where version 0.4.0 stored `SETTINGS` instead."""
 SETTINGS = ("cold_dir", "cold_after", "encryption_key_file", "encryption_key_command")
 
 
+def _without_volumes(data: Path, names: Iterable[str]) -> list[Path]:
+    """These entries of a data directory, relative to it. The volumes' parent yields its other entries."""
+    volumes, found = data / VOLUMES, list[Path]()
+    for entry in map(data.joinpath, names):
+        found += entry.iterdir() if entry == volumes.parent and os.path.lexists(volumes) else [entry]
+    return [each.relative_to(data) for each in found if each != volumes]
+
+
+def delete(data: Path, names: Iterable[str]) -> None:
+    """Delete these entries in order, but not the volumes, which have no replicas. Raises OSError."""
+    for entry in map(data.joinpath, _without_volumes(data, names)):
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink(missing_ok=True)
+    sync_folder(data)
+
+
 def set_aside(data: Path, old_id: str) -> None:
-    """Move all but the chunks into `data.was-ID`, which is encrypted as `data` is. Raises OSError."""
-    entries = sorted(each for each in data.iterdir() if each.name not in {CHUNKS, "lost+found"})
+    """Move all but the chunks and volumes into `data.was-ID`, encrypted as `data` is. Raises OSError."""
+    entries = _without_volumes(data, sorted({each.name for each in data.iterdir()} - {CHUNKS, "lost+found"}))
     if not entries:
         return
     names = (f"data.was-{old_id}" + (f".{number}" if number > 1 else "") for number in count(1))
     target = next(
-        each
-        for each in map(data.with_name, names)
-        if not any((each / entry.name).exists() for entry in entries)
+        each for each in map(data.with_name, names) if not any((each / entry).exists() for entry in entries)
     )
     target.mkdir(mode=0o700, exist_ok=True)
     if (key_id := fscrypt.key_id_of(data)) and not any(target.iterdir()):
         fscrypt.encrypt(target, key_id)
     sync_folder(target.parent)
     for entry in entries:
-        shutil.move(entry, target / entry.name)
+        (target / entry).parent.mkdir(exist_ok=True)
+        shutil.move(data / entry, target / entry)
     sync_folder(target)
     sync_folder(data)
 
 
-def drop_config(config_file: Path) -> None:
-    """Delete a member's configuration, and store its storage settings. Raises OSError, StartupError."""
+def drop_config(config_file: Path, data: Path) -> None:
+    """Move a configuration aside; `data` is the next data directory. Raises OSError, StartupError."""
     if config_file.exists():
         config = load(config_file)
-        write_json(config_file.with_name(SETTINGS_FILE), {name: getattr(config, name) for name in SETTINGS})
-        config_file.unlink()
+        if not (first_id := Path(f"{data}{FIRST_ID_SUFFIX}")).exists():
+            write_file(first_id, storage_id(config).encode())
+        config_file.replace(config_file.with_name(FORMER_CONFIG))
+        sync_folder(config_file.parent)
 
 
-def with_storage_settings(config: Config, folder: Path) -> Config:
-    """A new configuration with the settings that `drop_config` stored. Raises StartupError."""
+def with_former_settings(config: Config, folder: Path) -> Config:
+    """The identity of a new configuration, with the settings from `drop_config`. Raises StartupError."""
+    if (folder / FORMER_CONFIG).exists():
+        former, new = load(folder / FORMER_CONFIG), {name: getattr(config, name) for name in _REPLACED}
+        # A member that is reached as before also listens as before, perhaps on one interface only.
+        if former.told_endpoint == config.advertised_endpoint:
+            del new["api_address"]
+        if former.told_peer_address == config.advertised_peer_address:
+            del new["peer_address"]
+        return msgspec.structs.replace(former, **new)
     file = folder / SETTINGS_FILE
     try:
         stored = msgspec.json.decode(file.read_bytes(), type=dict[str, str | None])

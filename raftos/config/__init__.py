@@ -6,6 +6,7 @@ A member reads a JSON file (`python -m raftos --config FILE`). Times are in mill
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple
@@ -26,6 +27,9 @@ EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - used for compariso
 _PORT = re.compile("[0-9]{1,5}")
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE | re.ASCII)
 MIN_ETCD_HISTORY_S = 60
+TEMPORARY_DIR = Path("/var/tmp")  # noqa: S108 - ownership is checked before use
+LASTING_DIR, SYSTEMD_DIR = Path("/var/lib"), Path("/run/systemd/system")
+FIRST_ID_SUFFIX = ".first-id"
 _MINIMUM = {
     "request_timeout_ms": 1,
     "down_after_ms": 1_000,
@@ -108,7 +112,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """
     task_home_dir: str | None = None
     """The parent of the home directories of the per-principal task uids; by default a directory in
-    `task_dir`.
+    `task_dir` if that is set, or else in `/var/lib`. One that exists in `/var/tmp` stays in use.
     """
     task_accounts: dict[str, str] = {}
     """Maps a raftos user to the existing system account that runs that user's tasks."""
@@ -263,11 +267,33 @@ class TaskDirectories(NamedTuple):
     homes: Path
 
 
+def storage_id(config: Config | AgentConfig) -> str:
+    """The id in the names of a node's task directories and containers: its first, if it has rejoined."""
+    file = Path(config.data_dir + FIRST_ID_SUFFIX)
+    try:
+        found = file.read_text("ascii", "replace").strip()
+    except FileNotFoundError:
+        return config.member_id
+    if not re.fullmatch(r"[\w.-]+", found):
+        raise StartupError(f"{file} is damaged; write the ID of this node's directory raftos-ID-home into it")
+    return found
+
+
 def task_directories(config: Config | AgentConfig) -> TaskDirectories:
     """The directories for tasks that run as other users, who cannot enter the data directory."""
-    shared = Path(config.task_dir or "/var/tmp").absolute()  # noqa: S108 - ownership is checked before use
-    work = shared / f"raftos-{config.member_id}"
-    return TaskDirectories(work, Path(config.task_home_dir or f"{work}-home"))
+    work = Path(config.task_dir or TEMPORARY_DIR).absolute() / f"raftos-{storage_id(config)}"
+    homes = Path(config.task_home_dir or f"{work}-home")
+    if not (config.task_home_dir or config.task_dir):
+        lasting = LASTING_DIR / homes.name
+        if lasting.exists() or (not os.path.lexists(homes) and _has_lasting_dir()):
+            homes = lasting
+    return TaskDirectories(work, homes)
+
+
+def _has_lasting_dir() -> bool:
+    """A container with a volume at /var/tmp keeps that, and loses /var/lib."""
+    is_volume = f" {TEMPORARY_DIR} ".encode() in Path("/proc/self/mountinfo").read_bytes()
+    return os.access(LASTING_DIR, os.W_OK) and (SYSTEMD_DIR.is_dir() or not is_volume)
 
 
 _ALWAYS_SAVED = """

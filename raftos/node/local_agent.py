@@ -31,7 +31,7 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.config import AgentConfig, Config, task_directories
+from raftos.config import AgentConfig, Config, storage_id, task_directories
 from raftos.encryption import fscrypt
 from raftos.errors import StartupError
 from raftos.rpc.agents import About, Load
@@ -79,12 +79,14 @@ class LocalAgent:
     async def running(self) -> AsyncIterator[None]:
         """Run the agent during the block, unless the setting `tasks` is false."""
         agent = asyncio.create_task(self._agent.run(), name="agent") if self._takes_tasks else None
+        self._agent.locks.acquire()  # Also without tasks, it may have homes and volumes.
         try:
             yield
         finally:
             if agent is not None:
                 agent.cancel()
                 await asyncio.wait([agent])
+            self._agent.locks.release()
             await self._router.close()
             await self._core.close()
 
@@ -120,7 +122,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         task_env=config.task_env,
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,
-        containers=_container_engine(config.member_id) if config.containers else None,
+        containers=_container_engine(storage_id(config)) if config.containers else None,
         capabilities=_capabilities(config),
         jobs=JobRuntime(user, work, config.task_env),
         access=access,

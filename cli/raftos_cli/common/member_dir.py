@@ -9,12 +9,12 @@
         member.log     the daemon's output, if `raftos dev` started it
         secret         the cluster secret, mode 0600 (a dev cluster shares one file)
         data/          the journal, snapshots and state
-        data.was-ID/   the data from before a rejoin, except the chunks, which stay in data/
-        storage.json   the storage settings from before a rejoin
+        data.was-ID/   the data from before a rejoin, except the chunks and volumes, which stay in data/
+        data.first-id  after a rejoin, the id that names the directories of its tasks
 
     join:   write joining.json -> the cluster adds the member -> write member.json -> remove joining.json
-    rejoin: the cluster removes the old member -> write joining.json with its id -> move data/ aside
-            -> remove member.json -> continue as for a join
+    rejoin: stop the old tasks -> the cluster removes the old member -> write joining.json with its id
+            -> move data/ and member.json aside -> continue as for a join
 
 `finish` resumes after a crash at any step: each file is durable before the next step, the id never changes
 once written, and the requests are idempotent. If the cluster rejects a first join, the plan is deleted.
@@ -29,7 +29,6 @@ import contextlib
 import fcntl
 import os
 import secrets
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -233,7 +232,9 @@ class Home:
             tls=member.tls,
             etcd_listen=f"{_bracketed(member.listens_on)}:{member.etcd_port}" if member.etcd_port else None,
         )
-        return self._write(rejoin.with_storage_settings(config, self.folder))
+        config = self._write(rejoin.with_former_settings(config, self.folder))
+        (self.folder / rejoin.FORMER_CONFIG).unlink(missing_ok=True)
+        return config
 
     def admin_context(self) -> Context:
         """Return an administrator's context for the cluster, derived from the secret in this directory.
@@ -433,15 +434,26 @@ class Home:
 
     def _retire_data(self, plan: Plan, old_id: str) -> None:
         """Move aside or purge the data of the member being replaced, and remove its configuration."""
-        self.check_not_in_use()
-        if self.has_data or self.data.exists():  # `has_data` also unlocks an encrypted directory.
+        self.stop_tasks()
+        if self.data.exists():
             if plan.purge:
-                shutil.rmtree(self.data)
+                rejoin.delete(self.data, [each.name for each in self.data.iterdir()])
             else:
                 rejoin.set_aside(self.data, old_id)
-                with contextlib.suppress(OSError):  # The directory remains if it contains chunks.
-                    self.data.rmdir()
-        rejoin.drop_config(self.config_file)
+            with contextlib.suppress(OSError):  # The directory remains if it contains chunks or volumes.
+                self.data.rmdir()
+        rejoin.drop_config(self.config_file, self.data)
+
+    def stop_tasks(self) -> None:
+        """Before a rejoin, stop what the daemon left running. Raises Conflict."""
+        from raftos.agent.teardown import stop_tasks
+
+        self.check_not_in_use()
+        if fscrypt.is_locked(self.data):
+            self.unlock()
+        config = self.config()
+        for data in {self.data, Path(config.data_dir) if config else self.data}:
+            stop_tasks(data)
 
     def _join(self, client: Client, plan: Plan) -> Config:
         joined = client.members.add(

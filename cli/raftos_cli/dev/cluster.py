@@ -434,13 +434,10 @@ class DevCluster:
             self.send(member, signal.SIGCONT)  # A paused process acts on SIGTERM only once it runs.
         self.kill(self._wait_dead(chosen, STOP_GRACE_S))
         if not keep_tasks:
-            supervisors = [
-                supervisor for member in chosen if (supervisor := self.home(member).supervisor()) is not None
-            ]
-            for supervisor in supervisors:
-                with contextlib.suppress(psutil.NoSuchProcess):
-                    supervisor.terminate()
-            psutil.wait_procs(supervisors, STOP_GRACE_S)
+            from raftos.agent.teardown import stop_tasks
+
+            for member in chosen:
+                stop_tasks(self.home(member).data)
 
     def pause(self, member: Member) -> None:
         """Send SIGSTOP to a member, and wait until it has stopped. Raises Conflict if it is not running."""

@@ -169,13 +169,13 @@ def _remove_member(cluster: DevCluster, client: Client, member: Member, *, force
 @number_argument
 @click.option("--learner", is_flag=True, help="Join as a learner (non-voting member).")
 @yes_option
-@purge_option
+@click.option("--purge", is_flag=True, help="Delete its old data, except volumes and homes.")
 @pass_invocation
 def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) -> None:
     """Rejoin member N with a new id.
 
-    Use this if its data is lost or damaged, or it was removed. It keeps its name and its file contents; the
-    rest of its data is moved aside. Nothing changes if the cluster does not accept the request.
+    Use this if its data is lost or damaged, or it was removed. It keeps its name, settings, volumes and file
+    contents; the rest of its data is moved aside. Nothing changes if the cluster is unavailable.
     """
     cluster = Place.of(run).current()
     if cluster.process(member := cluster.member(number)) is not None:
@@ -186,6 +186,9 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
         home = cluster.home(member)
         if home.plan() is None:
             with client_of(cluster, member, run.timeout_s) as client:
+                if cluster.process(member) is None:  # Otherwise its removal may need its vote.
+                    client.members.show()
+                    home.stop_tasks()
                 force_remove(client, member.id)
             cluster.stop([member])
             role: Role = "learner" if learner else "voter"

@@ -137,6 +137,7 @@ def bring_up(cluster: DevCluster, first_port: int | None, timeout_s: float) -> l
         return _bring_up(cluster, timeout_s)
     except BaseException:  # Includes Ctrl-C: never leave part of a cluster running.
         cluster.kill(cluster.machines)
+        cluster.stop(cluster.machines)  # Stops their tasks.
         # Ignore a failure to clear the saved pids, as on a full disk; stale pids are harmless.
         with contextlib.suppress(OSError):
             cluster.forget_processes()

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import structlog
 
-from raftos.agent.supervisor_client import stop_supervisor
+from raftos.agent.teardown import stop_tasks
 from raftos.api.bootstrap import BootstrapApp
 from raftos.api.server import Port, Server
 from raftos.client.contexts import Target
@@ -101,8 +101,9 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         str(administrator(secrets[0], pin_of(certificates.authorities_pem))),
         authority=certificates.authorities_pem,
     )
+    if folder.config() is None:  # It gets a new id, under which it could not stop the tasks of an old one.
+        await asyncio.to_thread(stop_tasks, folder.data)
     if folder.must_rejoin:
-        stop_supervisor(folder.data / "agent")
         folder.set_aside()
     if (config := folder.config()) is not None:
         await _check_secret(start, access, config)

@@ -12,7 +12,7 @@
     removed, in a new incarnation -> membership deleted -> seat.json with a new id -> empty
 
 Each file is written durably before the next step, so bootstrap resumes after a crash. An id is never reused
-with a new journal. Other data in `data/`, such as file contents, survives a change of id.
+with a new journal. Other data in `data/`, such as file contents and volumes, survives a change of id.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from __future__ import annotations
 import fcntl
 import os
 import secrets
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -138,7 +137,10 @@ class Folder:
         """Durably save the configuration that makes this directory a member's, and return it."""
         config = self.new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
         self.record_incarnation()
-        return self.update_addresses(config)
+        config = self.update_addresses(config)
+        with self._writing():
+            (self._path / rejoin.FORMER_CONFIG).unlink(missing_ok=True)
+        return config
 
     def preview(self) -> Config:
         """The settings that this member will run with; ids are empty before bootstrap. Writes nothing."""
@@ -170,7 +172,7 @@ class Folder:
             task_uid_base=default_uid_base(None),
             tls=True,
         )
-        return rejoin.with_storage_settings(config, self._path)
+        return rejoin.with_former_settings(config, self._path)
 
     def update_addresses(self, config: Config) -> Config:
         """Apply this start's addresses and paths to the configuration, and save it if it changed."""
@@ -252,18 +254,12 @@ class Folder:
 
     def _drop_config(self) -> None:
         self._restore_file.unlink(missing_ok=True)
-        rejoin.drop_config(self.config_file)
+        rejoin.drop_config(self.config_file, self.data)
         self.config_file.with_suffix(".begun").unlink(missing_ok=True)
 
     def _delete_membership(self) -> None:
         make_folder(self.data)
-        for name in MEMBERSHIP:
-            part = self.data / name
-            if part.is_dir():
-                shutil.rmtree(part)
-            else:
-                part.unlink(missing_ok=True)
-        sync_folder(self.data)
+        rejoin.delete(self.data, MEMBERSHIP)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

@@ -411,6 +411,17 @@ def test_majority_starts_despite_one_damaged_member(terminal: Terminal) -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.timeout(180)
+def test_rejoined_member_keeps_its_volumes(terminal: Terminal) -> None:
+    terminal.ok("dev", "start", "--nodes", "3", "--detach")
+    script = "echo >>$RAFTOS_VOLUME_DB/starts; exec sleep 999"
+    terminal.ok("service", "run", "db", "--volume", "db", "--node", "n2", "--wait", "--", "sh", "-c", script)
+    [starts] = Path(terminal.nodes()[1]["data_dir"]).glob("agent/volumes/*/data/starts")
+    terminal.ok("dev", "rejoin", "2", "--yes")
+    wait_until(lambda: starts.read_text() == "\n\n", 60)
+
+
+@pytest.mark.nightly
 def test_a_voter_whose_data_is_gone_is_not_started_empty(terminal: Terminal) -> None:
     """An empty voter and a lagging one could form a quorum that has lost an acknowledged write."""
     terminal.ok("dev", "start", "--nodes", "3", "--detach")

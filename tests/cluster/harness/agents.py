@@ -5,13 +5,12 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
-from pathlib import Path
 
 import psutil
 import pytest
 
 from raftos.client import Client
-from raftos.config import load_agent
+from raftos.config import load_agent, task_directories
 from raftos_cli.common.member_dir import Home
 from tests.cluster.harness.daemons import wait_until
 
@@ -48,7 +47,7 @@ def isolated_agent(cluster, folder, name="agent", **variables):
         if (supervisor := Home(folder).supervisor()) is not None:
             with suppress(psutil.NoSuchProcess):
                 supervisor.terminate()
-        for left in Path("/var/tmp").glob(f"raftos-{load_agent(config).member_id}*"):  # noqa: S108
+        for left in task_directories(load_agent(config)):
             shutil.rmtree(left, ignore_errors=True)
 
 

@@ -26,9 +26,9 @@ CORES = {"cpu": 2_000, "memory": 10**9}
 
 
 @asynccontextmanager
-async def agent(folder: Path, cluster: FakeCluster) -> AsyncIterator[Agent]:
+async def agent(folder: Path, cluster: FakeCluster, **options) -> AsyncIterator[Agent]:
     """Run an agent during the block. Its supervisor keeps running afterwards, as if the daemon had died."""
-    settings = Settings(id="a", about=About("n1", capacity=CORES), work=folder / "work")
+    settings = Settings(id="a", about=About("n1", capacity=CORES), **{"work": folder / "work", **options})
     instance = Agent(settings, cluster, folder, Load)
     running = asyncio.create_task(instance.run())
     try:

@@ -1,0 +1,120 @@
+"""Stops the supervisor and the tasks of a node whose daemon is down, and waits until they have exited.
+
+The processes are found in /proc, because the supervisor may be paused or dead, and its directory deleted.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import signal
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.containment import MARK, base_name
+from raftos.agent.supervisor.run import GRACE_S
+from raftos.errors import Conflict
+
+KILL_TIMEOUT_S = 5.0
+POLL_S = 0.02
+_SUPERVISOR = re.compile("\0-m\0raftos\\.agent\\.(?:supervisor|keeper)\0([^\0]+)\0")
+
+
+def stop_tasks(data: Path) -> None:
+    """Give the tasks of a data directory their stop timeout, then kill what is left. Blocks.
+
+    Raises Conflict, which names the processes that still run.
+    """
+    folder = data / "agent"
+    # The record is searched as text, since it may be damaged.
+    record = procfs.read(f"{folder}/record")
+    marks = set(re.findall(r'"mark":"(\w+)"', record))
+    grace_s = max([GRACE_S, *map(float, re.findall(r'"grace_s":(\d+)', record))])
+    supervisors = [each for each in procfs.all_processes() if _is_supervisor(each.pid, folder)]
+    guard = procfs.read(f"{folder}/lock")
+    if not supervisors and guard.isdigit() and _SUPERVISOR.search(procfs.read(f"/proc/{guard}/cmdline")):
+        marks.clear()  # This is a copy of another node's directory.
+    left = _with_descendants([*supervisors, *_task_processes(folder, marks)])
+    if denied := [each for each in left if not _signal(each.pid, 0)]:
+        raise _still_running(data, denied)
+    for each in supervisors:  # The last guard is a shell with the same working directory.
+        if _works_in(each.parent, Path(f"/proc/{each.pid}/cwd")):
+            left += filter(None, [procfs.read_stat(each.parent)])
+    for each in supervisors or left:  # A supervisor sends each task its own stop signal.
+        _signal(each.pid, signal.SIGTERM)
+    for each in left:
+        _signal(each.pid, signal.SIGCONT)
+    kill_s = time.monotonic() + grace_s
+    while left := _with_descendants(left) or _with_descendants(_task_processes(folder, marks)):
+        if time.monotonic() > kill_s + KILL_TIMEOUT_S:
+            raise _still_running(data, left)
+        for each in left if time.monotonic() > kill_s else ():
+            procfs.kill_exact(each.pid, each.started_ticks)
+        time.sleep(POLL_S)
+    _wait_until_unlocked(folder / "lock")
+
+
+def _is_supervisor(pid: int, folder: Path) -> bool:
+    if not (found := _SUPERVISOR.search(procfs.read(f"/proc/{pid}/cmdline"))):
+        return False
+    with suppress(OSError):  # In a container, the same path names another node's directory.
+        if found[1] == str(folder):
+            return folder.parents[1].samefile(f"/proc/{pid}/root{folder.parents[1]}")
+    return _works_in(pid, folder)
+
+
+def _works_in(pid: int, folder: Path) -> bool:
+    with suppress(OSError):
+        return folder.samefile(f"/proc/{pid}/cwd")
+    return False
+
+
+def _task_processes(folder: Path, marks: set[str]) -> Iterable[procfs.ProcessStat]:
+    """The processes with a task's mark in their environment, or in a task's cgroup, as containers are."""
+    for each in procfs.all_processes() if marks else ():
+        own = re.findall(f"{MARK}=(\\w+)", procfs.read(f"/proc/{each.pid}/environ"))
+        if marks.intersection(own) or f"/{base_name(folder)}/" in procfs.read(f"/proc/{each.pid}/cgroup"):
+            yield each
+
+
+def _with_descendants(processes: Iterable[procfs.ProcessStat]) -> list[procfs.ProcessStat]:
+    """Those that still run, and their descendants."""
+    pids = [
+        each.pid
+        for each in processes
+        if (now := procfs.read_stat(each.pid)) and now.started_ticks == each.started_ticks
+    ]
+    found = map(procfs.read_stat, dict.fromkeys(procfs.with_descendants(pids)))
+    return [each for each in found if each and each.state != "Z"]
+
+
+def _signal(pid: int, number: int) -> bool:
+    """Returns whether it is permitted."""
+    try:
+        os.kill(pid, number)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return True
+
+
+def _wait_until_unlocked(file: Path) -> None:
+    deadline_s = time.monotonic() + KILL_TIMEOUT_S
+    with suppress(FileNotFoundError, NotADirectoryError), file.open(errors="replace") as lock:
+        while time.monotonic() < deadline_s:
+            with suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            time.sleep(POLL_S)
+        raise Conflict(
+            f"a task supervisor of another user or container, with pid {lock.read()} there, holds {file}; "
+            "stop it, and try again"
+        )
+
+
+def _still_running(data: Path, processes: Iterable[procfs.ProcessStat]) -> Conflict:
+    names = ", ".join(f"{each.pid} ({procfs.read(f'/proc/{each.pid}/comm').strip()})" for each in processes)
+    return Conflict(f"cannot stop the task processes of {data}: {names}; stop them, and try again")
