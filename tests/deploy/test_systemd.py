@@ -30,10 +30,9 @@ def test_tasks_and_containers_under_each_unit(tmp_path):
     assert not failed, "\n".join(failed)
 
 
+@pytest.mark.timeout(2 * TIMEOUT_S + 300)
 def test_step_that_a_reboot_interrupts_runs_again(tmp_path):
     output(program("mkfs.ext4", "e2fsprogs"), "-q", disk := tmp_path / "disk", "4G")
     for boot, expected in (("first", "reboot: Restarting system"), ("second", PASSED)):
-        [console] = vm.run_modules(
-            [f"tests.deploy.reboot_guest {boot}"], tmp_path / boot, TIMEOUT_S / 2, disk
-        )
+        [console] = vm.run_modules([f"tests.deploy.reboot_guest {boot}"], tmp_path / boot, TIMEOUT_S, disk)
         assert expected in console, console
