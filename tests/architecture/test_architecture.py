@@ -48,7 +48,8 @@ FOUNDATION = {
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {
-        "agent.accounts", "agent.supervisor", "launcher.layout", "ledger", "bundled.catalog",
+        "agent.accounts", "agent.supervisor", "agent.teardown", "launcher.layout", "ledger",
+        "bundled.catalog",
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
