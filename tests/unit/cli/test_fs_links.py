@@ -175,6 +175,7 @@ def test_include_and_exclude_from(raftos):
 def test_unchanged_tree_is_not_read_again(raftos, monkeypatch):
     hashed, sha256_of = [], dir_sync._sha256_of
     monkeypatch.setattr(dir_sync, "_sha256_of", lambda file: hashed.append(file.name) or sha256_of(file))
+    monkeypatch.setattr(hash_cache, "RECENT_NS", 3600 * 10**9)
     sync(raftos, "tree", "/recent")
     sync(raftos, "tree", "/recent")
     assert sorted(hashed) == ["a", "b"]  # They may have changed within the resolution of file times.
