@@ -36,8 +36,8 @@ from typing import Self
 
 from raftos.client.aio import AsyncClient
 from raftos.client.lock import AsyncLock
+from raftos.client.process_tree import ProcessTree, run_command
 from raftos.common.portable import IS_WINDOWS, available_signals
-from raftos.common.process_tree import ProcessTree, run_command
 from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.wait_notice import waiting

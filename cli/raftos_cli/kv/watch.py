@@ -88,7 +88,7 @@ def _as_json(change: KeyChange) -> dict[str, Any]:
 
 def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
     """Run the command for one change, skipping superseded puts. Raises InvalidInput if it cannot start."""
-    from raftos.common.process_tree import run_command
+    from raftos.client.process_tree import run_command
 
     if change.kind == "put" and change.value is None:
         return
