@@ -42,14 +42,19 @@ def find_uv() -> str | None:
 
 def run_uv(subject: Path, directory: Path | None, *arguments: str | Path, quiet: bool = True) -> str:
     """Return uv's output. Errors name `subject`. Raises InvalidInput."""
+    from raftos.client.process_tree import run_command
+
     if (uv := find_uv()) is None:
         raise InvalidInput(f"{subject} has dependencies, which need uv: pip install 'raftos-cluster[jobs]'")
     try:
-        return subprocess.run(
+        done = run_command(
             [uv, *["--quiet"] * quiet, "--color", "never", *arguments],
             env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "PATH": _search_path()}, cwd=directory,
-            stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", timeout=LOCK_S, check=True,
-        ).stdout  # fmt: skip
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, encoding="utf-8",
+            timeout_s=LOCK_S,
+        )  # fmt: skip
+        done.check_returncode()
+        return str(done.stdout)
     except subprocess.CalledProcessError as error:
         message = " ".join(error.stderr.split())
         raise InvalidInput(f"cannot resolve the dependencies of {subject}: {message}") from error
