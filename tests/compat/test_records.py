@@ -15,7 +15,7 @@ from raftos.state.machine import Machine
 from raftos.state.tally import enabled_level
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.compat import logs, stored_data, surface
-from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, SECOND
+from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, RELEASED, SECOND
 
 each_release = pytest.mark.parametrize("commit", RECORDED)
 
@@ -95,8 +95,8 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(  # 5460945 has the same level as 69f7414, and each replay is slow.
-    "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each == "5460945")) for each in RECORDED]
+@pytest.mark.parametrize(  # Each replay is slow.
+    "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each not in RELEASED)) for each in RECORDED]
 )
 def test_logs_replay_to_the_recorded_hashes(commit, tmp_path):
     """From index 1, and from a snapshot taken in the middle."""

@@ -14,18 +14,18 @@ from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
 from raftos.levels import LEVEL
 from tests.cluster.harness.daemons import wait_until
-from tests.compat.releases import CURRENT, FIRST, RECORDED, SECOND, build
+from tests.compat.releases import CURRENT, FIRST, RELEASED, SECOND, build
 from tests.compat.stored_data import Api
 from tools import console
 from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
-each_release = pytest.mark.parametrize("commit", RECORDED)
+each_release = pytest.mark.parametrize("commit", RELEASED)
 
 
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
-    return {commit: build(commit, tmp_path_factory.mktemp(commit)) for commit in RECORDED}
+    return {commit: build(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASED}
 
 
 @pytest.fixture
