@@ -2,8 +2,9 @@
 
 Members of two versions run side by side during an upgrade, so nothing may enter the log that the older one
 would apply differently. Each version has a **level**, and the replicated state has an *enabled* level: at
-first that of the first member to register, later the highest that every member has registered. A feature is
-rejected as `not_enabled` until its level is enabled. The enabled level never falls.
+first that of the first member to register, later the highest that every member has registered, unless the
+operator holds it back. A feature is rejected as `not_enabled` until its level is enabled. The enabled level
+never falls.
 
 | level | version | adds                                                                              |
 |-------|---------|-----------------------------------------------------------------------------------|
@@ -26,12 +27,17 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | the outcomes of trigger runs                                                      |
 |       |         | the names and kinds of tasks, token expiry in wall-clock time                     |
 |       |         | S3 object tags, CORS and lifecycle rules                                          |
+| 6     | 0.5.0   | views for backup clients, the event history across a restore                      |
+|       |         | the `Host` of a health check, S3 bucket tags                                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-LEVEL = 5
+VERSION = "0.5.0"
+"""The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
+
+LEVEL = 6
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1
@@ -208,6 +214,21 @@ NAMES_SINCE = 5
 
 TOKEN_DATES_SINCE = 5
 """The feature level from which a command's result gives a token's expiry in wall-clock time."""
+
+HOLDS_SINCE = 6
+"""The level of the first version whose members can hold a level back."""
+
+BACKUP_VIEWS_SINCE = 6
+"""The feature level from which the state has views that tell a backup client what to copy."""
+
+RESTORED_EVENTS_SINCE = 6
+"""The feature level from which a restore or a recovery retains the event history."""
+
+CHECK_HOST_SINCE = 6
+"""The feature level from which a service can choose the `Host` header of its HTTP check."""
+
+BUCKET_TAGS_SINCE = 6
+"""The feature level from which an S3 bucket can have tags."""
 
 
 def unknown(level: int) -> str:

@@ -1,4 +1,7 @@
-"""The state inside a snapshot: which chunks a backup needs, and which file versions use them."""
+"""The state inside a snapshot: which chunks a backup needs, and which file versions use them.
+
+Creating, verifying and pruning need only the state's `backup_*` views, so they work with any later format.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,10 @@ from raftos.backup.state_copy import open_state_copy
 from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Header
 from raftos.errors import InvalidInput, NotFound
-from raftos.levels import FIRST_LEVEL, SECRETS_SINCE
+from raftos.levels import BACKUP_VIEWS_SINCE, FIRST_LEVEL, FORMAT, SECRETS_SINCE, unreadable
 from raftos.state.domains import files
 from raftos.state.domains.files import queries, tree, walk
+from raftos.state.domains.files.contents import hashes_in
 from raftos.state.domains.files.losses import versions_with
 from raftos.state.domains.secrets.domain import wrapped_keys
 from raftos.state.tally import SCHEDULING, enabled_level
@@ -33,27 +37,32 @@ class Catalog:
         self.header = header
         self._db = db
         self._file = file
-        if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'file_chunks'").fetchone():
-            raise InvalidInput("this cluster's version stores no files; use `raftos snapshot save`")
-        if (root := db.execute("SELECT files FROM file_folders WHERE id = 0").fetchone()) is None:
+        self._has_views = header.state_format > FORMAT or enabled_level(db) >= BACKUP_VIEWS_SINCE
+        file_count, self.secrets, key_ids = _summary(db) if self._has_views else _summary_from_tables(db)
+        if file_count is None:
             raise DamagedBackup("the state is damaged: it has no root folder")
-        self.files: int = root[0]
-        has_table = enabled_level(db) >= SECRETS_SINCE
-        self.secrets: int = db.execute("SELECT count(*) FROM secrets").fetchone()[0] if has_table else 0
-        self.store_key_ids = set(wrapped_keys(db)) if self.secrets else set()
+        self.files = file_count
+        self.store_key_ids = key_ids if self.secrets else set()
 
     def chunks(self) -> Iterator[tuple[bytes, int, int]]:
         """Hash, size and placement group of each stored chunk, ordered by group."""
+        if self._has_views:
+            return self._db.execute("SELECT hash, bytes, grp FROM backup_chunks ORDER BY grp")
         return self._db.execute("SELECT hash, bytes, grp FROM file_chunks WHERE revision > 0 ORDER BY grp")
 
     def unreadable_versions(self, has_chunk: Callable[[bytes], object]) -> list[str]:
         """File versions with a missing chunk, up to `MAX_PATHS`. Chunks that no version uses do not count."""
-        lost = versions_with(self._db, lambda name: not has_chunk(name))
-        found = (f"{each.path} (version {each.version})" for each in lost)
-        return sorted(islice(found, MAX_PATHS))
+        find = _versions_with if self._has_views else versions_with
+        lost = find(self._db, lambda name: not has_chunk(name))
+        return sorted(islice((f"{each[0]} (version {each[1]})" for each in lost), MAX_PATHS))
+
+    def _require_known_format(self) -> None:
+        if why := unreadable(self.header.state_format):
+            raise InvalidInput(f"the state {why}")
 
     def is_folder(self, path: str) -> bool:
-        """Raises NotFound."""
+        """Raises NotFound, InvalidInput."""
+        self._require_known_format()
         spot = tree.find(self._db, path)
         if spot.folder is None and spot.file is None:
             raise NotFound(f"this backup has no {path}; try an older one from `raftos backup ls`")
@@ -77,10 +86,33 @@ class Catalog:
 
     def export(self, output: IO[bytes]) -> None:
         """Write the state as a snapshot in which task scheduling is paused until the files are back."""
+        self._require_known_format()
         self._db.execute("REPLACE INTO tallies VALUES (?, 0, 0, ?)", (SCHEDULING, FIRST_LEVEL))
         header = msgspec.structs.replace(self.header, raw_bytes=self._file.seek(0, 2))
         self._file.seek(0)
         write_to(output, header, iter(lambda: self._file.read(MAX_CHUNK_BYTES), b""))
+
+
+def _summary(db: sqlite3.Connection) -> tuple[int | None, int, set[str]]:
+    """The number of files, the number of secrets, and the ids of the store keys."""
+    [(file_count, secrets)] = db.execute("SELECT files, secrets FROM backup_state")
+    return file_count, secrets, {key_id for (key_id,) in db.execute("SELECT id FROM backup_store_keys")}
+
+
+def _summary_from_tables(db: sqlite3.Connection) -> tuple[int | None, int, set[str]]:
+    if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'file_chunks'").fetchone():
+        raise InvalidInput("this cluster's version stores no files; use `raftos snapshot save`")
+    [(file_count,)] = db.execute("SELECT max(files) FROM file_folders WHERE id = 0")
+    if enabled_level(db) < SECRETS_SINCE:
+        return file_count, 0, set()
+    return file_count, db.execute("SELECT count(*) FROM secrets").fetchone()[0], set(wrapped_keys(db))
+
+
+def _versions_with(db: sqlite3.Connection, is_lost: Callable[[bytes], bool]) -> Iterator[tuple[str, int]]:
+    rows = db.execute("SELECT content, hashes FROM backup_contents")
+    if lost := {content for content, hashes in rows if any(map(is_lost, hashes_in(hashes)))}:
+        versions = db.execute("SELECT path, version, content FROM backup_versions")
+        yield from ((path, version) for path, version, content in versions if content in lost)
 
 
 @contextmanager

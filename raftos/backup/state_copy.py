@@ -15,7 +15,7 @@ from raftos.common.sqlite_features import require_sqlite
 from raftos.consensus.snapshots.errors import CorruptSnapshot, NewerSnapshot
 from raftos.consensus.snapshots.format import Decoder, Header, Summary
 from raftos.errors import InvalidInput, RaftosError
-from raftos.levels import unreadable
+from raftos.levels import FORMAT, unreadable
 from raftos.state.restorability import find_fault
 
 
@@ -55,7 +55,7 @@ def open_state_copy(snapshot: IO[bytes]) -> Iterator[StateCopy]:
 
 
 def verify_snapshot(snapshot: IO[bytes]) -> Summary:
-    """Check a snapshot's checksums, and its state unless that is newer than this version can read."""
+    """Check a snapshot's checksums, and its state unless a development version wrote that."""
     try:
         with open_state_copy(snapshot) as copy:
             return copy.summary
@@ -67,7 +67,7 @@ def _extract(snapshot: IO[bytes], file: IO[bytes] | None) -> Summary:
     snapshot.seek(0)
     try:
         decoder = Decoder(snapshot)
-        if file is not None and (why := unreadable(decoder.header.state_format)):
+        if file is not None and (why := unreadable(min(decoder.header.state_format, FORMAT))):
             raise InvalidInput(f"the state {why}")
         for piece in decoder.chunks():
             if file is not None:

@@ -7,6 +7,9 @@ to a feature level, and runs in the transaction of the log entry that enables th
 * all members migrate at the same index, and new and upgraded members run the same steps;
 * until the level is enabled, the previous release can open the state and its snapshots.
 
+A step that only adds tables, views, columns or indexes keeps the format, because 0.4.0 cannot back up a
+higher one. The level alone keeps older members from opening the state.
+
 Code for a level must not touch its new tables and columns below that level. A step must not drop or rename a
 table or index of format 10, because the frozen schema creates what is missing at every start.
 """
@@ -20,7 +23,8 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import format12, format13
+from raftos.state import format12, format13, level6
+from raftos.state.tally import enabled_level
 
 Action = str | Callable[[sqlite3.Connection], None]
 """One SQL statement, or a deterministic function."""
@@ -28,7 +32,7 @@ Action = str | Callable[[sqlite3.Connection], None]
 
 class Migration(NamedTuple):
     format: int
-    """The format that it produces, from the one before."""
+    """The format that it produces: that of the step before, or the next."""
     level: int
     actions: Sequence[Action]
 
@@ -51,6 +55,7 @@ MIGRATIONS: Sequence[Migration] = (
     ),
     Migration(12, 4, format12.ACTIONS),
     Migration(13, 5, format13.ACTIONS),
+    Migration(13, 6, level6.ACTIONS),
 )
 
 FROM_FIRST_RELEASE = """
@@ -91,7 +96,8 @@ def check_sequence() -> None:
     """Raises StartupError unless the steps lead to this version's format without a gap."""
     formats, step_levels = [each.format for each in MIGRATIONS], [each.level for each in MIGRATIONS]
     if (
-        formats != list(range(levels.BASE_FORMAT + 1, levels.FORMAT + 1))
+        set(formats) != set(range(levels.BASE_FORMAT + 1, levels.FORMAT + 1))
+        or formats != sorted(formats)
         or step_levels != sorted(step_levels)
         or any(level > levels.LEVEL for level in step_levels)
     ):
@@ -104,8 +110,9 @@ def check_sequence() -> None:
 def migrate(db: sqlite3.Connection, level: int) -> None:
     """Run the missing steps up to a level, in the caller's transaction."""
     [(found,)] = db.execute("SELECT format FROM machine")
+    enabled = enabled_level(db)
     for migration in MIGRATIONS:
-        if migration.format > found and migration.level <= level:
+        if (migration.format > found or migration.level > enabled) and migration.level <= level:
             for action in migration.actions:
                 if not isinstance(action, str):
                     action(db)

@@ -19,7 +19,7 @@ BASE_SCHEMA = "".join(
 Stamp = tuple[str, int, bytes, int]
 """Cluster id, log index, state hash and format."""
 
-_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0"
+_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'view' OR type = 'table' AND rootpage > 0"
 
 
 def find_fault(db: sqlite3.Connection, expected: Stamp) -> str | None:
@@ -34,8 +34,16 @@ def find_fault(db: sqlite3.Connection, expected: Stamp) -> str | None:
         return f"a name or a record cannot be decoded: {error}"
 
 
+def is_newer(db: sqlite3.Connection, state_format: int) -> bool:
+    """Whether a later version wrote this state, so that only its `backup_*` views can be relied on."""
+    return state_format > levels.FORMAT or tally.enabled_level(db) > levels.LEVEL
+
+
 def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
     """Damage that leaves a well-formed database."""
+    if is_newer(db, expected[3]):  # The member has checked what this version cannot.
+        stamp = db.execute("SELECT cluster_id, applied_index, state_hash FROM backup_state").fetchone()
+        return None if stamp == expected[:3] else "it does not match the snapshot's header"
     stamps = db.execute("SELECT cluster_id, applied_index, state_hash, format FROM machine").fetchall()
     if [stamp[:3] for stamp in stamps] != [expected[:3]] or stamps[0][3] > expected[3]:
         return "it does not match the snapshot's header"

@@ -1,0 +1,28 @@
+"""The step that level 6 takes. It only adds to format 13, so that 0.4.0 can still make backups.
+
+The `backup_*` views are all that a client needs to back up a state of any format. A later step that changes
+their tables must redefine them with the same columns.
+"""
+
+ACTIONS = (
+    """CREATE VIEW backup_state AS SELECT cluster_id, applied_index, state_hash,
+        (SELECT files FROM file_folders WHERE id = 0) AS files, (SELECT count(*) FROM secrets) AS secrets
+    FROM machine""",
+    "CREATE VIEW backup_chunks AS SELECT hash, bytes, grp FROM file_chunks WHERE revision > 0",
+    """CREATE VIEW backup_store_keys AS SELECT DISTINCT id FROM secret_keys
+    WHERE id = (SELECT id FROM secret_keys ORDER BY revision DESC LIMIT 1)
+        OR id IN (SELECT key_id FROM secrets)""",
+    # The concatenated chunk hashes of each content, in one row or several. A segment's id is its content's
+    # followed by 10 bits, and a multipart content consists of its parts' contents.
+    """CREATE VIEW backup_contents AS SELECT id >> 10 AS content, hashes FROM file_segments
+    UNION ALL SELECT whole, hashes FROM file_parts
+        CROSS JOIN file_segments ON id BETWEEN content << 10 AND (content << 10) + 1023""",
+    # Every file version in the tree or the trash. A folder has the kind 1, and its entry ends in a slash.
+    """CREATE VIEW backup_versions AS WITH RECURSIVE paths (id, path) AS (
+        SELECT 0, '/'
+        UNION ALL SELECT subject, path || CASE kind WHEN 1 THEN '/' ELSE '' END FROM file_trash
+        UNION ALL SELECT e.id, p.path || e.name FROM paths AS p
+            CROSS JOIN file_entries AS e ON e.parent = p.id WHERE substr(p.path, -1) = '/'
+    ) SELECT path, version, content FROM paths CROSS JOIN file_versions ON file = id
+    WHERE substr(path, -1) <> '/'""",
+)
