@@ -95,10 +95,11 @@ class Consensus(Protocol):
         OutcomeUnknown, NotReady.
         """
 
-    async def read_barrier(self, deadline: float) -> int:
+    async def read_barrier(self, deadline: float, *, applied: bool = True) -> int:
         """Wait until the local state machine contains every write acknowledged before this call.
 
-        Returns the read index. Raises NoQuorum if no leader is confirmed before the deadline.
+        Returns the read index. Raises NoQuorum if no leader is confirmed before the deadline. Without
+        `applied`, it only waits for that confirmation, and the state machine may still be behind.
         """
 
     async def transfer(self, target_id: str | None, deadline: float) -> str:

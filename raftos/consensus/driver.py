@@ -48,7 +48,7 @@ from raftos.errors import (
 )
 from raftos.levels import FIRST_LEVEL
 from raftos.security.tls import Links
-from raftos.state.machine import CannotApply
+from raftos.state.machine import CannotApply, Migrating
 
 _LEADERLESS_TICK_S = 0.01
 """The tick interval while no leader is known. With a leader, the driver ticks twice per heartbeat."""
@@ -162,7 +162,7 @@ class Driver:
             version=self._version,
         )
         await self._transport.start()
-        self._started = self._machine.write_behind = True
+        self._started = self._machine.write_behind = self._machine.migrates_in_background = True
         self._tick()
 
     async def stop(self) -> None:
@@ -191,12 +191,12 @@ class Driver:
             return only
         return merge_results(await asyncio.gather(*calls, return_exceptions=True))
 
-    async def read_barrier(self, deadline: float) -> int:
+    async def read_barrier(self, deadline: float, *, applied: bool = True) -> int:
         trouble = self._replica.core.trouble or self._snapshot_manager.trouble
         if trouble is not None:
             raise NotReady(f"this member cannot catch up: {trouble}; try another member")
         call = self._calls.new()
-        self._replica.read_barrier(time.monotonic(), call, deadline)
+        self._replica.read_barrier(time.monotonic(), call, deadline, applied=applied)
         self._schedule_step()
         index: int = await call
         return index
@@ -309,6 +309,8 @@ class Driver:
             now = time.monotonic()
             self._replica.set_wall_clock(now, _wall_ms())
             self._replica.tick(now)
+            if self._machine.is_migrating:
+                self._apply()
             if self._saves.is_due(now):
                 self._set_trouble("save", self._machine.try_save())
             self._snapshot_manager.tick()
@@ -506,6 +508,8 @@ class Driver:
         entries = self._unapplied
         try:
             results = self._machine.apply(entries)
+        except Migrating:  # Each tick tries again.
+            return
         except CannotApply as error:
             self._set_trouble("apply", str(error))
             self._loop.call_later(_RETRY_S, self._retry_apply)

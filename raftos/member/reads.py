@@ -25,6 +25,8 @@ from raftos.state import events
 from raftos.state.command import Command, Query
 from raftos.state.machine import Machine, Reader
 
+MIGRATION_POLL_S = 0.01
+
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
 Consistency = Literal["linearizable", "stale"]
@@ -114,9 +116,13 @@ class StateReads:
             # Yield to the event loop, so that a caller that reads page after page cannot starve Raft.
             await asyncio.sleep(0)
             return read(self._loop_reader, *args)
-        return await asyncio.get_running_loop().run_in_executor(
+        result = await asyncio.get_running_loop().run_in_executor(
             self._thread, read, self._thread_reader, *args
         )
+        # A watcher must not read events before they are published, or it would get them twice.
+        while self._machine.is_file_ahead:  # noqa: ASYNC110 - only during a migration's commit
+            await asyncio.sleep(MIGRATION_POLL_S)
+        return result
 
     def _update_freshness(self, _applied_index: int) -> None:
         self._freshness.observe(self._consensus.status(), time.monotonic())

@@ -258,6 +258,21 @@ class HeartbeatTracker:
             last.waits = sync.wait_ms > 0 and not response.brings_news()
         return response
 
+    def renew(self, sync: Sync) -> Told:
+        """Respond to a heartbeat whose commands cannot be applied yet: extend its leases, and nothing else.
+
+        The agent repeats its starts, ends and registration. The lease is safe although the cache lags the
+        log, because only this leader can take an attempt away, and `_given_up` has its decisions.
+        """
+        if (name := self.cache.names.get(sync.agent)) is None:
+            return Told(introduce=True)
+        lost = sorted(_keys(sync.held) - self._own(self.cache.nodes[name]))
+        return Told(
+            lease_ms=int(self._down_after_ms * LEASE_SHARE),
+            introduce=sync.about is not None,
+            stop=tuple(Stop(name_of(task), attempt) for task, attempt in lost),
+        )
+
     def loads(self) -> dict[str, dict[str, int | float]]:
         """The load of each live agent that is not a member, by id, in the format of a member's status."""
         found = {}

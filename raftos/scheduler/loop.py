@@ -295,6 +295,17 @@ class SchedulerTerm:
         commands = tracker.receive(
             [sync for sync in syncs if sync.agent not in too_new], via, time.monotonic()
         )
+        if await self._unless_migrating(partial(self._commit_heartbeats, tracker, commands)):
+            respond = tracker.answer
+        else:
+            respond = tracker.renew
+            await asyncio.sleep(RETRY_S)  # An agent whose registration waits repeats it without a pause.
+            await self._member.consensus.read_barrier(self._deadline(), applied=False)
+            self._require_leadership()
+        answers = (Told(introduce=True) if sync.agent in too_new else respond(sync) for sync in syncs)
+        return [msgspec.structs.replace(response, level=level) for response in answers]
+
+    async def _commit_heartbeats(self, tracker: HeartbeatTracker, commands: Sequence[Command]) -> None:
         if commands:
             errors, _ = await asyncio.gather(self._submit(commands), self._confirm_leadership())
         else:
@@ -303,8 +314,24 @@ class SchedulerTerm:
         for command, error in zip(commands, errors, strict=True):
             if isinstance(command, agents.Register) and error:
                 tracker.refuse(command.id, error.message)
-        answers = (Told(introduce=True) if sync.agent in too_new else tracker.answer(sync) for sync in syncs)
-        return [msgspec.structs.replace(response, level=level) for response in answers]
+
+    async def _unless_migrating(self, step: Callable[[], Awaitable[None]]) -> bool:
+        """Run a step that waits for the state machine. Abandon it and return False if that migrates."""
+        machine = self._member.machine
+        if machine.level == LEVEL:
+            await step()
+            return True
+        if machine.is_migrating:
+            return False
+        running = asyncio.ensure_future(step())
+        try:
+            while not (await asyncio.wait([running], timeout=RETRY_S))[0]:
+                if self._member.machine.is_migrating:
+                    return False
+        finally:
+            running.cancel()
+        running.result()
+        return True
 
     def machines(self) -> Machines:
         """The node status that only the leader has: loads, start failures, alarms and forecasts."""
@@ -344,7 +371,10 @@ class SchedulerTerm:
         """Wait until a quorum confirms that this member still leads in this term. Raises Conflict."""
         consensus = self._member.consensus
         await consensus.read_barrier(self._deadline())
-        status = consensus.status()
+        self._require_leadership()
+
+    def _require_leadership(self) -> None:
+        status = self._member.consensus.status()
         if status.role != Role.LEADER or status.term != self._term:
             raise Conflict("another member is now the leader")
 

@@ -33,7 +33,7 @@ from raftos.state.command import Answers, Command, Event, Ok, Query, Rejected, R
 from raftos.state.compat.messages import reworded
 from raftos.state.migrations import migrate
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.storage import CannotApply
+from raftos.state.storage import CannotApply, Migrating
 from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies, Tally
 
 
@@ -46,6 +46,7 @@ class Context:
         "contents",
         "counts",
         "events",
+        "may_migrate",
         "most",
         "noted",
         "result_bytes",
@@ -80,6 +81,8 @@ class Context:
         """
         self.most = tallies.most
         """The limit (quota) of each replicated counter; only the quota commands change it."""
+        self.may_migrate = True
+        """False on a member's event loop, which a migration would block."""
         self.result_bytes = 0
         """The size of the current log entry's results, as far as commands with large results count it."""
         self.bulk_deleted = 0
@@ -100,6 +103,8 @@ class Context:
             # newer members enable the level at this log index, so a rejection would make this member's state
             # diverge.
             raise CannotApply(why)
+        if self.level and not self.may_migrate:  # A new cluster has nothing to rewrite.
+            raise Migrating(level)
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
         # Tallies are written only before a read or commit, but `enabled_level` must not depend on when.

@@ -14,6 +14,7 @@ resumes from. The journal has every entry in between.
 | domain code raises (a bug)             | `Failed`: that one command rolled back, `faults` counts it |
 | disk full, I/O error, corruption, lock | `CannotApply`: the call had no effect; retry it            |
 | an entry this version cannot read      | `CannotApply`: upgrade this member                         |
+| an entry migrates, in the background   | `Migrating`: repeat the call until it returns the results  |
 
 `copy_to` creates the state for a snapshot, and `replace` installs it on this member or another, reloading
 everything in memory from the new file. `sync` returns the index up to which crash recovery no longer needs
@@ -32,7 +33,8 @@ from typing import NamedTuple, TypeVar
 
 from raftos.common.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
-from raftos.state.apply_batch import STAMPS, CommandTable, Stamp
+from raftos.state.apply_batch import STAMPS, ApplyBatch, CommandTable, Stamp
+from raftos.state.background_migration import BackgroundMigration
 from raftos.state.command import Command
 from raftos.state.db_files import Place, beside, current_file, put_in_place, remove
 from raftos.state.domain import Domain, upgrades_of
@@ -41,11 +43,11 @@ from raftos.state.events import EventBatch
 from raftos.state.reader import LocalReader, Reader
 from raftos.state.snapshot import Copied
 from raftos.state.space import DiskSpace, SpaceMeter, file_bytes
-from raftos.state.storage import CannotApply, StateIncomplete
+from raftos.state.storage import CannotApply, Migrating, StateIncomplete
 from raftos.state.view import LongReads, StateView, Viewed
 from raftos.state.writer import StateWriter
 
-__all__ = ["CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
+__all__ = ["CannotApply", "Copied", "Machine", "Migrating", "Reader", "StateIncomplete"]
 
 Seen = TypeVar("Seen")
 
@@ -113,6 +115,8 @@ class Machine:
         """Whether `apply` leaves its SQLite transaction open; the caller must then commit regularly with
         `save`.
         """
+        self.migrates_in_background = False
+        self._migration: BackgroundMigration | None = None
         self.faults = 0
         """The number of commands that raised an unexpected exception since this process opened the database.
         Any such command turns the member's health status red.
@@ -129,11 +133,22 @@ class Machine:
     def _load(self, path: Path) -> None:
         """Load the in-memory state from the open database. Raises StartupError."""
         with storage.as_startup_errors(path):
-            declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
-            self._writer = StateWriter(
-                self._db, self._commands, declared, self._max_requests, self._note_error
-            )
+            self._writer = self._new_writer(self._db)
             self._stamps = deque([(self.applied_index, self.state_hash)], STAMPS)
+
+    def _new_writer(self, db: sqlite3.Connection) -> StateWriter:
+        declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
+        return StateWriter(db, self._commands, declared, self._max_requests, self._note_error)
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether a migration runs in the background. Reads see the state before it, and `apply` waits."""
+        return self._migration is not None
+
+    @property
+    def is_file_ahead(self) -> bool:
+        """Whether a `reader` may see the entries of a migration, which `applied_index` does not count yet."""
+        return self._migration is not None and self._migration.is_committing
 
     @property
     def folder(self) -> Path:
@@ -244,6 +259,8 @@ class Machine:
         """
         if self.pause_reason:
             raise CannotApply(self.pause_reason)
+        if self._migration is not None:
+            self._held_results += self._finish_migration(self._migration)
         if self._view_request is None and not self._held_results:
             return self._apply(entries)
         if self._view_request is not None:
@@ -261,7 +278,7 @@ class Machine:
 
         The request replaces an earlier one. Call it on the thread that calls `apply`.
         """
-        if index < self.applied_index:
+        if index < self.applied_index or self.is_migrating:
             return False
         self._view_request = _ViewRequest(index, receive)
         self._serve_view_request()
@@ -285,26 +302,56 @@ class Machine:
         if not entries:
             return []
         try:
-            results, event_batches = self._apply_batch(entries, guarded=False)
+            batch, results = self._apply_batch(entries, guarded=False)
         except CannotApply:
             raise
         except Exception:  # noqa: BLE001 - A command hit a bug; the retry with savepoints logs it.
-            results, event_batches = self._apply_batch(entries, guarded=True)
+            batch, results = self._apply_batch(entries, guarded=True)
         # Notify outside the `try`: a listener's exception must not cause the batch to be applied again.
-        for listener in self._listeners if event_batches else ():
-            listener(event_batches)
+        self._publish(batch)
         return results
 
     def _apply_batch(
         self, entries: Sequence[tuple[int, bytes]], *, guarded: bool
-    ) -> tuple[list[list[bytes]], Sequence[EventBatch]]:
+    ) -> tuple[ApplyBatch, list[list[bytes]]]:
         may_defer = self.write_behind and not self.is_save_urgent
-        batch, results = self._writer.apply(
-            entries, guarded=guarded, with_contents=self.tells_contents, may_defer=may_defer
-        )
+        try:
+            return self._writer.apply(
+                entries,
+                guarded=guarded,
+                with_contents=self.tells_contents,
+                may_defer=may_defer,
+                may_migrate=not self.migrates_in_background,
+            )
+        except Migrating as due:
+            self._writer.begin_read()
+            self._migration = BackgroundMigration(
+                self._place.path, self._new_writer, entries, due.args[0], self._long_reads
+            )
+            raise
+
+    def _publish(self, batch: ApplyBatch) -> None:
         self._stamps.extend(batch.stamps)
         self.faults += batch.faults
-        return results, batch.event_batches
+        event_batches = batch.event_batches
+        for listener in self._listeners if event_batches else ():
+            listener(event_batches)
+
+    def _finish_migration(self, migration: BackgroundMigration) -> list[list[bytes]]:
+        """Switch to the migrated state, and return the results of its entries. Raises CannotApply."""
+        if not migration.outcome.done():
+            raise Migrating
+        previous, self._migration = self._db, None
+        self._writer.discard()
+        self._db, self._writer, batch, results = migration.outcome.result()
+        previous.close()
+        self._publish(batch)
+        return results
+
+    def _cancel_migration(self) -> None:
+        if self._migration is not None:
+            self._migration.cancel()
+            self._migration = None
 
     def save(self) -> None:
         """Commit the applied entries, on the thread that calls `apply`. Raises CannotApply; may be
@@ -456,6 +503,7 @@ class Machine:
     def _switch_to(self, incoming: Path, found: Copied) -> None:
         old, old_path = self._db, self._place.path
         try:
+            self._cancel_migration()
             self._writer.discard()
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
@@ -508,6 +556,7 @@ class Machine:
 
     def close(self) -> None:
         """Close the file, without saving."""
+        self._cancel_migration()
         if self._sync_trouble:
             storage.close_unmoved(self._db)
         else:

@@ -92,6 +92,10 @@ class CannotApply(Exception):
     """This member cannot apply an entry now. It keeps the entry and retries later."""
 
 
+class Migrating(CannotApply):
+    """An entry migrates the state, which happens on a thread. The member is healthy, and retries later."""
+
+
 def is_local_error(error: BaseException) -> bool:
     """Whether an error is local to this member (disk, memory, lock), so that others may not see it."""
     if isinstance(error, sqlite3.Error):

@@ -61,13 +61,15 @@ class StateWriter:
         """The error of a failed replay. Reads raise it without another replay; `apply` and `save` retry."""
 
     def apply(
-        self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool
+        self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool, may_migrate: bool
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
         """Apply all of the entries or none. Raises CannotApply, and unless `guarded` a domain's bug."""
         size_bytes = self._unsaved_bytes + sum([len(payload) for _, payload in entries])
         try:
             self._begin()
-            batch, results = self._run(self.applied, entries, guarded=guarded, with_contents=with_contents)
+            batch, results = self._run(
+                self.applied, entries, guarded=guarded, with_contents=with_contents, may_migrate=may_migrate
+            )
             position = batch.position()
             if may_defer and not self.has_failed and size_bytes < MAX_UNSAVED_BYTES:
                 self._unsaved += entries
@@ -107,6 +109,17 @@ class StateWriter:
             raise
         return self._db
 
+    def begin_read(self) -> None:
+        """Save, and show this state until `discard`, whatever another writer commits. Raises CannotApply."""
+        self.save()
+        try:
+            self._end_transaction()
+            self._db.execute("BEGIN")
+            self._db.execute(_LOAD).fetchone()
+        except BaseException as error:
+            self._roll_back(error)
+            raise
+
     def discard(self) -> None:
         """Drop the unsaved entries, before the file is replaced. Raises sqlite3.Error."""
         self._unsaved = []
@@ -137,11 +150,17 @@ class StateWriter:
                 raise CannotApply("entries gave another result when applied again; restart this member")
 
     def _run(
-        self, start: Position, entries: Entries, *, guarded: bool, with_contents: bool
+        self,
+        start: Position,
+        entries: Entries,
+        *,
+        guarded: bool,
+        with_contents: bool,
+        may_migrate: bool = True,
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
         self._is_flushed = False
         batch = self._batch
-        batch.begin(start, guarded=guarded, with_contents=with_contents)
+        batch.begin(start, guarded=guarded, with_contents=with_contents, may_migrate=may_migrate)
         results = [batch.entry(index, payload) for index, payload in entries]
         return batch, results
 

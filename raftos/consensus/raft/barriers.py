@@ -42,6 +42,7 @@ class _Read:
     generation: int = 0
     """Identifies the connection that a follower's request came on; the response is sent only on that one."""
     request_id: int = 0
+    awaits_apply: bool = True
 
 
 @dataclass
@@ -91,8 +92,8 @@ class Barriers:
         self._sequence = 0
         self.applied_index = 0
 
-    def read(self, token: Hashable, deadline: float) -> None:
-        self._pending_reads.append(_Read(deadline, token))
+    def read(self, token: Hashable, deadline: float, *, applied: bool = True) -> None:
+        self._pending_reads.append(_Read(deadline, token, awaits_apply=applied))
 
     def handle_index_request(self, peer: str, message: BarrierAsked) -> None:
         """Queue a follower's read index request, or respond with 0 if this member is not the leader."""
@@ -223,7 +224,7 @@ class Barriers:
         """Send a confirmed read index to the follower that asked, or finish a local read once applied."""
         if read.token is None:
             self._core.respond(read.peer, read.generation, BarrierAnswered(read.request_id, index))
-        elif index <= self.applied_index:
+        elif index <= self.applied_index or not read.awaits_apply:
             self._core.finish(read.token, index)
         else:
             self._sequence += 1

@@ -196,14 +196,14 @@ class Replica:
         self.core.now = self._called_at = now
         self.proposals.propose(token, requests, deadline)
 
-    def read_barrier(self, now: float, token: Hashable, deadline: float) -> None:
+    def read_barrier(self, now: float, token: Hashable, deadline: float, *, applied: bool = True) -> None:
         """Start a linearizable read, which the caller identifies by `token`.
 
-        `take` later returns `token` with the read index, once that index is applied locally, or with
-        NoQuorum.
+        `take` later returns `token` with the read index, once that index is applied locally (without
+        `applied`: once it is confirmed), or with NoQuorum.
         """
         self.core.now = self._called_at = now
-        self.barriers.read(token, deadline)
+        self.barriers.read(token, deadline, applied=applied)
 
     def transfer(self, now: float, token: Hashable, target: str | None, deadline: float) -> None:
         """Start a leadership transfer; leader only. `take` later returns `token` with the outcome.

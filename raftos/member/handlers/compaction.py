@@ -91,6 +91,8 @@ class CompactionService:
 
     async def _replace_state(self) -> None:
         machine, name = self._member.machine, self._member.config.name
+        if machine.is_migrating:
+            raise NotReady(f"{name} is migrating its state; compact it afterwards")
         copy = machine.folder / db_files.COMPACTED_NAME
         machine.pause_reason = "this member is compacting its state, and resumes automatically"
         try:

@@ -1,0 +1,82 @@
+"""Applies the log entries that enable a feature level on a thread, so that the event loop keeps running.
+
+The thread has its own connection and writer, and commits the entries as one transaction. Until the machine
+switches to that writer, its own connection stays in a read transaction on the previous state.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+import structlog
+
+from raftos.state import storage
+from raftos.state.apply_batch import ApplyBatch
+from raftos.state.view import LongReads
+from raftos.state.writer import Entries, StateWriter
+
+_log = structlog.get_logger(__name__)
+
+
+class Migrated(NamedTuple):
+    db: sqlite3.Connection
+    writer: StateWriter
+    batch: ApplyBatch
+    results: list[list[bytes]]
+
+
+class BackgroundMigration:
+    """Starts when it is created. The owner either takes the connection from `outcome`, or calls `cancel`."""
+
+    def __init__(
+        self,
+        path: Path,
+        new_writer: Callable[[sqlite3.Connection], StateWriter],
+        entries: Entries,
+        level: int,
+        long_reads: LongReads,
+    ) -> None:
+        self._path, self._new_writer, self._entries = path, new_writer, list(entries)
+        self._level, self._long_reads = level, long_reads
+        self._is_cancelled = False
+        self.is_committing = False
+        """Whether other connections may see the migrated state already."""
+        thread = ThreadPoolExecutor(1, "migration")
+        self.outcome = thread.submit(self._run)
+        """Fails with CannotApply, and has then changed nothing."""
+        thread.shutdown(wait=False)
+
+    def _run(self) -> Migrated:
+        _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self._level)
+        began_s = time.monotonic()
+        with self._long_reads.running(), ExitStack() as on_failure:
+            try:
+                db = storage.connect(self._path)
+                on_failure.callback(db.close)
+                writer = self._new_writer(db)
+            except (sqlite3.Error, OSError) as error:
+                raise storage.CannotApply(f"cannot open the state to migrate it: {error}") from error
+            db.set_progress_handler(lambda: self._is_cancelled, storage.PACE_STEPS)
+            batch, results = writer.apply(
+                self._entries, guarded=True, with_contents=True, may_defer=True, may_migrate=True
+            )
+            db.set_progress_handler(None, 0)
+            self.is_committing = True
+            writer.save()
+            on_failure.pop_all()
+        if not batch.faults:  # A fault has logged itself.
+            took_s = round(time.monotonic() - began_s, 2)
+            _log.info("migrated the state", feature_level=self._level, took_s=took_s)
+        return Migrated(db, writer, batch, results)
+
+    def cancel(self) -> None:
+        """Interrupt the thread and wait for it. The file is left migrated whole, or not at all."""
+        self._is_cancelled = True
+        if self.outcome.exception() is None:
+            self.outcome.result().db.close()
