@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 from raftos.errors import StartupError
-from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RECOVERY_SINCE
+from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RESTORED_EVENTS_SINCE
 from raftos.state import migrations
 from raftos.state.recovery import RESTORED
 from raftos.state.restorability import BASE_SCHEMA
@@ -22,8 +22,8 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
 
     The result is deterministic, so members that each do this independently hold equal states. The new
     cluster's first log entry completes the recovery (`recovery.py`); the feature level is raised so that
-    older versions, which would skip that step, cannot open the state. With `paused`, no task, trigger or
-    service starts.
+    older versions, which would apply it differently, cannot open the state. With `paused`, no task, trigger
+    or service starts.
     """
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", uri=True)) as db:
@@ -34,7 +34,7 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
             [(found,)] = db.execute("SELECT format FROM machine")
             upgrade = migrations.FROM_FIRST_RELEASE if found == OLDEST_FORMAT else ""
             db.executescript(f"BEGIN IMMEDIATE; {upgrade} {BASE_SCHEMA}")
-            level = max(enabled_level(db), RECOVERY_SINCE)
+            level = max(enabled_level(db), RESTORED_EVENTS_SINCE)
             migrations.migrate(db, level)
             db.execute(_SET, (CLUSTER_LEVEL, level, UNLIMITED, FIRST_LEVEL))
             db.execute(_SET, (RESTORED, 1, UNLIMITED, FIRST_LEVEL))

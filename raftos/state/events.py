@@ -9,6 +9,9 @@ without a secondary index.
 Events are dropped once they are older than the last 100 000 revisions or than 24 hours of cluster time. This
 happens during apply, at fixed log indexes, so all members hold the same rows. The tally `events.dropped` has
 the last dropped revision, so that a watcher cannot miss events without noticing.
+
+A restore skips revisions, and records that as `cluster.resumed`. A watcher that resumes from a skipped one
+has seen a history that was discarded, so the events count as dropped for it.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ import msgspec
 from raftos.state.clock import wall_of
 from raftos.state.command import Event
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.tally import EVENTS_DROPPED
+from raftos.state.tally import EVENTS_DROPPED, EVENTS_RESUMED
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS events (
@@ -98,6 +101,8 @@ def sweep(
 ) -> None:
     """Delete at most `SWEEP_ROWS` rows of expired events."""
     old_revision, kept_ms = revision - KEEP_REVISIONS, time_ms - KEEP_MS
+    if old_revision < counts[EVENTS_RESUMED]:  # Skipped revisions do not age the events before them.
+        old_revision = 0
     oldest = next(iter(rows.dirty[_INSERT].values()), None)
     if oldest and (oldest[0] <= old_revision or oldest[1] < kept_ms):
         rows.flush(db)
@@ -125,7 +130,16 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
     # Read the newest deleted revision only after reading the events, so that the caller notices if events
     # expired during the read.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
-    return Page(entries, more, dropped)
+    return Page(entries, more, max(dropped, _skipped_until(entries[0], after_revision) if entries else 0))
+
+
+def _skipped_until(following: EventBatch, revision: int) -> int:
+    """If a restore skipped `revision`, the revision at which it resumed; otherwise 0."""
+    if b"cluster.resumed" in following.body:
+        resumed, event = _decode_plain(following.body)[0]
+        if event["type"] == "cluster.resumed" and event["after"] < revision:
+            return resumed
+    return 0
 
 
 def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | None], max_bytes: int) -> Page:

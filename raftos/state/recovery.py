@@ -14,13 +14,13 @@ from __future__ import annotations
 import sqlite3
 
 from raftos.common.cron import time_text
-from raftos.levels import RECOVERY_SINCE
+from raftos.levels import RECOVERY_SINCE, RESTORED_EVENTS_SINCE
 from raftos.state.command import encode_entry
 from raftos.state.domain import Context
-from raftos.state.domains import access, etcd
+from raftos.state.domains import access, cluster, etcd
 from raftos.state.domains.access import principals
 from raftos.state.domains.triggers import records
-from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, ROW_BYTES, STATE_BYTES
+from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, EVENTS_RESUMED, ROW_BYTES, STATE_BYTES
 
 RESTORED = "cluster.restored"
 """A tally that is 1 from a restore until the new cluster's first entry."""
@@ -62,11 +62,16 @@ def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_
 
 
 def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
-    """Raise the revisions and mark earlier ones compacted, so watchers of the lost history must reload."""
-    counts = context.counts
-    counts[EVENTS_DROPPED] = raised(context.revision - 1, wall_ms)
-    context.revision = counts[EVENTS_DROPPED] + 1
-    db.execute("DELETE FROM events")
+    """Raise the revisions and mark skipped ones compacted, so watchers of the lost history must reload."""
+    counts, last = context.counts, context.revision - 1
+    context.revision = raised(last, wall_ms)
+    if context.level >= RESTORED_EVENTS_SINCE:
+        counts[EVENTS_RESUMED] = context.revision
+        context.emit(cluster.HistoryResumed("restore" if counts.get(RESTORED) else "recovery", last))
+    else:
+        counts[EVENTS_DROPPED] = context.revision
+        db.execute("DELETE FROM events")
+    context.revision += 1
     counts[etcd.REVISION] = raised(counts[etcd.REVISION], wall_ms)
     counts[etcd.COMPACTED] = counts[etcd.REVISION] + 1
 

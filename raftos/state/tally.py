@@ -8,6 +8,7 @@ written before the next read or commit, one row each. Commands must therefore re
 |-------------------|----------------------------------------------------------------------|
 | `state.bytes`     | bytes of user data (keys, values, texts), plus an overhead per row   |
 | `events.dropped`  | the last revision whose events have expired                          |
+| `events.resumed`  | the revision at which the last restore or recovery continued         |
 | `cluster.level`   | the enabled feature level; 0 until one is enabled                    |
 | `cluster.term`    | the term of the leader that runs the planners; see domain `agents`   |
 | `clock.ahead`     | the offset of wall-clock time from cluster time; `state/clock.py`    |
@@ -43,6 +44,7 @@ CREATE TABLE IF NOT EXISTS tallies (
 
 STATE_BYTES = "state.bytes"
 EVENTS_DROPPED = "events.dropped"
+EVENTS_RESUMED = "events.resumed"
 CLUSTER_LEVEL = "cluster.level"
 CLOCK_AHEAD = "clock.ahead"
 LEADING_TERM = "cluster.term"
@@ -69,6 +71,7 @@ class Tally(NamedTuple):
 DEFAULTS: Mapping[str, Tally] = {
     STATE_BYTES: Tally(MAX_STATE_BYTES),
     EVENTS_DROPPED: Tally(),
+    EVENTS_RESUMED: Tally(),
     CLUSTER_LEVEL: Tally(),
     CLOCK_AHEAD: Tally(),
     LEADING_TERM: Tally(),

@@ -44,7 +44,7 @@ from raftos.member.policy.events import audience_of, check_watch
 from raftos.rpc.base import Identity
 from raftos.state.events import EventBatch, Page
 from raftos.state.machine import Machine
-from raftos.state.tally import EVENTS_DROPPED
+from raftos.state.tally import EVENTS_DROPPED, EVENTS_RESUMED
 
 MAX_WATCHERS = 4_096
 MAX_WATCHERS_PER_IDENTITY = 2_048
@@ -142,6 +142,10 @@ class Streams:
             until = deadline(request, self._member.config.request_timeout_ms)
             await self._member.consensus.read_barrier(until)
         position = start_of(options, self._member.machine)
+        if position < self._member.machine.tallies[EVENTS_RESUMED]:
+            dropped = self._member.reads.latest_events(position, 1).dropped
+            if dropped > position:  # A restore has discarded this revision.
+                raise compacted(position, dropped)
 
         async def run(outlet: Outlet) -> None:
             watcher = Watcher(

@@ -85,7 +85,8 @@ def _own_tasks(audience: Audience, event: Event) -> Event | None:
 
 
 _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
-    "members.announced members.registered members.marked members.removed cluster.enabled": public,
+    "members.announced members.registered members.marked members.removed": public,
+    "cluster.enabled cluster.resumed": public,
     "agents.registered agents.marked agents.drained agents.forgotten quota.changed": public,
     "ledger.changed": Readable("ledger", "name"),
     "usage.budget_changed": Readable("ledger", "account"),

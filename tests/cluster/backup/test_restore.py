@@ -39,6 +39,7 @@ def issue_ids(client, run):
 def test_ids_rise_over_two_restores_of_one_backup(cluster, tmp_path, monkeypatch):
     target = tmp_path / "target"
     with cluster.client() as client:
+        saved = client.kv.put("saved", "x").revision
         client.backup.create(target)
         before = issue_ids(client, Growing(cluster).run)
     for name in ("first", "second"):
@@ -47,6 +48,8 @@ def test_ids_rise_over_two_restores_of_one_backup(cluster, tmp_path, monkeypatch
             with Client() as client:
                 with pytest.raises(Compacted), client.events(since=before[0]) as events:
                     next(events)
+                with client.events(["kv"], since=0) as events:
+                    assert next(events).revision == saved
                 after = issue_ids(client, run)
                 assert min(after) > max(before)
                 before = after

@@ -1,8 +1,9 @@
 """The revisions of a state after a restore or a recovery."""
 
+import msgspec
 import pytest
 
-from raftos.state import recovery
+from raftos.state import events, recovery
 from raftos.state.domains import etcd, kv, tasks
 from raftos.state.domains.access import Origin, PutUser, principals
 from raftos.state.limits import MAX_INTEGER
@@ -33,3 +34,19 @@ def test_new_principal_skips_the_numbers_of_the_lost_history(feeder):
     assert number_of("ann") == 1
     feeder.apply(recovery.recovery_entry(recovery.EPOCH_MS + YEAR_MS))
     assert (number_of("ann"), number_of("bob")) == (1, 10_002)
+
+
+def test_history_stays_readable_except_from_a_discarded_revision(feeder):
+    def page(since):
+        return events.page(feeder.machine._db, since, 2**20)
+
+    enabled(feeder.machine)
+    written = []
+    for years in (1, 2):
+        written.append(feeder.ok(kv.Put("a", b"1"))["revision"])
+        feeder.apply(recovery.recovery_entry(recovery.EPOCH_MS + years * YEAR_MS))
+    feeder.apply(*[b""] * events.SWEEP_INDEXES)
+    found = [event["type"] for each in page(0).entries for _, event in msgspec.msgpack.decode(each.body)]
+    assert found == ["kv.written", "cluster.resumed"] * 2
+    assert [page(since).dropped for since in (0, *written, feeder.machine.revision)] == [0] * 4
+    assert [page(since + 1).dropped for since in written] == [written[1] - 1, feeder.machine.revision]

@@ -9,7 +9,15 @@ from raftos import levels
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.cluster.types import ANSWERS, MAX_NAMED, Enable, Level, LevelEnabled, Show
+from raftos.state.domains.cluster.types import (
+    ANSWERS,
+    MAX_NAMED,
+    Enable,
+    HistoryResumed,
+    Level,
+    LevelEnabled,
+    Show,
+)
 from raftos.state.tally import CLUSTER_LEVEL
 
 SCHEMA = ""
@@ -78,6 +86,6 @@ DOMAIN = Domain(
     commands={Enable: apply_enable},
     queries={Show: show},
     answers=ANSWERS,
-    events=(LevelEnabled,),
+    events=(LevelEnabled, HistoryResumed),
     check=check,
 )

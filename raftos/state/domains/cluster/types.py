@@ -90,5 +90,15 @@ class LevelEnabled(Event, frozen=True, tag="cluster.enabled"):
     level: int
 
 
+class HistoryResumed(Event, frozen=True, tag="cluster.resumed"):
+    """A restore or a recovery continued the history from the revision `after`, and discarded any later ones.
+
+    `name`, which watchers filter by, is `restore` or `recovery`.
+    """
+
+    name: str
+    after: int
+
+
 ANSWERS: Answers = {Enable: Level, Show: Level}
 """The response type of each command and query."""
