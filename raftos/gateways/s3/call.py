@@ -227,7 +227,8 @@ class Call:
     def reject_unsupported_headers(self) -> None:
         """Raise S3Error if a header requests an unsupported feature, rather than ignoring it silently."""
         for name in (header.decode("latin-1") for header in self.request.headers):
-            if name.startswith(_UNSUPPORTED_HEADERS):
+            # A grant on a bucket is ignored, like `x-amz-acl`: only policies give access.
+            if name.startswith(_UNSUPPORTED_HEADERS) and (self.key or not name.startswith("x-amz-grant")):
                 raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
 
     def require_standard_class(self) -> None:

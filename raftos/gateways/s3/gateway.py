@@ -23,12 +23,24 @@ from raftos.api.http.connection import Request, is_form
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
-from raftos.gateways.s3 import cors, form, get, lifecycle, listing, multipart, sigv2, sigv4, write
+from raftos.gateways.s3 import (
+    bucket_tags,
+    cors,
+    form,
+    get,
+    lifecycle,
+    listing,
+    multipart,
+    sigv2,
+    sigv4,
+    write,
+)
 from raftos.gateways.s3.call import Call, Space, document, header_lines
 from raftos.gateways.s3.errors import S3Error, not_implemented, refusal
 from raftos.gateways.s3.form_body import Form
 from raftos.gateways.s3.upload_listing import list_uploads, uploads_in
 from raftos.gateways.s3.xml import XML, Malformed
+from raftos.levels import BUCKET_TAGS_SINCE
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import files
@@ -54,21 +66,16 @@ async def create_bucket(call: Call) -> Response:
         raise S3Error(
             "InvalidBucketName", "a bucket name must have 3 to 63 lowercase letters, digits, dots and hyphens"
         )
-    if await _has_tags(call):
-        raise not_implemented("buckets cannot have tags")
+    given = await bucket_tags.of_new_bucket(call)
     try:
         await call.commit(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
     except Conflict:
         raise S3Error("BucketAlreadyExists", "a file has this name", 409) from None
+    if given and call.space.member.machine.level >= BUCKET_TAGS_SINCE:
+        await call.commit(files.SetTags(call.path, given, bucket=True), files.Tags)
+    elif given:  # As 0.3.0 did, whose programs must keep working during an upgrade.
+        _log.warning("a bucket was created without its tags, which need feature level 6", bucket=call.bucket)
     return Response(200, b"", XML, header_lines({"Location": f"/{call.bucket}"}))
-
-
-async def _has_tags(call: Call) -> bool:
-    """The rest of CreateBucket's optional body is ignored: it names a region, and any is accepted."""
-    with suppress(Malformed):
-        if (await call.read_document("CreateBucketConfiguration")).find("Tags/Tag") is not None:
-            return True
-    return bool(call.header("x-amz-tagging"))
 
 
 async def delete_bucket(call: Call) -> Response:
@@ -121,6 +128,9 @@ BUCKET: Final[Mapping[tuple[str, str], Handler]] = {
     ("GET", "lifecycle"): lifecycle.get,
     ("PUT", "lifecycle"): lifecycle.put,
     ("DELETE", "lifecycle"): lifecycle.delete,
+    ("GET", "tagging"): bucket_tags.get,
+    ("PUT", "tagging"): bucket_tags.put,
+    ("DELETE", "tagging"): bucket_tags.put,
     ("POST", "delete"): write.delete_many,
 }
 OBJECT: Final[Mapping[tuple[str, str], Handler]] = {
@@ -157,7 +167,6 @@ UNSET: Final = {
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",
     "object-lock": "ObjectLockConfigurationNotFoundError",
     "policy": "NoSuchBucketPolicy",
-    "tagging": "NoSuchTagSet",
     "website": "NoSuchWebsiteConfiguration",
 }
 """Bucket settings that are never configured, with the 404 codes that let clients carry on without them."""

@@ -25,6 +25,7 @@ from raftos.gateways.s3.call import (
 )
 from raftos.gateways.s3.errors import S3Error, precondition
 from raftos.gateways.s3.listing import bounded
+from raftos.gateways.s3.tags import to_element
 from raftos.gateways.s3.xml import Element
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files
@@ -220,7 +221,4 @@ async def _part_page(call: Call, opened: files.Opened) -> list[Element]:
 async def tags(call: Call) -> Response:
     """GetObjectTagging."""
     call.require_null_version()
-    found = files.tags_in((await call.open()).headers)
-    return document(
-        "Tagging", [("TagSet", [("Tag", [("Key", key), ("Value", found[key])]) for key in found])]
-    )
+    return document("Tagging", [to_element(files.tags_in((await call.open()).headers))])

@@ -199,13 +199,6 @@ def test_every_operation_rejects_a_customer_key(s3, bucket):
     assert "Parts" not in s3.list_parts(**upload)
 
 
-def test_bucket_with_grants_or_tags_is_not_created(s3, bucket):
-    at = {"Bucket": f"{bucket}-2"}
-    for extra in (
-        {"GrantRead": "id=a"},
-        {"CreateBucketConfiguration": {"Tags": [{"Key": "k", "Value": "v"}]}},
-    ):
-        assert code_of(s3.create_bucket, **at, **extra) == (501, "NotImplemented")
-    assert code_of(s3.head_bucket, **at)[0] == 404
-    configuration = {"LocationConstraint": "eu-west-1", "Tags": []}
-    s3.create_bucket(**at, ACL="private", CreateBucketConfiguration=configuration)
+def test_grant_on_an_object_is_rejected(s3, bucket):
+    put = partial(s3.put_object, Bucket=bucket, Key="granted", Body=b"", GrantRead="id=ann")
+    assert code_of(put) == (501, "NotImplemented")

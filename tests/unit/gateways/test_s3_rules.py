@@ -234,3 +234,24 @@ def test_expiration_header_names_the_earliest_rule_and_midnight(s3, bucket):
     expires = parsedate_to_datetime(found["Expiration"].split('"')[1])
     assert (expires.date() - found["LastModified"].date()).days == 3
     assert (expires.hour, expires.minute, expires.second) == (0, 0, 0)
+
+
+def test_bucket_is_created_with_tags_and_a_grant(served, s3):
+    at, tags = {"Bucket": "tagged"}, tag_set(*((f"k{n}", "<&>") for n in range(50)))["TagSet"]
+    s3.create_bucket(**at, CreateBucketConfiguration={"Tags": tags}, GrantFullControl="id=ann")
+    set_cors(s3, "tagged", CORS)
+    assert s3.get_bucket_tagging(**at)["TagSet"] == tags
+    other = personal_client(served, "tagger")
+    assert code_of(partial(other.get_bucket_tagging, **at)) == (403, "AccessDenied")
+    assert code_of(partial(other.delete_bucket_tagging, **at)) == (403, "AccessDenied")
+    s3.put_bucket_tagging(**at, Tagging=tag_set(("a", "b")))
+    assert s3.get_bucket_tagging(**at)["TagSet"] == [{"Key": "a", "Value": "b"}]
+    s3.delete_bucket_tagging(**at)
+    assert code_of(partial(s3.get_bucket_tagging, **at)) == (404, "NoSuchTagSet")
+    assert s3.get_bucket_cors(**at)["CORSRules"] == [CORS]
+    too_many = {"Tags": [*tags, {"Key": "a", "Value": "b"}]}
+    assert code_of(partial(s3.create_bucket, Bucket="many", CreateBucketConfiguration=too_many)) == (
+        400,
+        "InvalidTag",
+    )
+    assert code_of(partial(s3.head_bucket, Bucket="many")) == (404, "404")

@@ -12,13 +12,15 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import BUCKET_RULES_SINCE
+from raftos.levels import BUCKET_RULES_SINCE, BUCKET_TAGS_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.files.spec import MAX_PATH_BYTES, Path, check_file, parts_of
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_number, check_text, shown
 
 TAG_PREFIX = "tag:"
 MAX_TAGS, MAX_TAG_KEY, MAX_TAG_VALUE = 10, 128, 256
+MAX_BUCKET_TAGS = 50
 MAX_CORS_RULES, MAX_LIFECYCLE_RULES = 100, 1_000
 MAX_RULES_BYTES = 64 * 1024
 MAX_RULE_ID = 255
@@ -41,9 +43,9 @@ def with_tags(headers: Mapping[str, str], tags: Mapping[str, str]) -> dict[str, 
     return others | {TAG_PREFIX + key: value for key, value in tags.items()}
 
 
-def check_tags(tags: Mapping[str, str]) -> None:
+def check_tags(tags: Mapping[str, str], max_count: int = MAX_TAGS) -> None:
     """Raises InvalidInput."""
-    check_count("tags", len(tags), 0, MAX_TAGS)
+    check_count("tags", len(tags), 0, max_count)
     for key, value in tags.items():
         check_count("characters in a tag's key", len(key), 1, MAX_TAG_KEY)
         check_count("characters in a tag's value", len(value), 0, MAX_TAG_VALUE)
@@ -57,10 +59,17 @@ class SetTags(Command, frozen=True, tag="files.set_tags"):
 
     path: Path
     tags: Annotated[dict[str, str], described(f"Up to {MAX_TAGS} values, by key.")]
+    bucket: Annotated[
+        bool | msgspec.UnsetType,
+        described(f"`path` is a bucket, which can have {MAX_BUCKET_TAGS} tags."),
+        since(BUCKET_TAGS_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_file(self.path)
-        check_tags(self.tags)
+        if self.bucket:
+            _check_bucket(self)
+        check_tags(self.tags, MAX_BUCKET_TAGS if self.bucket else MAX_TAGS)
 
 
 class Tags(msgspec.Struct, frozen=True):
@@ -111,10 +120,11 @@ class LifecycleRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BucketRules(msgspec.Struct, frozen=True):
-    """The CORS and lifecycle rules of a bucket."""
+    """The CORS and lifecycle rules of a bucket, and its tags if it has any."""
 
     cors: tuple[CorsRule, ...] = ()
     lifecycle: tuple[LifecycleRule, ...] = ()
+    tags: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
 
     def expiry(self, key: str) -> tuple[int, str] | None:
         """The days after which a file expires, and the id of the earliest rule; None if no rule applies."""
@@ -127,7 +137,7 @@ def expires_ms(since_ms: int, days: int) -> int:
     return (since_ms // DAY_MS + days + 1) * DAY_MS
 
 
-def _check_bucket(request: SetRules | GetRules) -> None:
+def _check_bucket(request: SetRules | GetRules | SetTags) -> None:
     check_file(request.path)
     if len(parts_of(request.path)) > 1:
         raise InvalidInput(f"{shown(request.path)} is not a bucket; name a top-level folder")

@@ -36,6 +36,11 @@ _ONE = "SELECT body FROM file_entries JOIN file_rules ON folder = id WHERE paren
 
 
 def apply_set_tags(db: sqlite3.Connection, command: SetTags, context: Context) -> Result:
+    if command.bucket:
+        rules = msgspec.structs.replace(
+            bucket_rules(db, command.path[1:]), tags=command.tags or msgspec.UNSET
+        )
+        return _store_rules(db, command.path, rules, context) or Ok(Tags(command.tags))
     file = find(db, command.path).file
     if file is None:
         return Rejected("not_found", f"there is no file {shown(command.path)}")
@@ -80,14 +85,19 @@ def rules_bytes(db: sqlite3.Connection) -> int:
 
 
 def apply_set_rules(db: sqlite3.Connection, command: SetRules, context: Context) -> Result:
-    folder = find(db, command.path).folder
-    if folder is None:
-        return missing(command.path)
     before = bucket_rules(db, command.path[1:])
     rules = BucketRules(
         before.cors if command.cors is None else command.cors,
         before.lifecycle if command.lifecycle is None else command.lifecycle,
+        before.tags,
     )
+    return _store_rules(db, command.path, rules, context) or Ok(rules)
+
+
+def _store_rules(db: sqlite3.Connection, path: str, rules: BucketRules, context: Context) -> Rejected | None:
+    folder = find(db, path).folder
+    if folder is None:
+        return missing(path)
     drop_rules(db, folder.number, context)
     if rules != _NONE:
         body = msgspec.msgpack.encode(rules)
@@ -95,7 +105,7 @@ def apply_set_rules(db: sqlite3.Connection, command: SetRules, context: Context)
         # An implicit folder would be deleted, and its rules with it, when its last file expires.
         db.execute("UPDATE file_folders SET lasting = 1 WHERE id = ?", (folder.number,))
         context.counts[STATE_BYTES] += len(body)
-    return Ok(rules)
+    return None
 
 
 def apply_expire_file(db: sqlite3.Connection, command: ExpireFile, context: Context) -> Result:
