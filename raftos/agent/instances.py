@@ -24,7 +24,7 @@ from raftos.agent.preparations import Preparations
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
 from raftos.client.services.identity import DIRECTORY_VARIABLE
-from raftos.common.health import HealthMonitor, probe
+from raftos.common.health import HealthMonitor, Prober
 from raftos.rpc.agents import InstanceReport
 from raftos.rpc.machines import Read
 from raftos.state.domains.services import dns_name
@@ -59,9 +59,10 @@ class InstanceMonitor:
     def watch(self, run: str, taken: Allocation) -> None:
         if taken.service is not None and run not in self.monitors:
             check, self._allocations[run] = taken.service.check, taken
+            prober = Prober(check, taken.service.host, is_host_fixed=taken.service.is_host_fixed)
             self.monitors[run] = HealthMonitor(
                 check,
-                partial(self._check, run, check, taken),
+                partial(self._check, run, check, taken, prober),
                 self._on_change,
                 partial(_program_start, taken),
             )
@@ -115,17 +116,15 @@ class InstanceMonitor:
             }
             before, before_s = used, before_s + elapsed_s
 
-    async def _check(self, run: str, check: HealthCheck, taken: Allocation) -> str:
+    async def _check(self, run: str, check: HealthCheck, taken: Allocation, prober: Prober) -> str:
         if check.kind == "command":
             return await self._run_command(run, check, taken)
         endpoint = _local(self._address()), next(iter(taken.ports.values()), 0)
         assert taken.service is not None
         if check.kind == "http" and taken.service.tls:
             context = self._certificates.identity_of(run).client_context()
-            return await probe(
-                check, *endpoint, context, dns_name(taken.service.name), host=taken.service.host
-            )
-        return await probe(check, *endpoint, host=taken.service.host)
+            return await prober(*endpoint, context, dns_name(taken.service.name))
+        return await prober(*endpoint)
 
     async def _run_command(self, run: str, check: HealthCheck, taken: Allocation) -> str:
         assert taken.account is not None

@@ -9,6 +9,7 @@ import ssl
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 from raftos.config import with_port
 from raftos.state.domains.tasks.instance import HealthCheck
@@ -57,6 +58,39 @@ async def probe(
         return "" if 200 <= int(status[1]) < 400 else f"HTTP status {int(status[1])}"
     finally:
         writer.transport.abort()
+
+
+class Prober:
+    """Probes one instance with the `Host` header `host`.
+
+    A server may have its check only on its default virtual host. So until `host` has passed once, a failure
+    is followed by a probe with the instance's address instead, unless `is_host_fixed`.
+    """
+
+    def __init__(self, check: HealthCheck, host: str, *, is_host_fixed: bool) -> None:
+        self._check, self._host = check, host
+        self._may_fall_back = check.kind == "http" and bool(host) and not is_host_fixed
+        self._is_hanging = False
+
+    async def __call__(
+        self, address: str, port: int, tls: ssl.SSLContext | None = None, tls_name: str | None = None
+    ) -> str:
+        """As `probe`."""
+        send = partial(probe, self._check, address, port, tls, tls_name)
+        if not self._may_fall_back:
+            return await send(host=self._host)
+        # A `host` that hangs uses up the check's time, so later checks use the address while that passes.
+        was_hanging, self._is_hanging = self._is_hanging, False
+        if was_hanging and not await send():
+            self._is_hanging = True
+            return ""
+        try:
+            failure = await send(host=self._host)
+        except asyncio.CancelledError:
+            self._is_hanging = True
+            raise
+        self._may_fall_back = bool(failure)
+        return failure if failure and await send() else ""
 
 
 class Thresholds:

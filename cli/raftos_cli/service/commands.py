@@ -16,7 +16,7 @@ from raftos_cli.common.output import json_line
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.job.options import fan_out_of, fan_out_options
 from raftos_cli.service import display
-from raftos_cli.service.options import route_option, service_arguments, service_options
+from raftos_cli.service.options import check_host_option, route_option, service_arguments, service_options
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -293,6 +293,7 @@ def _endpoint(text: str) -> tuple[str, int]:
 @name_argument
 @click.argument("address", metavar="IP:PORT")
 @click.option("--check", default="tcp", metavar="CHECK", help="http:/PATH, tcp or none.  [default: tcp]")
+@check_host_option
 @click.option("--zone", default="", metavar="ZONE", help="Its zone.")
 @click.option("--region", default="", metavar="REGION", help="Its region.")
 @route_option

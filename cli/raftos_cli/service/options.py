@@ -23,6 +23,11 @@ def _duration(flag: str, text: str, *, or_none: bool = False) -> Callable[[Callb
 route_option = click.option(
     "--route", "routes", type=Text(), multiple=True, metavar="HOST/PATH", help="Gateway route; repeatable."
 )
+check_host_option = click.option(
+    "--check-host",
+    metavar="HOST",
+    help="Host header of an HTTP check.  [default: the route's, or the address]",
+)
 _OPTIONS = (
     click.option("--replicas", type=WholeNumber(0), metavar="N", help="Number of instances.  [default: 1]"),
     click.option("--every-node", is_flag=True, help="Run one instance on each matching node."),
@@ -42,6 +47,7 @@ _OPTIONS = (
         help="A port; the first is passed as PORT.",
     ),
     click.option("--check", metavar="CHECK", help="http:/PATH, tcp, none or a command.  [default: tcp]"),
+    check_host_option,
     _duration("--check-interval", "Time between checks.  [default: 2s]"),
     _duration("--check-timeout", "Time limit of a check.  [default: 2s]"),
     click.option("--tls/--no-tls", default=None, help="Provide certificates in $RAFTOS_TLS_DIR."),

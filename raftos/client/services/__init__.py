@@ -138,10 +138,13 @@ class AsyncServices:
         zone: str = "",
         region: str = "",
         routes: Sequence[str] | None = None,
+        check_host: str | None = None,
     ) -> ServiceChange:
         """Add an external instance by IP address; for operators. Raises InvalidInput, Denied, Conflict."""
         parsed = None if routes is None else tuple(map(Route.parse, routes))
         command = services.RegisterInstance(name, address, port, parse_check(check), zone, region, parsed)
+        if check_host is not None:
+            command = msgspec.structs.replace(command, check_host=check_host)
         return await self._core.command(command, _decode_change)
 
     async def deregister(self, name: str, address: str, port: int) -> ServiceChange:

@@ -46,6 +46,7 @@ class ServiceOptions(TaskOptions, total=False):
     check: str
     check_interval_s: float
     check_timeout_s: float
+    check_host: str
     tls: bool
     reload_signal: str
     spread: str
@@ -129,6 +130,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         settings=settings,
         volumes=_parse_volumes(given["volumes"]) if "volumes" in given else base.volumes,
         before=given.get("before", base.before),
+        check_host=given.get("check_host", base.check_host),
         keep_env=tuple(name for name in base.keep_env if name not in replaced),
     )
 

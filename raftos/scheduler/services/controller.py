@@ -13,7 +13,7 @@ import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from raftos.common.health import HealthMonitor, probe
+from raftos.common.health import HealthMonitor, Prober
 from raftos.errors import RaftosError
 from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
@@ -49,7 +49,7 @@ class ServiceController:
         self._submit = submit
         self._planner = ServicePlanner(tracker, term)
         self._services: list[ServiceView] = []
-        self._monitors: dict[tuple[tuple[str, int], HealthCheck, str], HealthMonitor] = {}
+        self._monitors: dict[tuple[tuple[str, int], HealthCheck, str, str], HealthMonitor] = {}
         self._woken = asyncio.Event()
         self.wake = tracker.on_health_change = self._woken.set
         self._task = asyncio.create_task(self._run(), name="services")
@@ -112,11 +112,12 @@ class ServiceController:
             head = (service.record.name, self._term, service.record.revision)
             host = host_for_checks(service.record.settings.routes)
             for each in service.externals:
-                key = (each.endpoint, each.check, host)
+                key = (each.endpoint, each.check, host, each.check_host)
                 unused.discard(key)
                 if key not in self._monitors:
+                    prober = Prober(each.check, each.check_host or host, is_host_fixed=bool(each.check_host))
                     self._monitors[key] = HealthMonitor(
-                        each.check, partial(probe, each.check, *each.endpoint, host=host), self.wake
+                        each.check, partial(prober, *each.endpoint), self.wake
                     )
                 monitor = self._monitors[key]
                 if monitor.healthy is not None and each.phase != (

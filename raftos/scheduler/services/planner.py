@@ -33,7 +33,7 @@ from raftos.state.domains.services.steps import (
     RunBefore,
     SetStatus,
 )
-from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, Lose, name_of
+from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, SUCCEEDED, Lose, name_of
 
 MAX_BACKOFF_MS = 60_000
 MOVE_PENDING_AFTER_MS = 5_000
@@ -114,10 +114,7 @@ class _Round:
 
     def plan(self, reports: dict[int, InstanceReport], autoscaler: Autoscaler) -> list[Command]:
         record, instances = self._record, self._service.instances
-        for instance in instances:
-            self._observe(instance, reports.get(instance.task))
-        if record.before is not None:
-            self._observe_before(record.before, reports.get(record.before.task))
+        self._observe_all(reports)
         if any(
             isinstance(each, Reap | EndBefore) or (isinstance(each, Retire) and each.failure)
             for each in self._commands
@@ -142,6 +139,14 @@ class _Round:
             self._commands.append(SetStatus(*self._head, self._waits_for, desired))
         return self._commands
 
+    def _observe_all(self, reports: dict[int, InstanceReport]) -> None:
+        if self._has_worker_finished():
+            self._commands.append(EndRollout(*self._head))
+        for instance in self._service.instances:
+            self._observe(instance, reports.get(instance.task))
+        if (before := self._record.before) is not None:
+            self._observe_before(before, reports.get(before.task))
+
     def _observe_before(self, before: BeforeTask, report: InstanceReport | None) -> None:
         self._pin(before.version, report)
         if (self._service.before_state or 0) > STOPPING:
@@ -158,6 +163,21 @@ class _Round:
             self._waits_for = f"its --before command, task {name_of(record.before.task)}{blocker}"
         elif not self._service.suspended:
             self._commands.append(RunBefore(*self._head))
+
+    def _has_worker_finished(self) -> bool:
+        """Whether an instance of the version being rolled out exited with 0 after `min_healthy_ms`.
+
+        That completes the rollout, because a worker that exits regularly may never run for `WATCH_MS`.
+        """
+        record = self._record
+        has_failed = record.failure is not None and record.failure.version == record.version
+        if record.rollout.state != "failed" and (record.rollout.state != "running" or has_failed):
+            return False
+        return any(
+            (each.version, each.phase, each.task_state) == (record.version, "healthy", SUCCEEDED)
+            and each.since_ms - each.phase_since_ms >= self._settings.min_healthy_ms
+            for each in self._service.instances
+        )
 
     def _has_rolled_out(self, desired: int) -> bool:
         instances = self._service.instances

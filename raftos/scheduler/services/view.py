@@ -39,6 +39,7 @@ class Instance(msgspec.Struct):
     """When its phase or the state of its task last changed."""
     task_state: int
     attempt: int
+    phase_since_ms: int = 0
     footprint: Footprint = Footprint()
 
 
@@ -46,6 +47,7 @@ class ExternalInstance(msgspec.Struct, frozen=True):
     endpoint: tuple[str, int]
     phase: str
     check: HealthCheck
+    check_host: str = ""
 
 
 class ServiceView(msgspec.Struct):
@@ -77,7 +79,7 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
     template = records.template_of(db, record.name, record.target or record.version)
     if template is None:
         externals = [
-            ExternalInstance((address, port), phase, options.check)
+            ExternalInstance((address, port), phase, options.check, options.check_host)
             for address, port, phase, options in queries.externals_of(db, record.name)
         ]
         return ServiceView(record, externals=externals)

@@ -1,6 +1,7 @@
 """When a rollout completes or rolls back, `before` commands, image digests, and keeping a service up."""
 
 import pytest
+from msgspec.structs import replace
 
 from raftos.rpc.agents import Ended, Sync, Wanted
 from raftos.scheduler import placement
@@ -35,6 +36,37 @@ def test_version_that_dies_early_is_rolled_back(world, lives_s, stop_s):
     world.put("fragile")
     final = world.run(40)[-1]
     assert (final.version, final.rollout.state, final.healthy) == (1, "rolled_back", 1)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_worker_that_exits_regularly_can_be_updated(world, replicas):
+    for version, program in enumerate(("poll", "poll faster"), 1):
+        world.behaviours[program] = lambda age_s: 0 if age_s >= 8 else {}
+        world.put(program, replicas=replicas)
+        seen = world.run(30)
+        assert {each.rollout.state for each in seen} == {"running", "complete"}
+        assert seen[-1].version == version
+
+
+@pytest.mark.parametrize("is_healthy", [True, False])
+def test_exit_with_0_before_min_healthy_is_rolled_back(world, is_healthy):
+    world.behaviours["quits"] = lambda age_s: 0 if age_s >= 3 else {"healthy": is_healthy}
+    world.put("good")
+    world.run(16)
+    command = world.command("quits")
+    world.state.ok(replace(command, settings=replace(command.settings, min_healthy_ms=6_000 * is_healthy)))
+    assert world.run(20)[-1].rollout.state == "rolled_back"
+
+
+def test_check_host_reaches_the_instance_and_survives_an_update_without_it(world):
+    check = {"check": services.HealthCheck("http")}
+    for program, given in (("a", {"check_host": "a.test:80"}), ("b", {}), ("c", {"check_host": ""})):
+        world.put(program, routes=(Route("shop.test"),), extra=check | given)
+        world.run(20)
+    hosts = [(work.service.host, work.service.is_host_fixed) for work in world.sent]
+    assert hosts == [("a.test:80", True), ("a.test:80", True), ("shop.test", False)]
+    for given in (check | {"check_host": "a\r\nCookie: b"}, {"check_host": "a.test"}):
+        assert rejection_code(world.state, world.command("d", extra=given)) == "invalid"
 
 
 def test_download_counts_neither_as_healthy_time_nor_against_the_deadline(world):

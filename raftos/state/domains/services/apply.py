@@ -43,6 +43,7 @@ SELECT host, path, service, principal FROM service_routes
 WHERE ?2 = '*' || substr(host, instr(host, '.')) AND service != ?3
 """
 _EXTERNALS = "SELECT address, port FROM service_externals WHERE service = ?"
+_EXTERNAL = "SELECT options FROM service_externals WHERE service = ? AND address = ? AND port = ?"
 _REGISTER = """
 INSERT INTO service_externals VALUES (?1, ?2, ?3, 'starting', '', ?4)
 ON CONFLICT (service, address, port) DO UPDATE SET options = ?4
@@ -175,7 +176,15 @@ def resolve(
     if (scale := settings.autoscale) is not None:
         settings = replace(settings, replicas=min(max(record.settings.replicas, scale.min), scale.max))
     mounts, before = command.volumes or {}, command.before or ""
-    return Template(spec, command.check, command.fixed_ports, command.tls, mounts, before), settings
+    template = Template(spec, command.check, command.fixed_ports, command.tls, mounts, before)
+    return replace(template, check_host=_check_host(command, current)), settings
+
+
+def _check_host(command: PutService | RegisterInstance, current: Template | External | None) -> str:
+    """A client that does not know the option must not drop it."""
+    if command.check_host is not msgspec.UNSET:
+        return command.check_host
+    return current.check_host if current and command.check and command.check.kind == "http" else ""
 
 
 def needs_restart(record: ServiceRecord) -> bool:
@@ -321,7 +330,9 @@ def apply_register(db: sqlite3.Connection, command: RegisterInstance, context: C
         if refusal := refuse_routes(db, record, command.routes):
             return refusal
         record.settings = replace(record.settings, routes=command.routes)
-    options = records.encode(External(command.check, command.zone, command.region))
+    row = db.execute(_EXTERNAL, (record.name, command.address, command.port)).fetchone()
+    check_host = _check_host(command, records.decode_external(row[0]) if row else None)
+    options = records.encode(External(command.check, command.zone, command.region, check_host))
     db.execute(_REGISTER, (record.name, command.address, command.port, options))
     return _commit(db, record, context)
 

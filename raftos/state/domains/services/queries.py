@@ -55,7 +55,8 @@ WHERE task = ? << {NUMBER_BITS} AND tls AND state <= {STOPPING}
 """
 _ALL_INSTANCES = f"""
 SELECT service, task, version, instance.node, phase, detail,
-    max(instance.since_ms, ifnull(tasks.since_ms, 0)), ifnull(state, {CANCELLED}), ifnull(attempt, 0)
+    max(instance.since_ms, ifnull(tasks.since_ms, 0)), ifnull(state, {CANCELLED}), ifnull(attempt, 0),
+    instance.since_ms
 FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task ORDER BY task
 """
 _EXTERNAL_OPTIONS = "SELECT address, port, phase, options FROM service_externals WHERE service = ?"
@@ -224,6 +225,7 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
             ServiceVersion(
                 version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports, stored.tls,
                 stored.volumes, stored.before, stored.image.manifest if stored.image else "",
+                stored.check_host,
             )
         )  # fmt: skip
     return ServiceDetail(
@@ -241,8 +243,12 @@ def tls_instance(db: sqlite3.Connection, instance: int) -> tuple[str, str] | Non
     return row
 
 
-def all_instances(db: sqlite3.Connection) -> Iterator[tuple[str, int, int, str, str, str, int, int, int]]:
-    """Rows of service, task, version, node, phase, detail, time of the last change, task state, attempt."""
+def all_instances(
+    db: sqlite3.Connection,
+) -> Iterator[tuple[str, int, int, str, str, str, int, int, int, int]]:
+    """Rows of service, task, version, node, phase, detail, time of the last change, task state, attempt, and
+    the time of the last change of phase.
+    """
     return db.execute(_ALL_INSTANCES)
 
 

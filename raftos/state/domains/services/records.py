@@ -45,6 +45,7 @@ class Template(msgspec.Struct, frozen=True, omit_defaults=True):
     image: ImageDigests | None = None
     pull: bool = False
     """Whether the first instance looks up the image's tag again."""
+    check_host: str = ""
 
     @property
     def definition(self) -> Template:
@@ -94,10 +95,11 @@ class ServiceRecord(msgspec.Struct, omit_defaults=True):
         return self.nodes if self.settings.mode == "every_node" else self.settings.replicas
 
 
-class External(msgspec.Struct, frozen=True):
+class External(msgspec.Struct, frozen=True, omit_defaults=True):
     check: HealthCheck
     zone: str
     region: str
+    check_host: str = ""
 
 
 encode = encode_compact

@@ -38,6 +38,7 @@ DNS_LABEL = re.compile(_LABEL)
 ROUTE_HOST = re.compile(rf"(?=.{{1,253}}\Z)(\*\.)?{_LABEL}(\.{_LABEL})*")
 ROUTE_PATH = re.compile(r"(?=.{1,256}\Z)(/|(/(?!\.\.?(/|\Z))[A-Za-z0-9._~-]+)+)")
 _CHECK_PATH = re.compile("/[!-~]{0,1023}")
+_HOST_HEADER = re.compile(r"([A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])(:[0-9]{1,5})?")
 _NOT_A_HOST = tuple(
     map(
         ipaddress.ip_network,
@@ -175,6 +176,15 @@ def check_health_check(check: HealthCheck) -> None:
         raise InvalidInput("a check needs a command if, and only if, its kind is `command`")
     check_number("the check's interval_ms", check.interval_ms, 100, 3_600_000)
     check_number("the check's timeout_ms", check.timeout_ms, 10, 600_000)
+
+
+def check_host_header(host: str, check: HealthCheck | None) -> None:
+    if host and not _HOST_HEADER.fullmatch(host):
+        raise InvalidInput(
+            f"{shown(host)} is not a valid check host; write HOST or HOST:PORT, with no scheme"
+        )
+    if host and (check is None or check.kind != "http"):
+        raise InvalidInput('--check-host needs --check http:/PATH; remove it with --check-host ""')
 
 
 def check_external_address(text: str) -> None:

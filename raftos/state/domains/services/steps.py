@@ -114,7 +114,8 @@ class Launch(Step, frozen=True, tag="services.launch"):
                     VolumeMount(each.name, each.directory, template.volumes[each.name], each.state == "new")
                     for each in attached
                 ),
-                host=host_for_checks(record.settings.routes),
+                host=template.check_host or host_for_checks(record.settings.routes),
+                is_host_fixed=bool(template.check_host),
                 image=template.image,
                 pull=template.pull and template.image is None,
                 secret_times={name: secrets.metadata(db, name).updated_ms for name in spec.secret_names},

@@ -20,7 +20,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import ROLLOUTS_SINCE, SERVICES_SINCE, VOLUMES_SINCE
+from raftos.levels import CHECK_HOST_SINCE, ROLLOUTS_SINCE, SERVICES_SINCE, VOLUMES_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.services.settings import (
@@ -32,6 +32,7 @@ from raftos.state.domains.services.settings import (
     TlsOptions,
     check_external_address,
     check_health_check,
+    check_host_header,
     check_label,
     check_routes,
 )
@@ -46,6 +47,14 @@ ServiceName = Annotated[
 ]
 Port = Annotated[int, described("Its TCP port.", minimum=1, maximum=65_535)]
 Owner = Annotated[str, described("The caller's name. The member sets it and ignores any given value.")]
+CheckHost = Annotated[
+    str | msgspec.UnsetType,
+    described(
+        "The `Host` header of an HTTP check; if empty, the first route's host or else the address. "
+        "If omitted, an HTTP check keeps the one that it has."
+    ),
+    since(CHECK_HOST_SINCE),
+]
 ONE_WRITER = "a volume has one writer, so its service has at most one instance"
 
 
@@ -96,9 +105,11 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
         described("Make a new version, which looks up the image's tag again."),
         since(ROLLOUTS_SINCE),
     ] = msgspec.UNSET
+    check_host: CheckHost = msgspec.UNSET
 
     def validate(self) -> None:
         super().validate()
+        check_host_header(self.check_host or "", self.check)
         spec = self.spec
         if self.volumes:
             self._check_volumes(self.volumes)
@@ -204,9 +215,11 @@ class RegisterInstance(ServiceCommand, frozen=True, tag="services.register"):
     routes: Annotated[tuple[Route, ...] | None, described("Replaces the service's routes.")] = None
     owner: Owner = ""
     origin: OriginField = msgspec.UNSET
+    check_host: CheckHost = msgspec.UNSET
 
     def validate(self) -> None:
         super().validate()
+        check_host_header(self.check_host or "", self.check)
         check_external_address(self.address)
         check_number("port", self.port, 1, 65_535)
         check_health_check(self.check)
@@ -375,6 +388,7 @@ class ServiceVersion(msgspec.Struct, frozen=True):
     volumes: dict[str, str] = {}
     before: str = ""
     image_digest: Annotated[str, described("Pinned when its first instance starts.")] = ""
+    check_host: str = ""
 
 
 class ServiceDetail(Service, frozen=True, kw_only=True):

@@ -72,3 +72,4 @@ class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     image: Annotated[ImageDigests | None, described("The image that its version has pinned.")] = None
     pull: Annotated[bool, described("Look up the image's tag again, even if the node has it.")] = False
     secret_times: Annotated[dict[str, int], described("When each secret was last written, or 0.")] = {}
+    is_host_fixed: Annotated[bool, described("The check never tries the address in place of `host`.")] = False
