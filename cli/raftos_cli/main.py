@@ -77,6 +77,7 @@ SECTIONS = {
     "Administration Commands": {
         "node": "raftos_cli.node",
         "leader": "raftos_cli.leader",
+        "level": "raftos_cli.level",
         "quota": "raftos_cli.quota",
         "backup": "raftos_cli.backup",
         "snapshot": "raftos_cli.snapshot",

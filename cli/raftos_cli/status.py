@@ -43,6 +43,9 @@ Draw = Callable[[Value, RaftosError | None], None]
 STATUS_TIMEOUT_S = 3.0
 """Default timeout in seconds. It is short so that an unhealthy cluster is reported quickly."""
 MISSING = {"down", "unreachable"}
+MEMBER_ALARMS = {"CORRUPT", "DAMAGED", "DISK_FULL", "DOWN", "FEW_COPIES", "LAGGING", "NO_SPARE", "TROUBLE"}
+"""The alarms during which stopping a further member puts the quorum or the replicas at risk."""
+CAUGHT_UP_ENTRIES = 1_000
 COLUMNS = (
     Column("NODE", wraps=True),
     Column("ROLE"),
@@ -77,8 +80,9 @@ COLUMNS = (
     help="Refresh every second, or at this interval, until Ctrl-C.",
 )
 @click.option("--check", is_flag=True, help="Exit 0 if healthy, 1 if degraded, 5 without a quorum.")
+@click.option("--check-members", is_flag=True, help="Like --check, for members, quorum and replicas alone.")
 @pass_invocation
-def status(run: Invocation, interval_s: float | None, check: bool) -> int:
+def status(run: Invocation, interval_s: float | None, check: bool, check_members: bool) -> int:
     """Show the leader, and every member's role, state and load.
 
     --watch continues even if all members fail, until interrupted (exit code 130). It refreshes in place on a
@@ -92,7 +96,7 @@ def status(run: Invocation, interval_s: float | None, check: bool) -> int:
         raise error
     for message in remarks(value):
         run.output.say(message)
-    return verdict(value) if check else 0
+    return max(verdict(value) if check else 0, members_verdict(value) if check_members else 0)
 
 
 def verdict(value: Value) -> int:
@@ -100,6 +104,18 @@ def verdict(value: Value) -> int:
     if value["leader"] is None or any(alarm["alarm"] == "NO_QUORUM" for alarm in value["alarms"]):
         return NoQuorum.exit_code
     is_healthy = not value["alarms"] and all(node["state"] not in MISSING for node in value["nodes"])
+    return 0 if is_healthy else RaftosError.exit_code
+
+
+def members_verdict(value: Value) -> int:
+    """Return the exit code of `--check-members`, which ignores agents and users' work."""
+    if (code := verdict(value)) == NoQuorum.exit_code:
+        return code
+    is_healthy = all(alarm["alarm"] not in MEMBER_ALARMS for alarm in value["alarms"]) and all(
+        node["state"] == "alive" and value["commit_index"] - node["applied_index"] <= CAUGHT_UP_ENTRIES
+        for node in value["nodes"]
+        if node["role"] not in {"agent", "none"}
+    )
     return 0 if is_healthy else RaftosError.exit_code
 
 
@@ -218,6 +234,8 @@ def skew(value: Value) -> list[str]:
             f"The cluster stays at level {enabled} of {highest} until {', '.join(behind)} "
             f"{'are' if len(behind) > 1 else 'is'} upgraded."
         )
+    elif enabled and enabled < highest:
+        messages.append(f"Level {highest} is not enabled yet; `raftos level show` says why.")
     return messages
 
 

@@ -105,6 +105,7 @@ def build_routes(
         *SecretService(member).served,
         *DiscoveryViews(member).served,
         *WorkloadSigner(member).served,
+        *member.upgrades.served,
         *more,
         HISTORY.by(member.load_history.show),
         *(files.served if files else ()),

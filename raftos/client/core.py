@@ -251,7 +251,20 @@ Encoded = TypeVar("Encoded", bytes, msgspec.Raw)
 
 def _decode_response(encoded: Encoded, decode: Callable[[Encoded], Value], attempts: Attempts) -> Value:
     try:
-        return decode(encoded)
+        try:
+            return decode(encoded)
+        except msgspec.ValidationError:
+            decoder = getattr(decode, "__self__", None)
+            if not isinstance(decoder, msgspec.msgpack.Decoder):
+                raise
+            from raftos.client.lenient import decode_leniently
+
+            value: Value = decode_leniently(msgspec.Raw(encoded), decoder)
+            return value
     except msgspec.MsgspecError as error:
-        done = "the write was applied, but " if attempts.may_write else ""
-        raise Broken(f"{done}this client version cannot decode the response: {error}") from error
+        problem = f"this client version cannot decode the response: {error}"
+        if attempts.may_write:
+            raise Broken(f"the write was applied, but {problem}") from error
+        if isinstance(error, msgspec.ValidationError):  # A retry would get the same response.
+            raise RaftosError(f"{problem}; upgrade the client") from error
+        raise Broken(problem) from error

@@ -14,27 +14,33 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.errors import Moving
+from raftos.errors import Moving, Unavailable
 from raftos.rpc.cluster import (
     COMPACT,
+    ENABLE_LEVEL,
     JOIN,
     MEMBERS,
     PROMOTE,
     REMOVE,
+    SHOW_LEVEL,
     Changed,
     Compact,
     CompactedMember,
+    EnableLevel,
     Join,
     Joined,
+    LevelStatus,
     Membership,
     Promote,
     Remove,
+    ShowLevel,
     ShowMembers,
 )
 from raftos.state.domains.members import List, Member, Members
 
 MOVING_S = 1.0
 COMPACT_S = 3600.0
+MIGRATE_S = 3600.0
 
 _decode_members = msgspec.msgpack.Decoder(Members).decode
 
@@ -101,6 +107,28 @@ class AsyncMembers:
                 if time.monotonic() > deadline:
                     raise
 
+    async def level(self) -> LevelStatus:
+        """Show the feature level, what holds back the next one, and older clients; for operators."""
+        return await self._core.ask(SHOW_LEVEL, ShowLevel())
+
+    async def enable_level(self) -> LevelStatus:
+        """Enable the newest feature level, and wait up to an hour for the members to migrate; for admins.
+
+        It cannot be undone. Raises NotEnabled (a member is not upgraded, or is down), Denied, Unavailable.
+        """
+        deadline = time.monotonic() + MIGRATE_S
+        try:
+            status = await self._core.ask(ENABLE_LEVEL, EnableLevel())
+        except Unavailable:  # A migration may outlast the request.
+            if not (status := await self.level()).migrating and status.enabled < status.newest:
+                raise
+        while status.migrating and time.monotonic() < deadline:
+            await asyncio.sleep(MOVING_S)
+            status = await self.level()
+        if status.migrating or status.enabled < status.newest:
+            raise Unavailable(f"the migration to level {status.newest} has not finished; see `raftos status`")
+        return status
+
 
 class BlockingMembers(Blocking):
     """`client.members`: list and change the cluster's membership."""
@@ -111,3 +139,5 @@ class BlockingMembers(Blocking):
     promote = blocking(AsyncMembers.promote)
     remove = blocking(AsyncMembers.remove)
     compact = blocking(AsyncMembers.compact)
+    level = blocking(AsyncMembers.level)
+    enable_level = blocking(AsyncMembers.enable_level)

@@ -153,6 +153,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """How long file contents must stay unread before they move to `cold_dir`."""
     etcd_client_certificates: bool = False
     """Ask etcd clients for a certificate from `raftos token create --certificate`, and reject any other."""
+    hold_level: bool = False
+    """Keep the cluster at its feature level after an upgrade, until `raftos level enable`."""
 
     @property
     def cold_after_s(self) -> int:

@@ -4,6 +4,7 @@
 |------------------------------|----------------------------------|
 | a member has not registered  | -                                |
 | not above the enabled level  | -                                |
+| above it, but held back      | -                                |
 | above the enabled level      | `cluster.enable` with that level |
 
 Members that are down count too, because they must be able to apply the entries that they missed. The leader
@@ -20,6 +21,6 @@ from raftos.state.domains import cluster
 def plan(view: View) -> list[Command]:
     levels = [level or 0 for level in view.registered_levels.values()]
     lowest = min(levels, default=0)
-    if lowest <= view.level:
+    if lowest <= view.level or view.is_level_held:
         return []
     return [cluster.Enable(lowest, tuple(sorted(view.registered_levels)))]

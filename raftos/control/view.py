@@ -45,6 +45,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     """The feature level that is enabled."""
     registered_levels: Mapping[str, int | None] = {}
     """The feature level that each Raft member registered, by id; None if it never registered."""
+    is_level_held: bool = False
+    """Whether the operator may want to enable the next level manually."""
     stores: Sequence[files.Keeper] = ()
     """The members that store chunks."""
     groups: Sequence[files.GroupHolders] = ()

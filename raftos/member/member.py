@@ -24,7 +24,7 @@ from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member.agents import agent_calls, agent_relay
 from raftos.member.auth.authorizer import Authorizer
 from raftos.member.auth.credentials import Credentials
-from raftos.member.handlers import beacons
+from raftos.member.handlers import beacons, upgrades
 from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.member.health import content_check, disk_guard, load_history
 from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
@@ -104,6 +104,7 @@ class Member:
             cipher=self.secret_cipher,
         )
         self.submit, self.submit_own = writes.submit, writes.submit_own
+        self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, reads, writes)
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         self.restore_problem: Callable[[], str | None] = lambda: None
         """Returns why a restore from backup has not finished yet, or None."""
@@ -143,6 +144,7 @@ class Member:
             TELL_VERDICT: self.trust.receive_verdict,
             content_check.REQUEST: self.content_check.receive,
             disk_guard.NOTICE: self.disk_guard.receive,
+            upgrades.REQUEST: self.upgrades.receive,
             beacons.ASK: self.beacons.receive,
             load_history.ASK: self.load_history.receive,
             agent_relay.ASK: self.agent_relay.receive,
@@ -173,9 +175,7 @@ class Member:
             try:
                 rule = self.allow(who, tag_of(type(query)), query)
                 if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):
-                    raise not_enabled(
-                        tag_of(type(query)), query.min_level, level, self.roster.records().values()
-                    )
+                    raise not_enabled(tag_of(type(query)), query.min_level, level, self.roster)
                 checked = Guarded(query, who, rule) if rule.lookup or rule.answer else query
                 admitted.append(checked if budget is None else Metered(checked, budget))
             except RaftosError as error:

@@ -22,6 +22,7 @@ class Roster:
         self._config = config
         self._consensus = consensus
         self._reads = reads
+        self.holds_level = config.hold_level
 
     def records(self) -> dict[str, Any]:
         """Return the member records in the local state, by id; empty if the state cannot be read.

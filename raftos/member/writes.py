@@ -196,7 +196,7 @@ class WritePath:
         self._trust.require()
         level = self._machine.level
         if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
-            raise not_enabled(tag_of(type(command)), needed, level, self._roster.records().values())
+            raise not_enabled(tag_of(type(command)), needed, level, self._roster)
         command = command if who is MEMBER else ownership.with_origin(roles.signed(command, who), who, level)
         if isinstance(command, (chat.Post, chat.Edit)) and level >= POLICIES_SINCE:
             command = msgspec.structs.replace(command, login=who.name)

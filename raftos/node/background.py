@@ -28,11 +28,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+import msgspec
 import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
-from raftos.control import job_expiry, lifecycle
+from raftos.control import job_expiry, lifecycle, upgrade
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
 from raftos.errors import Conflict, Expired, RaftosError, Unavailable
@@ -204,7 +205,7 @@ class Background:
 
     async def _view(self, leading_ms: int) -> View:
         now_s = time.monotonic()
-        return await gather(
+        view = await gather(
             self._query,
             self._member.reads.due,
             lambda member_id: self._heard.ms_ago(member_id, now_s),
@@ -216,6 +217,8 @@ class Background:
             places=self._places,
             reports=self._member.monitor.stores(),
         )
+        is_held = bool(upgrade.plan(view)) and await self._member.upgrades.is_held()
+        return msgspec.structs.replace(view, is_level_held=is_held)
 
     async def _query(self, query: Query) -> Any:
         [result] = await self._member.query(MEMBER, [query], "stale", self._deadline())

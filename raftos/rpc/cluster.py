@@ -18,6 +18,7 @@ from raftos.errors import (
     LimitReached,
     NoQuorum,
     NoSpace,
+    NotEnabled,
     NotFound,
     NotReady,
     OutcomeUnknown,
@@ -118,6 +119,53 @@ class Status(msgspec.Struct, frozen=True):
 
 
 STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")
+
+
+# The feature level
+
+
+class ShowLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The enabled feature level, and what enabling the next one involves."""
+
+
+class EnableLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Enable the newest feature level, even if it is held back.
+
+    Afterwards no member can return to an older version. `not_enabled` names the members to upgrade first.
+    """
+
+
+class OlderClient(msgspec.Struct, frozen=True, order=True):
+    """An SDK or CLI of an older version that a member has served since it started, within the last week."""
+
+    name: Annotated[str, described("Its user or token.")]
+    address: str
+    version: str
+
+
+class LevelStatus(msgspec.Struct, frozen=True):
+    """The progress of an upgrade. Members are listed by name."""
+
+    enabled: int
+    newest: Annotated[int, described("The highest level that any member supports.")]
+    behind: Annotated[list[str], described("The members that do not support `newest`.")]
+    held_by: Annotated[list[str], described("The members with the setting `hold_level`.")]
+    unreachable: Annotated[list[str], described("Upgraded members that did not respond; they may hold it.")]
+    migrating: list[str]
+    rewritten_rows: Annotated[int, described("How many rows enabling `newest` rewrites while writes wait.")]
+    older_clients: list[OlderClient]
+
+
+SHOW_LEVEL = Verb(
+    name="cluster.level", request=ShowLevel, answer=LevelStatus, method="GET", patience_s=CHANGE_S
+)
+ENABLE_LEVEL = Verb(
+    name="cluster.enable_level",
+    request=EnableLevel,
+    answer=LevelStatus,
+    raises=(NotEnabled, NoQuorum, OutcomeUnknown),
+    patience_s=CHANGE_S,
+)
 
 
 # Leadership
@@ -331,4 +379,4 @@ COMPACT = Verb(
     patience_s=CHANGE_S,
 )
 
-VERBS = (STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT)
+VERBS = (STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT, SHOW_LEVEL, ENABLE_LEVEL)

@@ -55,11 +55,11 @@ _ADDED: dict[Role, str] = {
     "operator": """
         services.register services.deregister
         files.set files.drop files.purge leader.transfer cluster.promote cluster.remove quota.set snapshot
-        cluster.compact chat.retain chat.delete
+        cluster.compact cluster.level chat.retain chat.delete
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """
-        ledger.chown usage.set_prices usage.set_budget
+        ledger.chown usage.set_prices usage.set_budget cluster.enable_level
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.set_limits access.policies access.check
@@ -107,7 +107,7 @@ _NOT_AUDITED = {
     "access.policies", "access.check", "access.belongings", "access.hash_password", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
-    "stores.promote",
+    "stores.promote", "cluster.level",
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED

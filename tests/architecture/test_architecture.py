@@ -70,7 +70,7 @@ MAY_IMPORT = {
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
     "client.http": {
         "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
-        "state.command", "errors",
+        "state.command", "levels", "errors",
     },
     "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
     "api": {

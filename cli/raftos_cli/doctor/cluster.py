@@ -7,6 +7,7 @@ import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from urllib.parse import urlsplit
 
 import msgspec
@@ -19,7 +20,8 @@ from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.launcher.layout import LAUNCHER_LABEL
-from raftos.rpc.cluster import STATUS, ShowStatus, Status
+from raftos.levels import ETCD_VALUES_SINCE
+from raftos.rpc.cluster import SHOW_LEVEL, STATUS, ShowLevel, ShowStatus, Status
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
 from raftos.state.domains.tasks import SubmissionRow
@@ -27,6 +29,7 @@ from raftos_cli.common.follow import local_time
 from raftos_cli.common.sizes import counted
 from raftos_cli.doctor.finding import Finding
 from raftos_cli.doctor.host import CGROUP_REMEDY
+from raftos_cli.level import next_level
 from raftos_cli.status import skew
 from raftos_cli.task.display import age_text
 
@@ -75,6 +78,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         "triggers": _triggers,
         "tasks": _tasks,
         "backup": _backup,
+        "upgrade": partial(_upgrade, status.level),
     }
     for subject, check in checks.items():
         try:
@@ -189,17 +193,36 @@ def _is_in_turn(waits_for: str) -> bool:
     return waits_for.startswith(("free capacity", "its retry")) or waits_for.endswith(" to succeed")
 
 
-async def _backup(core: Core) -> AsyncIterator[Finding]:
+async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
+    if level < ETCD_VALUES_SINCE:  # That level raises the state's format, which older clients refuse.
+        for who, address in sorted({(each.who, each.address) for each in await _snapshots(core)}):
+            text = f"{who} at {address} makes backups, which versions before 0.4.0 cannot do after an upgrade"
+            yield Finding("note", "upgrade", text, "upgrade raftos on that host before the members")
+    with suppress(Denied):  # Only operators upgrade a cluster.
+        status = await core.ask(SHOW_LEVEL, ShowLevel())
+        for text in next_level(status):
+            yield Finding("note", "upgrade", text, "see docs/operations/upgrade.md")
+        if clients := status.older_clients:
+            named = ", ".join(
+                f"{each.name} at {each.address} ({each.version})" for each in clients[:MAX_WORK]
+            )
+            text = f"{counted(len(clients), 'client')} of older versions: {named}"
+            yield Finding("note", "clients", text, "see `raftos level show` and docs/compatibility.md")
+
+
+async def _snapshots(core: Core) -> list[audit.Entry]:
     """Every backup starts with a snapshot download, which the audit log records."""
-    decode, last_ms, after = msgspec.msgpack.Decoder(audit.Entries).decode, 0, 0
+    decode, found, after = msgspec.msgpack.Decoder(audit.Entries).decode, [], 0
     while True:
-        query = audit.List(after=after, limit=PAGE)
-        entries = (await core.query(query, decode, stale=True)).items
-        done = [each.at_ms for each in entries if each.action == "snapshot" and each.result == "ok"]
-        last_ms = max([last_ms, *done])
+        entries = (await core.query(audit.List(after=after, limit=PAGE), decode, stale=True)).items
+        found += [each for each in entries if each.action == "snapshot" and each.result == "ok"]
         if len(entries) < PAGE:
-            break
+            return found
         after = entries[-1].number
+
+
+async def _backup(core: Core) -> AsyncIterator[Finding]:
+    last_ms = max((each.at_ms for each in await _snapshots(core)), default=0)
     if not last_ms:
         yield Finding("note", "backup", "the audit log has no backup or snapshot", _BACKUP_REMEDY)
         return

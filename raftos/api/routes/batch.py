@@ -36,12 +36,15 @@ from raftos.api.http.responses import (
     error_body,
 )
 from raftos.api.routes.domains import value_of
+from raftos.api.routes.older_clients import Put, readable_at, sdk_of, with_newer_options
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, TooLarge
+from raftos.levels import LEVEL
 from raftos.member.member import Member
 from raftos.member.reads import Consistency
 from raftos.member.requests.proposer import Write
 from raftos.member.requests.queries import DEFERRED, Budget
 from raftos.rpc.base import Identity
+from raftos.rpc.cluster import OlderClient
 from raftos.state.command import Query
 from raftos.state.domains.table import OFFERED, QUERIES
 
@@ -98,14 +101,31 @@ class BatchRoute:
         default_ms = self._member.config.request_timeout_ms
         wait_ms = timeout_ms(request, default_ms) if given_ms is None else checked_timeout_ms(given_ms)
         until = time.monotonic() + wait_ms / 1000
-        budget = _new_budget(kind)
+        level = LEVEL
+        if kind == MSGPACK and (sdk := sdk_of(request)).level < LEVEL:
+            level = sdk.level
+            self._member.upgrades.note_client(OlderClient(request.who.name, request.remote, sdk.version))
+            items = [await self._completed(each, request.who, level, until) for each in items]
+        budget = _new_budget(kind, level)
         outcomes = await self._run(request.who, items, until, budget)
         if budget.left_bytes <= 0 and DEFERRED in outcomes and "defer=true" not in request.query.split("&"):
             return StreamResponse(
-                200, b"", kind, run=partial(self._stream, request.who, items, outcomes, kind)
+                200, b"", kind, run=partial(self._stream, request.who, items, outcomes, kind, level)
             )
         head, separator, end = _framing(kind, len(items))
         return Response(200, b"".join((head, separator.join(self._encode(outcomes, kind)), end)), kind)
+
+    async def _completed(
+        self, item: Item | RaftosError, who: Identity, level: int, until: float
+    ) -> Item | RaftosError:
+        """An older SDK's item, with the stored options that it does not know."""
+        if isinstance(item, RaftosError) or not isinstance(item.command, Put):
+            return item
+        try:
+            command = await with_newer_options(self._member, who, item.command, level, until)
+        except RaftosError as error:
+            return error
+        return msgspec.structs.replace(item, command=command)
 
     async def _run(
         self, who: Identity, items: Sequence[Item | RaftosError], until: float, budget: Budget
@@ -136,7 +156,13 @@ class BatchRoute:
         return outcomes
 
     async def _stream(
-        self, who: Identity, items: Sequence[Any], outcomes: list[Outcome], kind: str, outlet: Outlet
+        self,
+        who: Identity,
+        items: Sequence[Any],
+        outcomes: list[Outcome],
+        kind: str,
+        level: int,
+        outlet: Outlet,
     ) -> None:
         """Send the results in order. The batch has passed its read barrier, so later reads need no other."""
         head, separator, end = _framing(kind, len(items))
@@ -148,7 +174,9 @@ class BatchRoute:
                 )
                 queries = [items[n].query for n in later]
                 _fill(
-                    outcomes, later, await self._member.query(who, queries, "stale", 0.0, _new_budget(kind))
+                    outcomes,
+                    later,
+                    await self._member.query(who, queries, "stale", 0.0, _new_budget(kind, level)),
                 )
             outlet.write(chunk((separator if at else head) + self._encode([outcomes[at]], kind)[0]))
             outcomes[at] = b""
@@ -234,7 +262,9 @@ def _framing(kind: str, count: int) -> tuple[bytes, bytes, bytes]:
     return b"\x81\xa7results\xdd" + count.to_bytes(4, "big"), b"", b""
 
 
-def _new_budget(kind: str) -> Budget:
+def _new_budget(kind: str, level: int) -> Budget:
+    if level < LEVEL:
+        return Budget(RESULT_BYTES, lambda value: _msgpack_result(readable_at(level, value)))
     return Budget(RESULT_BYTES, _json_result if kind == JSON else _msgpack_result)
 
 

@@ -15,9 +15,11 @@ from raftos.api.http.connection import Request
 from raftos.api.http.requests import content_type, deadline
 from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json, encode_msgpack
 from raftos.api.routes.domains import Handler
+from raftos.api.routes.older_clients import sdk_of, with_newer_options
 from raftos.errors import RaftosError
 from raftos.member.member import Member
 from raftos.rpc.base import Served, Verb
+from raftos.rpc.definitions import CompareDefinition
 
 Finisher = Callable[[Request, Any, Any], tuple[Any, str]]
 """Adapts an RPC's result to HTTP: (HTTP request, RPC request, result) -> (result to send, headers)."""
@@ -48,6 +50,11 @@ def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler
         until = deadline(request, member.config.request_timeout_ms)
         if not verb.is_open:
             await member.authorizer.authorize(request.who, verb.name, arguments, until)
+        if isinstance(arguments, CompareDefinition) and kind == MSGPACK:
+            level = sdk_of(request).level
+            arguments = CompareDefinition(
+                await with_newer_options(member, request.who, arguments.command, level, until)
+            )
         try:
             result = await serve(arguments, request.who, until)
         except RaftosError as error:

@@ -36,6 +36,7 @@ from raftos.errors import (
     Unreachable,
     error_for,
 )
+from raftos.levels import LEVEL, VERSION
 from raftos.state.command import RequestIds
 
 FIRST_PAUSE_S = 0.01
@@ -66,6 +67,7 @@ _UNKNOWN_REQUEST = {
 query.
 """
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
+_VERSION_HEADER = f"Raftos-Client: {VERSION}; level={LEVEL}\r\n"
 _STREAM_HEADERS = "Accept: text/event-stream\r\nAccept-Encoding: gzip\r\n"
 
 
@@ -188,7 +190,7 @@ class Pool:
         on_members: Callable[[str, list[str]], None] | None = None,
     ) -> None:
         self.clock = ClusterClock()
-        self._authorization = f"Authorization: Bearer {token}\r\n" if token else ""
+        self._identity = _VERSION_HEADER + (f"Authorization: Bearer {token}\r\n" if token else "")
         self._on_members = on_members
         self._members_header = _ASK_MEMBERS if on_members else ""
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
@@ -292,7 +294,7 @@ class Pool:
         """
         address = endpoint.address
         head = (
-            f"{method} {path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._authorization}"
+            f"{method} {path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"Content-Length: {len(body)}\r\n{headers}\r\n"
         ).encode("ascii")
         async with self._bulk.exchange(address, head, body, patience_s) as reply:
@@ -325,7 +327,7 @@ class Pool:
         # Give the member 80 % of the timeout, so that the caller gets its "no quorum" error instead of a less
         # informative client timeout.
         return (
-            f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._authorization}"
+            f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"{self._members_header}Content-Type: {request.content_type}\r\nContent-Length: "
             f"{len(request.body)}\r\n"
             f"Raftos-Timeout-Ms: {min(max(1, int(timeout_s * 800)), LONGEST_TIMEOUT_MS)}\r\n{more}\r\n"

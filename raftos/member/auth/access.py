@@ -196,9 +196,7 @@ class AccessService:
             raise InvalidInput("the lifetime of a JWT must be between a second and a day")
         if request.secrets:
             if (level := self._member.machine.level) < TEAMS_SINCE:  # An older member would ignore the claim.
-                raise not_enabled(
-                    "a JWT's secrets", TEAMS_SINCE, level, self._member.roster.records().values()
-                )
+                raise not_enabled("a JWT's secrets", TEAMS_SINCE, level, self._member.roster)
             if not self._member.credentials.has_named_scope():
                 await self._member.consensus.read_barrier(deadline)  # The scope may have just been set.
             if not self._member.credentials.has_named_scope():

@@ -102,9 +102,7 @@ class SecretService:
             raise NotReady(member.lost)
         await member.consensus.read_barrier(deadline)
         if member.machine.level < SECRETS_SINCE:
-            raise not_enabled(
-                "secrets", SECRETS_SINCE, member.machine.level, member.roster.records().values()
-            )
+            raise not_enabled("secrets", SECRETS_SINCE, member.machine.level, member.roster)
 
     async def _add_key(self, deadline: float) -> None:
         member, key = self._member, os.urandom(KEY_BYTES)

@@ -46,7 +46,7 @@ class UserService:
         member = self._member
         await member.consensus.read_barrier(deadline)
         if (level := member.machine.level) < TEAMS_SINCE:
-            raise not_enabled(rpc.BELONGINGS.name, TEAMS_SINCE, level, member.roster.records().values())
+            raise not_enabled(rpc.BELONGINGS.name, TEAMS_SINCE, level, member.roster)
         _, found = await member.reads.read_at_once(partial(_belongings, request.name))
         return found
 

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from raftos.errors import NotEnabled, NotReady, RaftosError
-from raftos.state.domains.members import Member
+from raftos.member.roster import Roster
 
 BOOTSTRAPPING = "the cluster was just bootstrapped, and no member has registered yet; try again in a moment"
 
 
-def not_enabled(name: str, needed: int, enabled: int, members: Iterable[Member]) -> RaftosError:
-    """Name the members to upgrade. If there are none, the level is about to be enabled: clients retry."""
+def not_enabled(name: str, needed: int, enabled: int, roster: Roster) -> RaftosError:
+    """Name the members to upgrade. With none and no known hold, the level is due: clients retry."""
     if not enabled:
         return NotReady(BOOTSTRAPPING)
-    if behind := sorted(member.name for member in members if member.level < needed):
-        return NotEnabled(f"this {name} request needs feature level {needed}; upgrade {', '.join(behind)}")
-    return NotReady(f"this {name} request needs feature level {needed}, which is being enabled; retry")
+    needs = f"this {name} request needs feature level {needed}"
+    if behind := sorted(member.name for member in roster.records().values() if member.level < needed):
+        return NotEnabled(f"{needs}; upgrade {', '.join(behind)}")
+    if roster.holds_level:
+        return NotEnabled(f"{needs}, which is held back; an admin can run `raftos level enable`")
+    return NotReady(f"{needs}, which is being enabled unless `raftos level show` names a hold; retry")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftos_cli.status import remarks, skew, verdict
+from raftos_cli.status import members_verdict, remarks, skew, verdict
 
 NODE = {"name": "n1", "version": "0.2", "level": 2}
 
@@ -25,7 +25,7 @@ DIFFERENT = "The members run different versions: 0.1 on n2; 0.2 on n1."
     ("value", "expected"),
     [
         (status({}, {}), []),
-        (status({}, {}, level=1), []),
+        (status({}, {}, level=1), ["Level 2 is not enabled yet; `raftos level show` says why."]),
         (status(OLD, OLD, level=1), []),
         (status({}, {"version": None, "level": None}), []),
         (
@@ -81,3 +81,22 @@ ALIVE = {"state": "alive"}
 )
 def test_check_exit_code_reflects_cluster_health(value: dict[str, Any], code: int) -> None:
     assert verdict(value) == code
+
+
+@pytest.mark.parametrize(
+    ("node", "alarm", "code"),
+    [
+        ({}, "TRIGGER_FAILED", 0),
+        ({}, "SERVICE_DOWN", 0),
+        ({"role": "agent", "state": "down", "applied_index": None}, "NO_STARTS", 0),
+        ({"state": "unreachable", "applied_index": None}, "SHARED_UID", 1),
+        ({"applied_index": 10}, "SHARED_UID", 1),
+        ({}, "FEW_COPIES", 1),
+        ({}, "CORRUPT", 1),
+        ({}, "NO_QUORUM", 5),
+    ],
+)
+def test_member_check_ignores_the_work_of_users(node, alarm, code):
+    member = {"role": "follower", "state": "alive", "applied_index": 5_000}
+    value = status(member, member | node, alarms=({"alarm": alarm},)) | {"commit_index": 5_001}
+    assert members_verdict(value) == code

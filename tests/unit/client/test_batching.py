@@ -126,8 +126,9 @@ async def test_undecodable_response_raises() -> None:
         await client.kv.put("a", "1")
         (request_id,) = member.cluster.results
         member.cluster.values["a"] = (b"1", "one")  # type: ignore[assignment]
-        with pytest.raises(OutcomeUnknown, match="cannot decode"):
+        with pytest.raises(RaftosError, match="cannot decode") as raised:
             await client.kv.get("a")
+        assert not raised.value.retryable
         assert member.cluster.sent[request_id] == 1
 
 

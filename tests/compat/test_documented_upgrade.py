@@ -1,0 +1,141 @@
+"""Busy clusters of 0.3.0 and 0.4.0 are upgraded with the commands of docs/operations/upgrade.md."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from raftos import Client
+from raftos.levels import LEVEL
+from tests.cluster.harness.daemons import wait_until
+from tests.compat.releases import CURRENT, ROOT, build
+from tests.compat.stored_data import Api
+from tools import console
+from tools.markdown import blocks
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
+
+KEYS = 100_000
+FILL = f"""
+import asyncio, os
+from raftos import AsyncClient
+from raftos.state.domains.etcd import Branch, Put, Txn
+
+async def main():
+    async with AsyncClient(timeout_s=60) as client:
+        for start in range(0, {KEYS}, 100):
+            puts = tuple(Put(b"/%06d" % n, os.urandom(1024)) for n in range(start, start + 100))
+            await client._core.command(Txn((Branch(success=puts),)), bytes)
+
+asyncio.run(main())
+"""
+SHOP = """
+import http.server, os
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):  # Only the default virtual host has /healthz.
+        self.send_response(404 if self.headers["Host"].endswith(".test") else 200)
+        self.end_headers()
+
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+SERVICES = ("shop", "outside", "only")
+
+
+def follow(home, marker, member="", **variables):
+    """Run the page's block that contains `marker`. A local cluster stands in for the hosts."""
+    [text] = [each.text for each in blocks(ROOT / "docs/operations/upgrade.md", "sh") if marker in each.text]
+    script = f"systemctl() {{ raftos dev restart {member[1:]} --timeout 120; }}\n{text}"
+    environment = console.environment(home) | {"PATH": f"{CURRENT.bin}:{os.environ['PATH']}"} | variables
+    command = ["bash", "-ec", script.replace("/mnt/backup", str(home / "backup"))]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=180, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def start_work(old, home, client):
+    def cli(line, *command):
+        old.cli(*line.split(), *command, home=home)
+
+    old.run("python", "-c", FILL, home=home, timeout_s=300)
+    cli("trigger add nightly --cron @daily -- false")
+    cli("trigger fire nightly")
+    # 0.4.0 sends the route as `Host`, so there the server must answer for it.
+    domain = "test" if client.status().level < 5 else "example"
+    checked = f"--check http:/healthz --route shop.{domain}"
+    cli(f"service run shop --port http {checked} --wait --", sys.executable, "-c", SHOP)
+    cli(f"service register outside {client.services.instances('shop')[0].endpoint} {checked}/outside")
+    cli("service run only --singleton --wait -- sleep 600")
+    for node in client.status().nodes:
+        cli(f"task submit --node {node.name} --cpu 0.1 -- sleep 600")
+    wait_until("the work runs", lambda: len(running(client)) == 6 and client.services.instances("outside"))
+
+
+def running(client):
+    return {(task.id, task.attempt) for task in client.tasks.list(state="running")}
+
+
+@contextmanager
+def watched(client):
+    """Check discovery throughout, and keep short tasks starting and ending beside the long ones."""
+    done = threading.Event()
+
+    def discover():
+        while not done.wait(0.2):
+            assert [name for name in SERVICES if not client.services.instances(name)] == []
+
+    with ThreadPoolExecutor() as pool:
+        short = client.tasks.submit(["sleep", "1"], count=2_000, parallel=3, needs={"cpu": 100})
+        discovering = pool.submit(discover)
+        try:
+            yield
+        finally:
+            done.set()
+        discovering.result()
+    client.tasks.cancel(short.id)
+    client.tasks.wait(short.id)
+
+
+def upgrade(home, client, *, is_held):
+    before = client.status()
+    follow(home, "backup create")
+    variables = {"RAFTOS_HOLD_LEVEL": "true"} if is_held else {}
+    for node in sorted(before.nodes, key=lambda node: (node.role == "agent", node.role == "leader")):
+        follow(home, "systemctl restart", node.name, **variables)
+    if is_held:
+        assert client.status().level == before.level
+        assert "held back by n1, n2, n3" in follow(home, "level enable")
+    wait_until("the level is enabled", lambda: client.status().level == LEVEL, 120)
+
+
+@pytest.mark.parametrize(("commit", "is_held"), [("69f7414", False), ("69f7414", True), ("d40797c", False)])
+def test_no_task_restarts_and_no_service_goes_down(commit, is_held, tmp_path, monkeypatch):
+    old, home = build(commit, tmp_path / "release"), tmp_path / "home"
+    monkeypatch.setenv("RAFTOS_HOME", str(home))
+    try:
+        old.cli("dev", "start", "--detach", home=home)
+        old.cli("dev", "add", "--agent", home=home)
+        with Client(timeout_s=60) as client:
+            start_work(old, home, client)
+            attempts = running(client)
+            with watched(client):
+                upgrade(home, client, is_held=is_held)
+                # A new instance passes its check too. This also outlasts any lease from before the migration.
+                client.services.scale("shop", 2)
+                client.services.wait("shop", timeout_s=60)
+                CURRENT.cli("task", "submit", "--wait", "--cpu", "0.1", "--", "sleep", "6", home=home)
+            assert attempts < running(client)
+            assert "TRIGGER_FAILED" in {each.alarm for each in client.status().alarms}
+        for member in range(3):
+            counted = Api(home, member).get("/v1/etcd/range?key=/&range_end=0&count_only=true")
+            assert str(KEYS) in re.findall(r'"count": (\d+)', json.dumps(json.loads(counted)))
+        logs = [file.read_text() for file in home.rglob("*.log") if file.parent.name != "journal"]
+        assert sum("migrated the state" in each for each in logs) == 3
+    finally:
+        CURRENT.cli("dev", "stop", home=home, check=False)
