@@ -7,7 +7,6 @@ switches to that writer, its own connection stays in a read transaction on the p
 from __future__ import annotations
 
 import sqlite3
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -54,7 +53,6 @@ class BackgroundMigration:
 
     def _run(self) -> Migrated:
         _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self._level)
-        began_s = time.monotonic()
         with self._long_reads.running(), ExitStack() as on_failure:
             try:
                 db = storage.connect(self._path)
@@ -71,8 +69,7 @@ class BackgroundMigration:
             writer.save()
             on_failure.pop_all()
         if not batch.faults:  # A fault has logged itself.
-            took_s = round(time.monotonic() - began_s, 2)
-            _log.info("migrated the state", feature_level=self._level, took_s=took_s)
+            _log.info("migrated the state", feature_level=self._level)
         return Migrated(db, writer, batch, results)
 
     def cancel(self) -> None:

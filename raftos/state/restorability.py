@@ -34,14 +34,15 @@ def find_fault(db: sqlite3.Connection, expected: Stamp) -> str | None:
         return f"a name or a record cannot be decoded: {error}"
 
 
-def is_newer(db: sqlite3.Connection, state_format: int) -> bool:
+def _is_newer(db: sqlite3.Connection, state_format: int) -> bool:
     """Whether a later version wrote this state, so that only its `backup_*` views can be relied on."""
-    return state_format > levels.FORMAT or tally.enabled_level(db) > levels.LEVEL
+    has_views = bool(db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'backup_state'").fetchone())
+    return has_views and (state_format > levels.FORMAT or tally.enabled_level(db) > levels.LEVEL)
 
 
 def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
     """Damage that leaves a well-formed database."""
-    if is_newer(db, expected[3]):  # The member has checked what this version cannot.
+    if _is_newer(db, expected[3]):  # The member has checked what this version cannot.
         stamp = db.execute("SELECT cluster_id, applied_index, state_hash FROM backup_state").fetchone()
         return None if stamp == expected[:3] else "it does not match the snapshot's header"
     stamps = db.execute("SELECT cluster_id, applied_index, state_hash, format FROM machine").fetchall()

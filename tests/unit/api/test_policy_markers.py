@@ -166,7 +166,7 @@ async def sweep_s3(api, token):
         response = await send(method, "/shared", part)
         if part == "delete":
             assert b"<Code>AccessDenied</Code>" in response.body
-        elif method == "GET" and part in {"cors", "lifecycle"}:
+        elif method == "GET" and part in {"cors", "lifecycle", "tagging"}:
             check(response, 404, (method, part))  # The bucket has no rules.
         else:
             check(response, 200 if method in {"GET", "HEAD"} else 403, (method, part))

@@ -200,5 +200,10 @@ def test_every_operation_rejects_a_customer_key(s3, bucket):
 
 
 def test_grant_on_an_object_is_rejected(s3, bucket):
-    put = partial(s3.put_object, Bucket=bucket, Key="granted", Body=b"", GrantRead="id=ann")
-    assert code_of(put) == (501, "NotImplemented")
+    assert code_of(s3.put_object, Bucket=bucket, Key="a", GrantRead="id=a") == (501, "NotImplemented")
+
+
+def test_bucket_is_created_with_any_region_and_no_tags(s3, bucket):
+    configuration = {"LocationConstraint": "eu-west-1", "Tags": []}
+    s3.create_bucket(Bucket=f"{bucket}-2", ACL="private", CreateBucketConfiguration=configuration)
+    assert code_of(s3.get_bucket_tagging, Bucket=f"{bucket}-2") == (404, "NoSuchTagSet")
