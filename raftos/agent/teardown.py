@@ -22,6 +22,8 @@ from raftos.errors import Conflict
 KILL_TIMEOUT_S = 5.0
 POLL_S = 0.02
 _SUPERVISOR = re.compile("\0-m\0raftos\\.agent\\.(?:supervisor|keeper)\0([^\0]+)\0")
+_LAST_GUARD = "sh\0-c\0\nread -r _\n"
+"""How the command line of the last guard begins, in every release."""
 
 
 def stop_tasks(data: Path) -> None:
@@ -41,8 +43,8 @@ def stop_tasks(data: Path) -> None:
     left = _with_descendants([*supervisors, *_task_processes(folder, marks)])
     if denied := [each for each in left if not _signal(each.pid, 0)]:
         raise _still_running(data, denied)
-    for each in supervisors:  # The last guard is a shell with the same working directory.
-        if _works_in(each.parent, Path(f"/proc/{each.pid}/cwd")):
+    for each in supervisors:  # Any other parent, such as init, has unrelated descendants.
+        if procfs.read(f"/proc/{each.parent}/cmdline").startswith(_LAST_GUARD):
             left += filter(None, [procfs.read_stat(each.parent)])
     for each in supervisors or left:  # A supervisor sends each task its own stop signal.
         _signal(each.pid, signal.SIGTERM)
@@ -64,10 +66,6 @@ def _is_supervisor(pid: int, folder: Path) -> bool:
     with suppress(OSError):  # In a container, the same path names another node's directory.
         if found[1] == str(folder):
             return folder.parents[1].samefile(f"/proc/{pid}/root{folder.parents[1]}")
-    return _works_in(pid, folder)
-
-
-def _works_in(pid: int, folder: Path) -> bool:
     with suppress(OSError):
         return folder.samefile(f"/proc/{pid}/cwd")
     return False

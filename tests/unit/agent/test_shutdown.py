@@ -80,8 +80,10 @@ async def test_teardown_stops_only_the_tasks_of_its_own_directory(tmp_path):
     shutil.copytree(folder, tmp_path / "copy/agent", ignore=shutil.ignore_patterns("*.socket"))
     stop_tasks(tmp_path / "copy")
     assert all(map(is_alive, pids))
+    last_guard = procfs.read_stat(procfs.read_stat(pids[1]).parent).parent
+    os.kill(last_guard, signal.SIGSTOP)
     stop_tasks(folder.parent.rename(tmp_path / "moved"))
-    assert not any(map(is_alive, pids))
+    assert not any(map(is_alive, (*pids, last_guard)))
 
 
 @pytest.mark.skipif(not shutil.which("systemd-tmpfiles"), reason="needs systemd-tmpfiles")
@@ -104,3 +106,15 @@ async def test_systemd_does_not_clean_homes_and_working_directories(tmp_path):
         assert await survivors() == {"thesis", "site"}
     assert await survivors() == {"thesis", "site"}, "with only the supervisor"
     await terminate(supervisor)
+
+
+async def test_teardown_spares_the_parent_of_a_supervisor_that_is_still_starting(tmp_path):
+    """Until it enters its own directory, it may share one with the process that adopted it, such as init."""
+    starting = f"sh -c 'echo $$ >pid; kill -STOP $$' -m raftos.agent.supervisor {tmp_path}/data/agent tree"
+    parent = await asyncio.create_subprocess_shell(f"{starting}; read _", cwd=tmp_path, stdin=subprocess.PIPE)
+    try:
+        await until(lambda: pid_in(tmp_path))
+        stop_tasks(tmp_path / "data")
+        assert (is_alive(pid_in(tmp_path)), is_alive(parent.pid)) == (False, True)
+    finally:
+        await parent.communicate(b"\n")
