@@ -144,8 +144,9 @@ class Streams:
         position = start_of(options, self._member.machine)
         if position < self._member.machine.tallies[EVENTS_RESUMED]:
             dropped = self._member.reads.latest_events(position, 1).dropped
-            if dropped > position:  # A restore has discarded this revision.
+            if dropped > position == options.since:  # A restore has discarded the requested revision.
                 raise compacted(position, dropped)
+            position = max(position, dropped)  # Counting back stops at the skipped revisions.
 
         async def run(outlet: Outlet) -> None:
             watcher = Watcher(

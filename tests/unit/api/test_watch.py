@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftos.api.routes import watch
-from raftos.state import events
+from raftos.state import events, recovery
 from tests.unit.api.harness import Api, run
 from tests.unit.api.watcher import Message, Watcher
 
@@ -180,6 +180,18 @@ def test_compacted_revision_error_names_the_oldest_available(
             assert subjects(missed) == [f"k{number}" for number in range(54, 64)]
         async with Watcher(api, "since=-60") as watcher:
             assert subjects(await watcher.until("bookmark")) == subjects(missed)
+
+    run(tmp_path, scenario)
+
+
+def test_counting_back_stops_at_the_revisions_that_a_recovery_skipped(tmp_path: Path) -> None:
+
+    async def scenario(api: Api) -> None:
+        await put(api, "before")
+        api.machine.apply([(api.machine.applied_index + 1, recovery.recovery_entry(recovery.EPOCH_MS))])
+        async with Watcher(api, "since=-40") as watcher:
+            assert (await watcher.until("bookmark"))[-1].id == api.machine.revision
+        assert (await api.get(f"/v1/events?since={api.machine.revision - 40}")).status == 410
 
     run(tmp_path, scenario)
 
