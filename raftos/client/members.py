@@ -14,7 +14,7 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.errors import Moving, Unavailable
+from raftos.errors import Moving, NotEnabled, Unavailable
 from raftos.rpc.cluster import (
     COMPACT,
     ENABLE_LEVEL,
@@ -109,6 +109,12 @@ class AsyncMembers:
 
     async def level(self) -> LevelStatus:
         """Show the feature level, what holds back the next one, and older clients; for operators."""
+        pool = self._core.open_pool()
+        for _ in range(len(pool)):
+            try:
+                return await self._core.ask(SHOW_LEVEL, ShowLevel())
+            except NotEnabled:  # This member is not upgraded yet, so prefer the next.
+                pool.record_outcome(pool.rotate(), None)
         return await self._core.ask(SHOW_LEVEL, ShowLevel())
 
     async def enable_level(self) -> LevelStatus:

@@ -105,9 +105,13 @@ def watched(client):
 def upgrade(home, client, *, is_held):
     before = client.status()
     follow(home, "backup create")
+    findings = CURRENT.cli("doctor", home=home, check=False)
+    assert ("makes backups" in findings) == (before.level < 5), findings
     variables = {"RAFTOS_HOLD_LEVEL": "true"} if is_held else {}
     for node in sorted(before.nodes, key=lambda node: (node.role == "agent", node.role == "leader")):
         follow(home, "systemctl restart", node.name, **variables)
+        with Client([each.endpoint for each in before.nodes[::-1] if each.endpoint]) as mixed:
+            assert (node.name in mixed.members.level().held_by) == (is_held and node.role != "agent")
     if is_held:
         assert client.status().level == before.level
         assert "held back by n1, n2, n3" in follow(home, "level enable")

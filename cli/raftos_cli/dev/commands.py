@@ -289,7 +289,7 @@ def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
         raftos dev stop --purge
     """,
 )
-@click.option("--purge", is_flag=True, help="Delete its data and its context as well.")
+@click.option("--purge", is_flag=True, help="Delete its data, volumes and context as well.")
 @pass_invocation
 def stop(run: Invocation, purge: bool) -> None:
     """Stop all members and keep their data."""

@@ -15,13 +15,14 @@ import msgspec
 from raftos.client import contexts
 from raftos.client.core import Core
 from raftos.client.machines import AsyncMachines
+from raftos.client.members import AsyncMembers
 from raftos.client.services import AsyncServices
 from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.levels import ETCD_VALUES_SINCE
-from raftos.rpc.cluster import SHOW_LEVEL, STATUS, ShowLevel, ShowStatus, Status
+from raftos.rpc.cluster import STATUS, ShowStatus, Status
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
 from raftos.state.domains.tasks import SubmissionRow
@@ -199,7 +200,7 @@ async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
             text = f"{who} at {address} makes backups, which versions before 0.4.0 cannot do after an upgrade"
             yield Finding("note", "upgrade", text, "upgrade raftos on that host before the members")
     with suppress(Denied):  # Only operators upgrade a cluster.
-        status = await core.ask(SHOW_LEVEL, ShowLevel())
+        status = await AsyncMembers(core).level()
         for text in next_level(status):
             yield Finding("note", "upgrade", text, "see docs/operations/upgrade.md")
         if clients := status.older_clients:
@@ -207,7 +208,8 @@ async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
                 f"{each.name} at {each.address} ({each.version})" for each in clients[:MAX_WORK]
             )
             text = f"{counted(len(clients), 'client')} of older versions: {named}"
-            yield Finding("note", "clients", text, "see `raftos level show` and docs/compatibility.md")
+            remedy = "see `raftos level show`; upgrade those before 0.4.0 if they make backups"
+            yield Finding("note", "clients", text, remedy)
 
 
 async def _snapshots(core: Core) -> list[audit.Entry]:

@@ -105,6 +105,7 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
         facts["image"] = current.image_digest and f"{current.spec.image} ({current.image_digest})"
         facts["volumes"] = ", ".join(f"{name}:{path}".rstrip(":") for name, path in current.volumes.items())
         facts["before"] = current.before
+        facts["check host"] = current.check_host
     if scale is not None:
         facts["autoscaling"] = f"{scale.min} to {scale.max}, at {scale.cpu_percent}% of the reserved CPU"
     if rollout.version:

@@ -465,6 +465,6 @@ def compacted(since: int, dropped: int) -> Compacted:
     """Build the error for a watch that starts before the oldest retained revision."""
     return Compacted(
         f"the events after revision {since} were compacted; read the state again, or resume from {dropped}, "
-        "the oldest available revision",
+        "the next available revision",
         oldest_revision=dropped,
     )

@@ -71,10 +71,11 @@ async def create_bucket(call: Call) -> Response:
         await call.commit(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
     except Conflict:
         raise S3Error("BucketAlreadyExists", "a file has this name", 409) from None
-    if given and call.space.member.machine.level >= BUCKET_TAGS_SINCE:
-        await call.commit(files.SetTags(call.path, given, bucket=True), files.Tags)
-    elif given:  # As 0.3.0 did, whose programs must keep working during an upgrade.
+    if given and call.space.member.machine.level < BUCKET_TAGS_SINCE:
+        # As 0.3.0 did, whose programs must keep working during an upgrade.
         _log.warning("a bucket was created without its tags, which need feature level 6", bucket=call.bucket)
+    elif given and not (await call.current_rules(has_any=True)).tags:
+        await call.commit(files.SetTags(call.path, given, bucket=True), files.Tags)
     return Response(200, b"", XML, header_lines({"Location": f"/{call.bucket}"}))
 
 

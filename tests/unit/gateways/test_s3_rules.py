@@ -245,6 +245,7 @@ def test_bucket_is_created_with_tags_and_a_grant(served, s3):
     assert code_of(partial(other.get_bucket_tagging, **at)) == (403, "AccessDenied")
     assert code_of(partial(other.delete_bucket_tagging, **at)) == (403, "AccessDenied")
     s3.put_bucket_tagging(**at, Tagging=tag_set(("a", "b")))
+    s3.create_bucket(**at, CreateBucketConfiguration={"Tags": tags})
     assert s3.get_bucket_tagging(**at)["TagSet"] == [{"Key": "a", "Value": "b"}]
     s3.delete_bucket_tagging(**at)
     assert code_of(partial(s3.get_bucket_tagging, **at)) == (404, "NoSuchTagSet")

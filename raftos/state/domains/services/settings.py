@@ -184,7 +184,7 @@ def check_host_header(host: str, check: HealthCheck | None) -> None:
             f"{shown(host)} is not a valid check host; write HOST or HOST:PORT, with no scheme"
         )
     if host and (check is None or check.kind != "http"):
-        raise InvalidInput('--check-host needs --check http:/PATH; remove it with --check-host ""')
+        raise InvalidInput("--check-host needs an HTTP check; add --check http:/PATH")
 
 
 def check_external_address(text: str) -> None:
