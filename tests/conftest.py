@@ -1,4 +1,4 @@
-"""Global pytest hooks: async tests, a network namespace per worker, and the run's exit status.
+"""Global pytest hooks: async tests, virtual time, fixed seeds, and which tests are nightly.
 
 When run as root, each xdist worker gets its own network namespace. Otherwise another worker's cluster could
 take the ports of a killed member before it restarts.
@@ -15,26 +15,69 @@ import os
 import signal
 import socket
 import struct
+from contextlib import nullcontext
 
 import pytest
+from hypothesis import HealthCheck, Phase, settings
+
+from tests import virtual_time
+
+virtual_time.install()
 
 CLONE_NEWNET = 0x4000_0000
 SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
+REAL_TIME = ("tests/unit/agent/", "tests/unit/node/")
+"""These tests share the host's clock with supervisors and daemons."""
+NIGHTLY = (
+    *(f"tests/cluster/{folder}/" for folder in ("backup", "cli", "compute", "data", "services")),
+    "tests/cluster/security/test_large_responses.py",
+    "tests/cluster/security/test_limits.py",
+    "tests/damage/",
+    *(f"tests/deploy/test_{name}.py" for name in ("chart", "manifests", "units")),
+)
+"""Paths whose tests are all nightly, because they start daemons or need other programs."""
+
+settings.register_profile(
+    "random",
+    settings.get_profile("default"),
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.register_profile(
+    "fixed", settings.get_profile("random"), derandomize=True, database=None, max_examples=25
+)
+settings.register_profile("unshrunk", settings.get_profile("fixed"), phases=[Phase.explicit, Phase.generate])
+settings.load_profile("fixed")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--no-skips", action="store_true", help="fail the run if a test is skipped")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """`tox` runs the same tests on every host, so a test that needs root or has a `skipif` is nightly."""
+    if item.nodeid.startswith(NIGHTLY) or any(map(item.get_closest_marker, ("root", "skipif"))):
+        item.add_marker("nightly")
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Fail a run in which every test was skipped."""
+    """Fail a run in which every test was skipped, or with `--no-skips` any."""
     if hasattr(session.config, "workerinput") or session.exitstatus != pytest.ExitCode.OK:
         return
-    outcomes = session.config.pluginmanager.get_plugin("terminalreporter").stats
-    if "skipped" in outcomes and "passed" not in outcomes:
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    if "skipped" in reporter.stats and ("passed" not in reporter.stats or session.config.option.no_skips):
+        reporter.write_line("\nincomplete: tests were skipped", red=True)
         session.exitstatus = pytest.ExitCode.NO_TESTS_COLLECTED
 
 
 def pytest_configure() -> None:
+    gc.set_threshold(20_000)  # The default of 700 makes collecting tests and parsing sources much slower.
     # Without cached bytecode, daemons and CLI commands take twice as long to start.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    # Workers inherit this. The order of sets, and so the course of a simulation, depends on it.
+    os.environ["PYTHONHASHSEED"] = "0"
     # A script's background job ignores SIGINT, and the tests' subprocesses would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     # Threads and processes started later inherit this network namespace.
@@ -57,6 +100,19 @@ def _short_garbage_collections():
     """Keep what earlier modules left out of full collections, whose pauses would exceed tests' deadlines."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _clock(request):
+    """Run a unit test on virtual time, unless it is marked `real_time`."""
+    test = request.node
+    is_virtual = test.nodeid.startswith("tests/unit/") and not test.nodeid.startswith(REAL_TIME)
+    with (
+        virtual_time.virtual_time()
+        if is_virtual and not test.get_closest_marker("real_time")
+        else nullcontext()
+    ):
+        yield
 
 
 @pytest.fixture

@@ -165,6 +165,23 @@ def test_invalid_parameters_are_rejected_before_streaming(
     run(tmp_path, scenario)
 
 
+def test_compaction_during_catch_up_ends_the_stream(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(events, "KEEP_REVISIONS", 10)
+    catch_up = watch.Streams._catch_up
+
+    async def scenario(api: Api) -> None:
+        async def catch_up_late(streams, watcher):
+            await put(api, *(f"k{number}" for number in range(events.SWEEP_INDEXES)))
+            await catch_up(streams, watcher)
+
+        monkeypatch.setattr(watch.Streams, "_catch_up", catch_up_late)
+        async with Watcher(api, "since=0") as watcher:
+            first = await watcher.next()
+            assert (first.kind, first.data.get("error", {}).get("code")) == ("end", "compacted")
+
+    run(tmp_path, scenario)
+
+
 def test_compacted_revision_error_names_the_oldest_available(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +213,7 @@ def test_counting_back_stops_at_the_revisions_that_a_recovery_skipped(tmp_path: 
     run(tmp_path, scenario)
 
 
+@pytest.mark.real_time  # Deliveries pause in proportion to the CPU time that they took.
 def test_slow_watcher_is_disconnected_and_resumes_without_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
