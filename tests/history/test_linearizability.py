@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import random
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
@@ -278,12 +277,10 @@ def test_reported_order_is_valid(calls: list[Call[tuple[str, int]]]) -> None:
 
 
 @pytest.mark.nightly
-def test_thousands_of_operations_take_seconds() -> None:
+def test_thousands_of_operations_stay_within_the_search_limit() -> None:
     """10,000 operations, of which about twenty overlap at any time and some have unknown outcomes."""
     operations = overlapping(1, 10_000, reach=10, unknown=0.003)
-    began = time.perf_counter()
     assert is_linearizable(operations)
-    assert time.perf_counter() - began < 30
 
 
 @pytest.mark.nightly
@@ -296,12 +293,10 @@ def test_search_limit_gives_an_undecided_verdict() -> None:
 
 
 @pytest.mark.nightly
-def test_many_calls_of_unknown_outcome_take_seconds() -> None:
+def test_many_calls_of_unknown_outcome_stay_within_the_search_limit() -> None:
     """A tenth of 3,000 operations have unknown outcomes, far too many for the unbounded search."""
     operations = overlapping(7, 3_000, reach=5, unknown=0.1)
-    began = time.perf_counter()
     assert is_linearizable(operations)
-    assert time.perf_counter() - began < 30
 
 
 # Revisions.

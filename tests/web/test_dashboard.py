@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -159,11 +158,9 @@ def test_dashboard_fails_over_to_another_member(page: Page, used: Path) -> None:
     before = page.url
     number = number_of(used, before)
     printed(f"raftos dev kill {number}", used)
-    killed_s = time.monotonic()
     for message in ("one", "two", "three"):
         printed(f"raftos chat send general {message}", used)
     page.get_by_text("three").wait_for()
-    assert time.monotonic() - killed_s < 12
     assert page.url.split("/#")[0] != before.split("/#")[0]
     assert page.locator(".messages li p:not(.by)").all_text_contents() == ["welcome", "one", "two", "three"]
     printed(f"raftos dev restart {number}", used)

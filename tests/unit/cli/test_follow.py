@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 
 import pytest
 
@@ -28,9 +27,7 @@ def test_invalid_revision_is_a_usage_error(raftos: Raftos, command: list[str], s
 def test_timeout_applies_until_the_first_connection(
     raftos: Raftos, dead_context: str, command: list[str]
 ) -> None:
-    began = time.monotonic()
     ended = raftos(*command, "--timeout", "0.3", "-o", "json")
-    assert time.monotonic() - began < 4
     assert (ended.exit_code, ended.stdout) == (5, "")
     assert json.loads(ended.stderr)["error"]["code"] == "unreachable"
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from raftos.consensus.memory import MemoryCluster
@@ -11,10 +9,9 @@ from tests.unit.cli.conftest import Raftos
 
 
 def test_stopped_cluster_fails_fast_unless_a_timeout_is_given(raftos: Raftos, dead_context: str) -> None:
-    began_s = time.monotonic()
     refused = raftos("kv", "get", "a")
-    assert time.monotonic() - began_s < 5
     assert (refused.exit_code, f"listening at {dead_context}" in refused.stderr) == (5, True)
+    assert "retrying" not in refused.stderr
     waited = raftos("kv", "get", "a", "--timeout", "1500ms")
     assert (waited.exit_code, "No member is running yet; retrying for" in waited.stderr) == (5, True)
 

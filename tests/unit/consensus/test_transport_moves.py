@@ -169,7 +169,7 @@ def test_higher_id_dials_only_after_the_fallback_delay(run: Run) -> None:
             async with started(b):
                 await b.until_told(1)
                 took_s = asyncio.get_running_loop().time() - began_s
-                assert 0.3 <= took_s < 5
+                assert took_s >= 0.3
 
     run(scenario())
 

@@ -6,7 +6,6 @@ import errno
 import os
 import sqlite3
 import threading
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -108,10 +107,9 @@ def test_checkpoint_during_a_copy_does_not_block_the_writer(
     reading.execute("BEGIN")
     reading.execute("SELECT * FROM machine").fetchone()
     feeder.do(kv.Put("b", bytes(50_000)))
-    began = time.monotonic()
+    monkeypatch.setattr(storage, "READER_WAIT_S", 3600)  # Any wait makes the test time out.
     with feeder.machine._long_reads.running():
         feeder.machine.checkpoint()
-    assert time.monotonic() - began < storage.READER_WAITS * storage.READER_WAIT_S
     reading.close()
     feeder.machine.checkpoint()
 
