@@ -14,8 +14,7 @@ are identified by hash: every `names` here is a collection of chunk hashes. For 
 
 This order makes a concurrent upload safe. An upload commits its claim on a chunk before it checks for the
 chunk or sends it. If the claim commits before step 2, the chunk stays. Otherwise the upload's check comes
-after step 1, so it does not count on this replica. The simulation (`tests/simulation/chunks.py`) finds no
-schedule that loses a chunk, and finds one within seconds if any of these rules is disabled.
+after step 1, so it does not count on this replica. `tests/simulation/system/test_files.py` runs these races.
 
 **A restored state may be older than the disk**, and not know the newer files. So if the chunks were written
 under another cluster or member id, as after a restore or a recovery, only purged chunks are deleted for seven

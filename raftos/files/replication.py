@@ -148,8 +148,8 @@ async def _cancel_and_wait(tasks: Collection[asyncio.Future[Any]]) -> None:
 # Repair before an upload commits. A chunk counts as stored once a majority of its replica nodes at that time
 # have it; the rest fetch it only when its segment (a run of up to 400 chunks) is finished. If replica nodes
 # were replaced during the upload, a single replica may be left, so the chunk is copied again before the
-# commit (see `python -m tests.simulation.chunks --without again`). A commit with a chunk that no member has
-# is rejected here, because the replicated state cannot see disks.
+# commit. A commit with a chunk that no member has is rejected here, because the replicated state cannot see
+# disks.
 
 MAX_CONCURRENT_COPIES = 3
 MAX_RESUMABLE = 256

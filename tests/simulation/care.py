@@ -39,9 +39,6 @@ a step is ignored. Numbers refer to PySyncObj findings (`repairs.py`).
 | `snapshots_as_agreed` | a snapshot carries an uncommitted configuration (23)                            |
 | `learners_apart`      | learners count towards the quorum (24)                                          |
 | `tells_synced`        | a sole voter reports entries as committed before its fsync (27)                 |
-| `lease`               | a partitioned node keeps running its tasks                                      |
-| `term`                | an earlier leader's task commands commit after those of the next                |
-| `claim`               | a leader responds to heartbeats without claiming its term                       |
 """
 
 from __future__ import annotations
@@ -50,19 +47,16 @@ import itertools
 import sqlite3
 from dataclasses import dataclass, replace
 
-import msgspec
-
 from raftos.consensus.journal import Journal
 from raftos.consensus.journal.records import END, Head, split_body
 from raftos.state.command import Command, Ok, Result
 from raftos.state.domain import Apply, Context, Domain, Due
-from raftos.state.domains import chat, kv, tasks
+from raftos.state.domains import chat, kv
 from raftos.state.domains.chat import apply as chat_apply
 from raftos.state.domains.kv import apply as kv_apply
 from raftos.state.domains.table import DOMAINS
 from raftos.state.events import EventBatch, encode_events
 from raftos.state.machine import Machine
-from raftos.state.tally import LEADING_TERM
 
 EARLY_MS = 400
 
@@ -104,9 +98,6 @@ class Care:
     snapshots_as_agreed: bool = True
     learners_apart: bool = True
     tells_synced: bool = True
-    lease: bool = True
-    term: bool = True
-    claim: bool = True
 
 
 def uncommitted_events(journal: Journal, machine: Machine) -> list[EventBatch]:
@@ -125,11 +116,6 @@ def domains_with(care: Care) -> tuple[Domain, ...]:
         replace(domain, commands={kind: careless.get(kind, apply) for kind, apply in domain.commands.items()})
         for domain in DOMAINS
     ]
-    if not care.term:
-        domains = [
-            replace(each, commands={kind: _of_any_term(apply) for kind, apply in each.commands.items()})
-            for each in domains
-        ]
     if not care.expires_late:
         domains = [replace(each, due=_early(each.due)) if each.due else each for each in domains]
     return tuple(domains)
@@ -196,17 +182,6 @@ def _post_with_divergent_row(db: sqlite3.Connection, command: chat.Post, context
     if isinstance(result, Ok):
         db.execute("UPDATE chat_rooms SET posted_ms = ? WHERE room = ?", (next(_applied), command.room))
     return result
-
-
-def _of_any_term(apply: Apply) -> Apply:
-    """Wrap an apply function so that it accepts task commands from the leader of any term."""
-
-    def applied(db: sqlite3.Connection, command: Command, context: Context) -> Result:
-        if isinstance(command, tasks.Lose | tasks.Assign | tasks.Start):
-            command = msgspec.structs.replace(command, term=context.counts[LEADING_TERM])
-        return apply(db, command, context)
-
-    return applied
 
 
 _FAULTY_APPLY: tuple[tuple[str, type[Command], Apply], ...] = (

@@ -65,12 +65,8 @@ class Plan:
     lockers: int = 2
     chatters: int = 3
     watchers: int = 5
-    machines: int = 0
-    """The number of nodes that run tasks."""
-    services: bool = False
-    """Whether the task nodes also run services."""
-    teams: bool = False
-    """Whether users with limits compete for the task nodes."""
+    enables_level: bool = False
+    """Whether the leader enables the latest feature level, which runs the migrations."""
     leasers: int = 0
     """The number of clients of etcd leases."""
     delay_s: float = 0.0
@@ -118,9 +114,7 @@ def drawn(seed: int, members: int | None = None) -> Plan:
         watchers=random.randint(3, 6),
         few_events_kept=random.random() < 0.33,
         # Separate generators, so that these choices do not shift the others of a seed.
-        machines=Random(f"machines {seed}").choice((0, 2, 3)),
-        services=Random(f"services {seed}").random() < 0.5,
-        teams=Random(f"users {seed}").random() < 0.5,
+        enables_level=Random(f"machines {seed}").choice((False, True, True)),
         leasers=Random(f"leases {seed}").choice((0, 0, 0, 2)),
         delay_s=Random(f"delay {seed}").choice((0.0, 0.0, 0.01, 0.04)),
     )

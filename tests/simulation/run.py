@@ -19,8 +19,6 @@ from raftos.consensus.raft import proposals
 from raftos.consensus.raft.guard import Rules
 from raftos.state import events
 from raftos.state.db_files import current_file
-from raftos.state.domains.agents import ISOLATED
-from tests.simulation import teams
 from tests.simulation.caller import Caller
 from tests.simulation.care import Care, unchecked_body
 from tests.simulation.careless import careless_consensus
@@ -29,13 +27,11 @@ from tests.simulation.history import Violation
 from tests.simulation.leases import Leaser, check_leases
 from tests.simulation.ledger import WATCH_FILTERS
 from tests.simulation.locks import Locker, check_locks
-from tests.simulation.machines import Fleet, Submitter, all_ended, check_tasks
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.node import Node
 from tests.simulation.plan import Plan, drawn
 from tests.simulation.replay import Replay
 from tests.simulation.rooms import check_chat
-from tests.simulation.services import Deployer, have_converged
 from tests.simulation.upkeep import Upkeep
 from tests.simulation.watchers import Watcher
 from tests.simulation.workload import Client
@@ -47,8 +43,6 @@ RUN_S = 30.0
 """The length of a run, including healing and the final checks."""
 RECOVERY_S = 6.0
 """The time after healing by which every member must accept writes, and all due work and events be done."""
-TASKS_S = 30.0
-"""The time after healing by which every task must end; allows for one more loss and its backoff."""
 CALM_S = 1.0
 """How long leadership must be stable at the end of a run."""
 
@@ -90,9 +84,6 @@ def _run(world: World, plan: Plan, folder: Path) -> Report:
         _run_with_faults(world, users, plan)
         _check_recovery(world, users)
         _check_against_replay(world, folder / "replay")
-        if users.yard is not None:
-            check_tasks(users.yard, users.submitters, world.ledger, _members(world)[0])
-            teams.check_limits(world.ledger, _members(world)[0])
     finally:
         world.stop()
     return Report(world.fingerprint, world.now - world.began, world.faults, _counts(world, users))
@@ -109,7 +100,6 @@ def _counts(world: World, users: Users) -> dict[str, int]:
         "of them too late": sum(watcher.came_late for watcher in watchers),
         "entries sent twice": world.wires.sent_twice,
         "damaged journals refused": world.lives.refused,
-        **({"attempts of tasks": users.yard.began} if users.yard else {}),
         **world.happened,
     }
 
@@ -145,7 +135,7 @@ def _ram_folder() -> str | None:
 
 
 class Users:
-    """The simulated clients, watchers and task nodes of one run."""
+    """The simulated clients and watchers of one run."""
 
     def __init__(self, world: World, plan: Plan) -> None:
         pace_s = 0.06 * plan.pace
@@ -162,16 +152,7 @@ class Users:
             world.after(0.2, partial(chatter.open_first, create))
         leasers = [Leaser(world, f"e{number}", pace_s=0.3 * plan.pace) for number in range(plan.leasers)]
         self.callers: list[Caller] = [*clients, *lockers, *chatters, *leasers]
-        self.upkeep = Upkeep(world)
-        self.yard = Fleet(world, plan.machines, services=plan.services) if plan.machines else None
-        self.submitters = [
-            Submitter(world, f"s{number}") for number in range(2 if plan.machines and not plan.teams else 0)
-        ]
-        self.callers += self.submitters + ([Deployer(world)] if plan.machines and plan.services else [])
-        if self.yard is not None and plan.teams:
-            self.yard.labels, self.yard.planning.check_plan = {ISOLATED: "yes"}, teams.check_fair_share
-            self.submitters = [teams.TeamUser(world, name) for name in teams.LIMITS]
-            self.callers += self.submitters
+        self.upkeep = Upkeep(world, enables_level=plan.enables_level)
         self.watchers = [
             Watcher(
                 world,
@@ -190,13 +171,9 @@ def _run_with_faults(world: World, users: Users, plan: Plan) -> None:
     for go in [user.go for user in (*users.callers, users.upkeep)] + [each.go for each in users.watchers]:
         world.after(0.3, go)
     world.after(1.5, nemesis.go)
-    if users.yard is not None:
-        world.after(0.3, users.yard.start)
     world.run(FAULTS_S)
     nemesis.stopped = True
     world.heal()
-    if users.yard is not None:
-        users.yard.heal()
     _await_recovery(world, lambda: _is_settled(world), "all members being those of one configuration")
     for watcher in users.watchers:
         watcher.calm_down()
@@ -219,17 +196,6 @@ def _is_settled(world: World) -> bool:
 def _check_recovery(world: World, users: Users) -> None:
     """Check that the healed cluster recovers and converges within the time limits."""
     _probe(world)
-    if users.yard is not None:
-        world.run_until(
-            lambda: _all_tasks_ended(world), TASKS_S, "the end of every task", since=world.healed_at
-        )
-        if users.yard.services:
-            converged = partial(have_converged, users.yard)
-            world.run_until(
-                converged, TASKS_S, "the desired instances of every service", since=world.healed_at
-            )
-        assert world.healed_at is not None
-        world.healed_at = max(world.healed_at, world.now - RECOVERY_S / 2)  # Allow time for the rest.
     _await_recovery(world, lambda: users.upkeep.is_done, "doing all that was due")
     users.upkeep.stopped = True
     nodes = _members(world)
@@ -248,12 +214,6 @@ def _check_recovery(world: World, users: Users) -> None:
         raise Violation(
             "members differ at the end: " + ", ".join(f"{n.name} {n.machine.applied_index}" for n in nodes)
         )
-
-
-def _all_tasks_ended(world: World) -> bool:
-    """Whether the leader has no unfinished task."""
-    leader = world.leader()
-    return leader is not None and all_ended(world.nodes[leader])
 
 
 def _await_recovery(world: World, condition: Callable[[], bool], what: str) -> None:

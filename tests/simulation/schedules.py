@@ -15,7 +15,6 @@ from raftos.consensus.raft.messages import Acknowledged, Append
 from tests.simulation.care import Care
 from tests.simulation.history import Violation
 from tests.simulation.schedules_members import MEMBER_SCHEDULES
-from tests.simulation.schedules_tasks import TASK_SCHEDULES
 from tests.simulation.steps import DEPOSED, FORKED, STALE, Schedule, read, survives, write
 from tests.simulation.workload import Client
 from tests.simulation.world import World
@@ -255,7 +254,6 @@ SCHEDULES: dict[str, Schedule] = {
     "failed sync": Schedule("notices_failed_sync", FORKED, _failed_sync),
     "killed before the sync": Schedule("syncs_at_start", FORKED, _killed_before_the_sync),
     **MEMBER_SCHEDULES,
-    **TASK_SCHEDULES,
 }
 
 

@@ -5,47 +5,58 @@ to the shares of the previous one.
 """
 
 from collections import Counter, defaultdict
+from contextlib import suppress
 
-from raftos.state.domains.access import AttachPolicy, Origin, PolicyLimits, PutUser, SetLimits, SetPolicy
-from raftos.state.domains.tasks import CORE, PENDING, Show, Submit
+from raftos.errors import LimitReached
+from raftos.scheduler import placement
+from raftos.state.domains.access import PolicyLimits
+from raftos.state.domains.tasks import CORE, PENDING
 from raftos.state.domains.tasks.lifecycle import demand_of
 from raftos.state.domains.tasks.queries import open_tasks, submission_of_task
 from tests.simulation.history import Violation
-from tests.simulation.machines import Submitter
+from tests.simulation.system.replacements import NODE_CPU
+from tests.simulation.system.workloads import Tasks
 
-LIMITS = {"ann": PolicyLimits(), "bob": PolicyLimits(queued=12), "cy": PolicyLimits(cpu=2 * CORE, queued=4)}
-NODE_CPU = 4 * CORE
+PASSWORD = "a simulated password"
+LIMITS = {
+    "teams0": PolicyLimits(),
+    "teams1": PolicyLimits(queued=12),
+    "teams2": PolicyLimits(cpu=2 * CORE, queued=4),
+}
+"""By user. Each has the name of its client."""
 
 
-class TeamUser(Submitter):
-    """Creates its user and policy, and then submits as that user."""
+class Teams(Tasks):
+    clients, pause_s = len(LIMITS), 4.0
 
-    def __init__(self, world, name):
-        super().__init__(world, name)
-        self.pace_s *= 2
-        self._origin = Origin(f"user:{name}")
-        self._setup = [
-            PutUser(name, "user"),
-            SetPolicy(name, write=("tasks",)),
-            SetLimits(name, LIMITS[name]),
-            AttachPolicy(name, self._origin.principal),
-        ]
+    async def prepare(self, client):
+        await super().prepare(client)
+        for name, limits in LIMITS.items():
+            await client.access.set_policy(name, write=("tasks",))
+            await client.access.set_limits(name, limits)
+            await client.access.put_user(name, "user", password=PASSWORD, policies=[name])
+            self.tokens[name] = (await client.access.login(name, PASSWORD)).token
+        plan = placement.plan
 
-    def go(self):
-        if not self._setup:
-            super().go()
-        elif not self.stopped:
-            self.command(self._setup[0], self._set_up)
+        def checked_plan(cache, now_ms, under_way):
+            in_flight = list(under_way)
+            assignments = plan(cache, now_ms, under_way=in_flight)
+            # The tables do not have the assignments in flight yet.
+            if assignments and not in_flight and not self.runtime.current.is_killed:
+                check_fair_share(self.runtime.current.host.driver._machine._db, assignments, now_ms)
+            return assignments
 
-    def _set_up(self, asked):
-        if getattr(asked.result, "value", None) is None:
-            self._next()
-        else:
-            del self._setup[0]
-            self.go()
+        self.cluster.patch.setattr(placement, "plan", checked_plan)
 
-    def submission(self, spec):
-        return Submit(spec, count=self.world.random.choice((None, 3, 6)), origin=self._origin)
+    async def step(self, client, name):
+        with suppress(LimitReached):
+            await self.submit(client, self.random.choice((None, 3, 4)))
+
+    async def verify(self, client):
+        await super().verify(client)
+        submitted = [event.fields["id"] for event in self.events if event.type == "tasks.submitted"]
+        users = {each: (await client.tasks.show(each)).principal.removeprefix("user:") for each in submitted}
+        check_limits(self.events, users)
 
 
 def check_fair_share(db, assignments, now_ms):
@@ -70,15 +81,12 @@ def check_fair_share(db, assignments, now_ms):
                     raise Violation(f"{other} went before {user}, although the shares were {dict(held)}")
 
 
-def check_limits(ledger, node):
+def check_limits(events, users):
     """Raise Violation if, at any revision, a user held more cores or queued more tasks than allowed."""
-    users, states = {}, {}
-    for event in ledger.events:
+    states = {}
+    for event in events:
         kind, fields = event.type, event.fields
         if kind == "tasks.submitted":
-            users[fields["id"]] = (node.reader.query(Show(fields["id"])).principal or "").removeprefix(
-                "user:"
-            )
             numbers = range(fields["first"], fields["first"] + fields["count"])
             tasks = [f"{fields['id']}.{number}" if number else fields["id"] for number in numbers]
         elif kind in {"tasks.assigned", "tasks.started", "tasks.returned", "tasks.ended"}:

@@ -1,0 +1,47 @@
+"""`python -m tests.simulation.system`: runs the shipped daemons and SDK under seeded faults."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import secrets
+import sys
+import traceback
+
+from tests import virtual_time
+
+COMMAND = "python -m tests.simulation.system"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
+    parser.add_argument("--seed", type=int, default=0, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=1, help="how many seeds to run")
+    parser.add_argument("--fresh", action="store_true", help="start at a random seed")
+    parser.add_argument("--trace", action="store_true", help="print the faults and the daemons' logs")
+    arguments = parser.parse_args()
+    if arguments.seeds < 1:
+        parser.error("--seeds must be at least 1")
+    if os.environ.get("PYTHONHASHSEED") != "0":  # The order of sets depends on it.
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
+    virtual_time.install()
+    from tests.simulation.system.seeds import run_seed
+
+    first, failed = secrets.randbits(32) if arguments.fresh else arguments.seed, 0
+    for seed in range(first, first + arguments.seeds):
+        try:
+            print(f"seed {seed}: passed, trace {run_seed(seed, trace=arguments.trace)}", flush=True)
+        except Exception as error:  # noqa: BLE001 - report the seed whatever the code under test raises
+            failed += 1
+            if arguments.trace:
+                traceback.print_exc()
+            print(
+                f"seed {seed}: {type(error).__name__}: {error}\n  replay: {COMMAND} --seed {seed} --trace",
+                flush=True,
+            )
+    print(f"{failed} of {arguments.seeds} seeds failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,207 @@
+"""A cluster of shipped daemons and SDK clients on simulated hosts. `simulate` runs a scenario on it."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from raftos import AsyncClient
+from raftos.config import AgentConfig, Config, Voter
+from raftos.errors import Unavailable
+from raftos.levels import LEVEL
+from raftos.node.agent import serve_tasks
+from raftos.node.directory import DataDirectory
+from raftos.node.journal_marker import JournalMarker
+from raftos.node.main import running
+from raftos.security.keys import administrator
+from tests.simulation.history import Violation
+from tests.simulation.system.disk import Disk
+from tests.simulation.system.network import Network
+from tests.simulation.system.replacements import replaced
+from tests.simulation.system.runtime import Process, Runtime
+from tests.simulation.system.supervisor import Supervisor
+
+SECRET = b"s" * 32
+TOKEN = str(administrator(SECRET))
+API_PORT, PEER_PORT = 80, 81
+SINGLETON = "singleton"
+"""The name of the service that must never run twice."""
+
+
+def simulate(scenario, seed=0, *, members=3, agents=0, agent_clock_rate=1.0, trace=True, **settings):
+    """Run `await scenario(cluster)`, and return a digest of every step. Raises Violation.
+
+    `settings` go into the members' configuration. Members run tasks only with `tasks=True`.
+    """
+
+    async def main():
+        await cluster.start()
+        await scenario(cluster)
+
+    runtime = Runtime(seed, trace=trace)
+    runtime.network = Network(runtime)
+    with tempfile.TemporaryDirectory(prefix="raftos-sim-", dir="/dev/shm") as folder:
+        cluster = Cluster(runtime, Path(folder), members, agents, settings)
+        for host in cluster.agents:
+            host.clock_rate = agent_clock_rate
+        runtime.current = Process(runtime, cluster.add_host("scenario"))
+        with replaced(runtime) as cluster.patch:
+            task = runtime.current.start(main()).main
+            try:
+                runtime.run_until(task.done)
+                task.result()
+                return runtime.digest.hexdigest()
+            finally:
+                for process in runtime.processes:
+                    process.kill()
+                runtime.run_until(lambda: not runtime.processes)
+
+
+class Host:
+    def __init__(self, name, address, folder):
+        self.name, self.address = name, address
+        self.endpoint = f"http://{address}:{API_PORT}"
+        self.disk = Disk(folder / name)
+        self.clock_rate = 1.0
+        self.sync_s = 0.0
+        self.process = self.driver = self.supervisor = None
+
+    def __repr__(self):
+        return self.name
+
+
+class Cluster:
+    def __init__(self, runtime, folder, members, agents, settings):
+        self.runtime, self.network, self.random = runtime, runtime.network, runtime.random
+        self._folder, self._settings = folder, {"tasks": False, "scan_interval_ms": 0, **settings}
+        self.patch = None
+        """A `MonkeyPatch` that lasts for the run."""
+        self.hosts = []
+        self.members = [self.add_host(f"n{number + 1}") for number in range(members)]
+        self.agents = [self.add_host(f"a{number + 1}") for number in range(agents)]
+        self.nodes = [*self.members, *self.agents]
+        self.started = []
+        """Every command that was started."""
+        self.succeeded = set()
+        """The task and result of every command that exited with 0."""
+
+    def add_host(self, name):
+        self.hosts.append(Host(name, f"127.0.0.{len(self.hosts) + 1}", self._folder))
+        return self.hosts[-1]
+
+    def client(self, *members, **options):
+        return AsyncClient([host.endpoint for host in members or self.members], **{"token": TOKEN, **options})
+
+    def spawn(self, name, coroutine):
+        """Run a coroutine on a new host, and return the host."""
+        host = self.add_host(name)
+        host.process = Process(self.runtime, host).start(coroutine)
+        return host
+
+    async def start(self):
+        for host in self.nodes:
+            self.boot(host)
+        await self.until(
+            "bootstrap",
+            lambda: all(host.driver and host.driver._machine.level == LEVEL for host in self.members),
+        )
+        await asyncio.sleep(3)  # Agents register, and the leader places the groups of chunks.
+
+    async def until(self, what, condition, limit_s=30.0, poll_s=0.05):
+        """Wait until a function or coroutine function returns a true value, and return that."""
+        deadline_s = self.runtime.now_s + limit_s
+        while self.runtime.now_s < deadline_s:
+            with suppress(Unavailable):
+                value = condition()
+                if value := await value if asyncio.iscoroutine(value) else value:
+                    return value
+            await asyncio.sleep(poll_s)
+        raise Violation(f"no progress within {limit_s:g} s: {what}")
+
+    def leader(self):
+        """The running member that leads in the highest term, if any."""
+        cores = {host: host.driver._replica.core for host in self.members if host.driver}
+        return max(
+            (host for host in cores if cores[host].is_leader), key=lambda host: cores[host].term, default=None
+        )
+
+    def followers(self):
+        return [host for host in self.members if host is not self.leader()]
+
+    def commands(self):
+        """The host of each running command."""
+        return {
+            each: host for host in self.nodes if host.supervisor for each in host.supervisor.running.values()
+        }
+
+    @contextmanager
+    def isolated(self, *hosts, port=None):
+        others = [host for host in self.hosts if host not in hosts]
+        with self.network.delayed(hosts, others, port=port), self.network.delayed(others, hosts, port=port):
+            yield
+
+    def boot(self, host):
+        if host.supervisor is None:
+            host.supervisor = Supervisor(self._on_start, self.succeeded)
+            Process(self.runtime, host, f"{host}-supervisor").start(host.supervisor.serve())
+        if host.process is None:
+            daemon = self._run_member if host in self.members else self._run_agent
+            host.process = Process(self.runtime, host).start(daemon(host, host.disk.path))
+
+    def kill(self, host, *, power_cut=False):
+        """Kill a host's daemon. A power cut also ends its commands, and loses its unsynced writes."""
+        for process in self.runtime.processes:
+            if process is host.process or (power_cut and process.host is host):
+                process.kill()
+        host.process = host.driver = None
+        if power_cut:
+            host.supervisor = None
+        host.disk.crash(loses_unsynced=power_cut)
+
+    async def _run_member(self, host, folder):
+        voters = (
+            Voter(each.name, each.name, f"{each.address}:{PEER_PORT}", each.endpoint) for each in self.members
+        )
+        config = Config(
+            **_identity(host, folder),
+            cluster_id="simulated",
+            secret_file="",
+            voters=tuple(voters),
+            peer_address=f"{host.address}:{PEER_PORT}",
+            api_address=f"{host.address}:{API_PORT}",
+            **self._settings,
+        )
+        listener, marker = self.network.bind(host.address, API_PORT), JournalMarker(folder / "member", config)
+        with DataDirectory(config) as directory:
+            directory.claim()
+            async with running(config, (SECRET,), directory, listener, marker) as driver:
+                if host.process is asyncio.get_running_loop():
+                    host.driver = driver
+                await asyncio.shield(driver.failed)
+
+    async def _run_agent(self, host, folder):
+        endpoints = tuple(member.endpoint for member in self.members)
+        await serve_tasks(
+            AgentConfig(**_identity(host, folder), endpoints=endpoints, token=TOKEN), folder / "agent.json"
+        )
+
+    def _on_start(self, command):
+        self.runtime.note("started", command.order.run)
+        self.started.append(command)
+        same = {
+            f"{other.order.run} on {host}"
+            for other, host in self.commands().items()
+            if other.task == command.task or other.service == command.service == SINGLETON
+        }
+        self.runtime.require(len(same) <= 1, f"attempts overlap: {sorted(same)}")
+
+
+def _identity(host, folder):
+    return {
+        "cluster": "simulated",
+        "member_id": host.name,
+        "name": host.name,
+        "data_dir": str(folder / "data"),
+    }

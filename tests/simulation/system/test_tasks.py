@@ -1,0 +1,119 @@
+"""Directed faults for leases and rollouts. The cluster fails any run in which two attempts overlap."""
+
+import asyncio
+
+from raftos.state.command import decode_result, encode_request, new_request_id
+from raftos.state.domains.tasks import Lose, task_of
+from tests.simulation.system import faults
+from tests.simulation.system.cluster import PEER_PORT, SINGLETON, simulate
+from tests.simulation.system.workloads import FOREVER
+
+
+async def start_task(cluster):
+    """Start an endless task, and return its host."""
+    async with cluster.client() as client:
+        await client.tasks.submit(FOREVER)
+    [host] = (await cluster.until("the first attempt", cluster.commands)).values()
+    await asyncio.sleep(1)
+    return host
+
+
+async def second_attempt(cluster):
+    await cluster.until("the second attempt", lambda: len(cluster.started) == 2)
+
+
+def test_partitioned_node_with_a_slow_clock_kills_its_attempt_in_time():
+    async def scenario(cluster):
+        with cluster.isolated(await start_task(cluster)):
+            await second_attempt(cluster)
+
+    simulate(scenario, agents=2, agent_clock_rate=0.81, down_after_ms=20_000)
+
+
+def test_late_response_does_not_extend_a_lease():
+    async def scenario(cluster):
+        host = await start_task(cluster)
+        with cluster.network.delayed(cluster.members, [host], 0.4):
+            await asyncio.sleep(1)
+            for _ in range(100):
+                assert 0 < cluster.started[0].until_s - host.process.time() <= 4 - 0.4
+                await asyncio.sleep(0.05)
+
+    simulate(scenario, agents=1)
+
+
+def test_leader_without_a_quorum_grants_no_lease():
+    async def scenario(cluster):
+        host, leader = await start_task(cluster), cluster.leader()
+        with (
+            cluster.isolated(*cluster.followers(), port=PEER_PORT),
+            cluster.network.delayed([host], cluster.followers()),
+        ):
+            cut_s = host.process.time()
+            await asyncio.sleep(2.5)
+            assert cluster.leader() is leader, "it has not noticed yet"
+            await asyncio.sleep(2.5)
+        assert cluster.started[0].until_s <= cut_s + 4
+        assert not cluster.commands()
+
+    simulate(scenario, agents=1, election_timeout_ms=4000)
+
+
+def test_task_survives_an_election_and_a_restart_of_its_agent():
+    async def scenario(cluster):
+        host = await start_task(cluster)
+        with faults.pause(cluster, cluster.leader()):
+            await asyncio.sleep(6)
+        with faults.kill(cluster, host):
+            await asyncio.sleep(0.5)
+        await asyncio.sleep(6)
+        assert list(cluster.commands()) == cluster.started[:1]
+
+    simulate(scenario, agents=1)
+
+
+def test_new_leader_rejects_a_late_verdict_of_its_predecessor():
+    async def scenario(cluster):
+        host, old = await start_task(cluster), cluster.leader()
+        verdict = Lose(old.driver.status().term, host.name, ((task_of(cluster.started[0].task), 1),))
+        with cluster.isolated(old):
+            await asyncio.sleep(3)
+        forward = old.driver.propose(
+            [encode_request(new_request_id(old.driver.cluster_time_ms()), verdict)], old.process.time() + 5
+        )
+        forwarding = old.process.create_task(forward)
+        await cluster.until("the verdict's result", forwarding.done)
+        assert decode_result(forwarding.result()[0]).code == "conflict"
+
+    simulate(scenario, agents=1)
+
+
+def test_only_the_singleton_stops_without_a_quorum():
+    async def scenario(cluster):
+        async with cluster.client() as client:
+            await client.services.run(SINGLETON, FOREVER, singleton=True)
+            await client.services.run("web", FOREVER)
+        await cluster.until("both instances", lambda: len(cluster.commands()) == 2)
+        with faults.blackout(cluster):
+            await asyncio.sleep(120)
+            assert [each.service for each in cluster.commands()] == ["web"]
+        await cluster.until("the singleton's restart", lambda: len(cluster.commands()) == 2)
+
+    simulate(scenario, agents=1)
+
+
+def test_old_instance_runs_until_the_new_one_has_stayed_healthy():
+    async def scenario(cluster):
+        def versions():
+            return {each.version for each in cluster.commands()}
+
+        async with cluster.client() as client:
+            await client.services.run("web", FOREVER, min_healthy_s=5, drain_s=0, stop_timeout_s=1)
+            await client.services.wait("web")
+            await client.services.update("web", env={"BUILD": "2"})
+        await cluster.until("the new instance", lambda: 2 in versions())
+        await asyncio.sleep(5)
+        assert versions() == {1, 2}
+        await cluster.until("the end of the old instance", lambda: versions() == {2})
+
+    simulate(scenario, agents=1)
