@@ -98,9 +98,16 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
 @pytest.mark.parametrize(  # Each replay is slow.
     "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each not in RELEASED)) for each in RECORDED]
 )
-def test_logs_replay_to_the_recorded_hashes(commit, tmp_path):
+@pytest.mark.parametrize(
+    "is_sample", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["sample", "all"]
+)
+def test_logs_replay_to_the_recorded_hashes(commit, is_sample, tmp_path):
     """From index 1, and from a snapshot taken in the middle."""
     for number, log in enumerate(logs.load(RECORDS / commit / "logs.msgpack.xz")):
+        if (
+            is_sample and number % 16 and len(log.entries) < 500
+        ):  # Most of the time goes into creating states.
+            continue
         machine = logs.machine_at(tmp_path / str(number), log.level)
         try:
             for index, (payload, expected) in enumerate(zip(log.entries, log.hashes, strict=True), 1):

@@ -2,18 +2,39 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
+from hashlib import sha256
+
 from raftos.levels import LEVEL
 from raftos.state.machine import Machine
 from raftos.state.migrations import migrate
 from raftos.state.tally import CLUSTER_LEVEL
 
+_migrated: dict[bytes, bytes] = {}
+"""Migrated databases, by the hash of their content before. Copying one is faster than migrating again."""
+
 
 def enabled(machine: Machine) -> Machine:
     """Enable the latest feature level directly, without log entries, and return the state machine."""
+    _migrate(machine._db)
     machine._writer.tallies.values[CLUSTER_LEVEL] = LEVEL
     machine._db.execute("BEGIN")
-    migrate(machine._db, LEVEL)
     machine._writer.tallies.save()
     machine._db.execute("COMMIT")
     machine._writer.tallies.commit()
     return machine
+
+
+def _migrate(db: sqlite3.Connection) -> None:
+    key = sha256(db.serialize()).digest()
+    if key in _migrated:
+        with closing(sqlite3.connect(":memory:")) as template:
+            template.deserialize(_migrated[key])
+            template.backup(db)
+    else:
+        db.execute("BEGIN")
+        migrate(db, LEVEL)
+        db.execute("COMMIT")
+        content = db.serialize()
+        _migrated[key] = content[:18] + b"\1\1" + content[20:]  # A database in memory cannot be in WAL mode.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import pwd
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import TracebackType
@@ -133,7 +135,8 @@ class Api:
         listener = listen("127.0.0.1:0")
         host, self.port = listener.getsockname()
         endpoint = f"http://{host}:{self.port}"
-        config = self.member.config
+        # No task runs here. For any other user, the agent would probe the host's programs in subprocesses.
+        config = msgspec.structs.replace(self.member.config, task_user=pwd.getpwuid(os.geteuid()).pw_name)
         access = Target((endpoint,), TOKEN)
         own = LocalAgent(config, Path(config.data_dir), access, LoadSampler(), self.member.agent_caller.run)
         self.files = Files(self.member, Path(config.data_dir) / "files", access, floor_bytes=0)
