@@ -96,3 +96,13 @@ def test_majority_is_of_all_voters_not_of_those_responding(
     judged = judge(reports, ("m1", "m2", "m3", "m4", "m5"))
     assert set(judged.wrong) == wrong
     assert bool(judged.suspects) == (not wrong)
+
+
+def test_member_whose_rows_differ_is_wrong_despite_an_equal_hash() -> None:
+    digests = {"m1": A, "m2": A, "m3": B}
+    reports = {member: report({64: C}, digests=[(64, digest)]) for member, digest in digests.items()}
+    assert judge(reports, VOTERS).wrong.keys() == {"m3"}
+
+
+def test_half_of_the_voters_is_no_majority() -> None:
+    assert not judge({"m1": report({64: A}), "m2": report({64: B})}, ("m1", "m2")).wrong

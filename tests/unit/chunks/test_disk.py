@@ -207,7 +207,7 @@ def test_damaged_replica_counts_as_missing_on_a_full_disk(disk: Disk) -> None:
     assert not disk.has([name])
 
 
-STEPS = ["open", "pwrite", "ftruncate", "fdatasync", "rename", "fsync"]
+STEPS = ["open", "pwrite", "ftruncate", "fdatasync", "replace", "fsync"]
 
 
 @pytest.mark.parametrize("step", STEPS)
@@ -230,7 +230,7 @@ def test_crash_at_any_step_leaves_a_whole_chunk_or_none(tmp_path: Path, step: st
         setattr(os, step, killed)
         keep(disk, content)
         os._exit(0)
-    os.waitpid(child, 0)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGKILL, "the step was not reached"
     disk.close()
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
     assert not list((tmp_path / "drafts").iterdir())

@@ -80,6 +80,11 @@ def test_wall_clock_may_jump_or_be_out_of_range(feeder: Feeder) -> None:
     assert shown == [0, -3_600_000, 1 - 3_600_000, 2 - 3_600_000, 3 + DIFFERENCE_MS - 1]
 
 
+def test_timestamp_is_within_200_ms_of_the_wall_clock(feeder: Feeder) -> None:
+    at(feeder, START_MS, START_MS + 201, chat.Create("r"), chat.Post("r", "ada", "hello"))
+    assert ms_of(feeder.ask(chat.History("r")).items[0]) == START_MS + 201
+
+
 def test_clock_offsets_are_bounded_and_independent_of_batching(feeders: Callable[..., Feeder]) -> None:
     one, other = feeders(), feeders()
     source = random.Random(3)

@@ -184,6 +184,7 @@ def test_folder_moves_atomically_and_never_into_itself(cluster: Feeder) -> None:
     assert rejection_code(cluster, files.Move("/a", "/a/b/x/c")) == "conflict"
     cluster.ok(files.Move("/a", "/n/m"))
     assert text_of(cluster, "/n/m/b/x") == "a"
+    assert rejection_code(cluster, files.Move("/a", "/again")) == "not_found"
     put(cluster, "/y", "b")
     assert rejection_code(cluster, files.Move("/y", "/n/m/b/x")) == "conflict"
     cluster.ok(files.Move("/y", "/n/m/b/x", replace=True))

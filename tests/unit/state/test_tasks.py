@@ -82,6 +82,17 @@ def test_single_task_reports_each_state_and_its_result(cluster: Feeder) -> None:
     assert [(each.attempt, each.accepted) for each in shown.attempts] == [(1, True)]
 
 
+@pytest.mark.parametrize(("node", "attempt"), [("n1", 1), ("n2", 2)])
+def test_result_of_another_attempt_or_node_is_not_accepted(cluster: Feeder, node: str, attempt: int) -> None:
+    name = cluster.ok(Submit(TRUE))["id"]
+    assigned(cluster, name, start=True)
+    cluster.ok(Lose(1, "n1", ((task_of(name), 1),)))
+    cluster.now_ms += 60_000
+    assigned(cluster, name, start=True)
+    cluster.ok(Finish((Ending(node, task_of(name), attempt, 0),)))
+    assert cluster.ask(Show(name)).state == "running"
+
+
 def test_idempotency_key_returns_the_first_submission(cluster: Feeder) -> None:
     first = cluster.ok(Submit(TRUE, key="nightly"))
     assert cluster.ok(Submit(Spec(("false",)), key="nightly")) == first

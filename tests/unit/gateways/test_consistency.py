@@ -1,0 +1,44 @@
+"""The gateways serve no stale data unless a client asks for it, and hide no gap in a watch."""
+
+import asyncio
+from contextlib import closing
+
+from tests.unit.api.harness import TOKEN, Api
+from tests.unit.gateways.test_etcd import call_ok, gateway_of, make_request, text, watch_during
+from tests.unit.gateways.test_s3 import Served, code_of
+
+KEY = {"key": text(b"a")}
+
+
+def test_s3_read_needs_a_quorum(tmp_path):
+    with closing(Served(tmp_path)) as served, closing(served.client()) as s3:
+        s3.create_bucket(Bucket="docs")
+        served.api.cluster.cut("id-n1")
+        assert code_of(s3.list_objects_v2, Bucket="docs")[0] == 503
+
+
+async def test_etcd_read_needs_a_quorum_by_default(tmp_path):
+    async with Api(tmp_path) as api:
+        gateway = gateway_of(api)
+        await call_ok(gateway, "/v3/kv/range", KEY)
+        api.cluster.cut("id-n1")
+        await call_ok(gateway, "/v3/kv/range", {**KEY, "serializable": True})
+        assert (await gateway.answer(make_request("/v3/kv/range", KEY, f"Bearer {TOKEN}"))).status == 503
+
+
+async def test_etcd_watch_reports_compaction(tmp_path):
+    async with Api(tmp_path) as api:
+        gateway = gateway_of(api)
+        for _ in range(3):
+            await call_ok(gateway, "/v3/kv/put", KEY)
+        await call_ok(gateway, "/v3/kv/compaction", {"revision": 4})
+        *_, last = await watch_during(gateway, {**KEY, "start_revision": 2}, lambda: asyncio.sleep(1))
+        assert (last.get("canceled"), last.get("compact_revision")) == (True, "4")
+
+
+async def test_etcd_transaction_needs_every_comparison_to_hold(tmp_path):
+    async with Api(tmp_path) as api:
+        gateway = gateway_of(api)
+        compare = [{**KEY, "target": "VERSION", "result": "EQUAL", "version": each} for each in (0, 1)]
+        await call_ok(gateway, "/v3/kv/txn", {"compare": compare, "success": [{"request_put": KEY}]})
+        assert "kvs" not in await call_ok(gateway, "/v3/kv/range", KEY)
