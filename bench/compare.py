@@ -21,9 +21,12 @@ from pathlib import Path
 
 import msgspec
 
-from bench import contents, distance, growth, s3, seaweedfs
-from bench.etcd import Etcd
-from bench.figures import (
+from bench import growth
+from bench.compute.tasks import measured
+from bench.consensus import distance
+from bench.files import contents, s3, seaweedfs
+from bench.harness.etcd import Etcd
+from bench.harness.figures import (
     HEAD,
     Footprint,
     Load,
@@ -35,8 +38,7 @@ from bench.figures import (
     median_load,
     parse_when_idle,
 )
-from bench.raftos_cluster import Raftos
-from bench.tasks import measured
+from bench.harness.raftos_cluster import Raftos
 
 PROGRAMS = ("etcd", "go", "strace", "wrk")
 PACKAGES = "etcd-server strace wrk golang-go golang-etcd-server-dev"

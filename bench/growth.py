@@ -20,10 +20,10 @@ from typing import NamedTuple
 
 import uvloop
 
-from bench.client import VALUE, key
-from bench.contents import client_of, cpu_time_s
-from bench.figures import HEAD, Row, footprint, line, parse_when_idle
-from bench.raftos_cluster import Raftos
+from bench.files.contents import client_of, cpu_time_s
+from bench.harness.client import VALUE, key
+from bench.harness.figures import HEAD, Row, footprint, line, parse_when_idle
+from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
 
 Operation = Callable[[AsyncClient, int], Awaitable[object]]

@@ -7,9 +7,9 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from bench.contents import timed
-from bench.figures import median, parse_when_idle
-from bench.raftos_cluster import Raftos
+from bench.files.contents import timed
+from bench.harness.figures import median, parse_when_idle
+from bench.harness.raftos_cluster import Raftos
 from tests.compat.releases import SECOND, build
 
 ROUNDS, ROUND_S = 16, 2.0

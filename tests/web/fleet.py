@@ -120,7 +120,16 @@ def under_writes(page: Page, home: Path) -> Iterator[tuple[str, float, float, st
     page.get_by_role("heading", name="Activity").wait_for()
     page.evaluate(_BUSY)
     endpoint = json.loads(run_command("raftos dev status -o json", home))["nodes"][0]["endpoint"]
-    load = ["bench.client", "put", "--endpoint", endpoint, "--in-flight", "32", "--seconds", str(WRITE_S)]
+    load = [
+        "bench.harness.client",
+        "put",
+        "--endpoint",
+        endpoint,
+        "--in-flight",
+        "32",
+        "--seconds",
+        str(WRITE_S),
+    ]
     environment = console.environment(home)
     done = subprocess.run([sys.executable, "-m", *load], check=True, capture_output=True, env=environment)
     print(f"writes: {done.stdout.decode().strip()[:200]}")

@@ -1,8 +1,8 @@
 """Writes, syncs and deletes journal segments, on the disk thread.
 
 Files are extended sparsely ahead of their records, 1 MiB at a time. A sync then rarely has to commit a new
-file size, which makes small writes a third faster (`bench/journal.py`) and does not affect large ones. The
-trailing zeros are part of the format; see `records.py`.
+file size, which makes small writes a third faster (`bench/consensus/journal.py`) and does not affect large
+ones. The trailing zeros are part of the format; see `records.py`.
 
 Compacted segments are deleted oldest first, with a directory sync after each. The remaining segments are thus
 always consecutive; recovery would treat a gap as corruption.

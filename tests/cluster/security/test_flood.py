@@ -1,6 +1,6 @@
 """A client's writes while 2,000 unauthenticated connections flood the leader's port.
 
-`bench/flood.py` measures their latency.
+`bench/security/flood.py` measures their latency.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Tests of the rates and percentiles in `bench.timeline`."""
+"""Tests of the rates and percentiles in `bench.harness.timeline`."""
 
 from __future__ import annotations
 
 import pytest
 
-from bench.figures import percentile
-from bench.timeline import Timeline
+from bench.harness.figures import percentile
+from bench.harness.timeline import Timeline
 
 COUNTED = Timeline(began_s=1_000.0, counts=[10, 20, 0, 40], slice_s=0.5)
 

@@ -1,0 +1,171 @@
+"""`fs mount` against rclone's mount, and `fs sync` of an unchanged tree against `rsync -a`.
+
+    python -m bench.files.mount [--megabytes 1000] [--copy-gigabytes 10] [--tree-gigabytes 10]
+
+rclone runs with the options that `fs mount` gave it in 0.3.0, and its write cache for git, which needs one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+
+import psutil
+
+from bench.files.contents import make_random_file
+from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
+from bench.harness.raftos_cluster import Raftos
+from raftos.client import Client
+
+ROUNDS = 3
+FILES = 5_000
+CACHES_EXPIRE_S = 2.5
+RAFTOS = str(Path(sys.executable).with_name("raftos"))
+GIT = ("git", "-c", "user.name=bench", "-c", "user.email=bench@example.com", "-c", "core.fileMode=false")
+
+
+def wait(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 300
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError("the mount or the replicas are not ready")
+        time.sleep(0.2)
+
+
+def run(*command: str | Path) -> None:
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=900)
+
+
+def seconds(action: Callable[[], object]) -> float:
+    began_s = time.perf_counter()
+    action()
+    return time.perf_counter() - began_s
+
+
+@contextmanager
+def mounted(directory: Path, *command: str, **variables: str) -> Iterator[int]:
+    directory.mkdir()
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    with subprocess.Popen([*command, directory], env=environment | variables) as process:
+        try:
+            wait(directory.is_mount)
+            yield process.pid
+        finally:
+            process.terminate()
+
+
+def rclone(client: Client, directory: Path, cache_mode: str) -> ExitStack:
+    keys, stack = client.access.s3_keys(), ExitStack()
+    remote = {"TYPE": "s3", "PROVIDER": "Other", "NO_CHECK_BUCKET": "true", "CHUNK_SIZE": "16M"}
+    remote |= {
+        "ENDPOINT": keys.endpoint,
+        "ACCESS_KEY_ID": keys.access_key,
+        "SECRET_ACCESS_KEY": keys.secret_key,
+    }
+    options = ["--config=/dev/null", "--dir-cache-time=2s", "--poll-interval=0", "--use-server-modtime"]
+    options += [f"--cache-dir={directory}.cache", f"--vfs-cache-mode={cache_mode}", "--vfs-write-back=1s"]
+    variables = {f"RCLONE_CONFIG_R_{name}": value for name, value in remote.items()}
+    stack.enter_context(mounted(directory, "rclone", "mount", *options, "r:data", **variables))
+    return stack
+
+
+def transfers(client: Client, folder: Path, size_bytes: int) -> Iterator[Row]:
+    rates: dict[tuple[str, str], list[float]] = {}
+    for _ in range(ROUNDS):
+        for name in ("ours", "peer"):
+            local, file = make_random_file(folder / "local", size_bytes), folder / name / name
+            for verb, command in (("write", ("cp", local, file)), ("read", ("cat", file))):
+                rates.setdefault((verb, name), []).append(size_bytes / 1e6 / seconds(partial(run, *command)))
+                wait(lambda: client.files.fsck().clean)
+    for verb in ("write", "read"):
+        yield Row(f"sequential {verb}", median(rates[verb, "ours"]), "MB/s", median(rates[verb, "peer"]), 1.0)
+
+
+def git_status(client: Client, folder: Path) -> Row:
+    for number in range(FILES):
+        (file := folder / f"repo/{number % 250}/{number}.txt").parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(str(number))
+    for arguments in (("init", "-q"), ("add", "."), ("commit", "-qm", "first"), ("gc", "-q")):
+        run(*GIT, "-C", folder / "repo", *arguments)
+    rates = {}
+    for name in ("ours", "cached"):
+        client.files.sync(folder / "repo", f"/data/repo-{name}")
+        time.sleep(CACHES_EXPIRE_S)
+        status = partial(run, *GIT, "-C", folder / name / f"repo-{name}", "status")
+        status()  # Refresh the index.
+        rates[name] = median([1 / (time.sleep(CACHES_EXPIRE_S) or seconds(status)) for _ in range(ROUNDS)])
+    return Row(f"git status of {FILES:,} files", rates["ours"], "per s", rates["cached"], 1.0)
+
+
+def peak_memory(folder: Path, pid: int, gigabytes: int) -> Row:
+    """The blocks repeat, so that three replicas fit on a small disk."""
+    block = make_random_file(folder / "local", 10**8).read_bytes()
+    with (folder / "ours/large").open("wb") as file:
+        for _ in range(10 * gigabytes):
+            file.write(block)
+    run("cat", folder / "ours/large")
+    status = Path(f"/proc/{pid}/status").read_text()
+    peak_mib = int(status.partition("VmHWM:")[2].split()[0]) / 1024
+    return Row(f"peak memory, writing and reading {gigabytes} GB", peak_mib, "MiB", wanted=200, at_most=True)
+
+
+def unchanged_sync(client: Client, folder: Path, gigabytes: int) -> Iterator[Row]:
+    """Sparse files of 10 MB. `rsync -a` and `client.files.sync` are timed, and the command too."""
+    (tree := folder / "tree").mkdir()
+    for number in range(100 * gigabytes):
+        with (tree / str(number)).open("wb") as file:
+            file.truncate(10**7)
+    rsync = partial(run, "rsync", "-a", "--sparse", f"{tree}/", folder / "copy")
+    rsync()
+    time.sleep(CACHES_EXPIRE_S)
+    client.files.sync(tree, "/tree")
+    before = psutil.Process().io_counters().read_chars
+    ours_s = median([seconds(lambda: client.files.sync(tree, "/tree")) for _ in range(ROUNDS)])
+    percent = (psutil.Process().io_counters().read_chars - before) / ROUNDS / (gigabytes * 1e7)
+    peer_s = median([seconds(rsync) for _ in range(ROUNDS)])
+    command_s = median([seconds(partial(run, RAFTOS, "fs", "sync", tree, "/tree")) for _ in range(ROUNDS)])
+    yield Row(f"read of an unchanged tree of {gigabytes} GB", percent, "%", wanted=1, at_most=True)
+    yield Row("its sync through the SDK", ours_s, "s", peer_s, 5.0, at_most=True)
+    yield Row("its sync by the command", command_s, "s", peer_s, 5.0, at_most=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--megabytes", type=int, default=1000, help="the size of the transferred file")
+    parser.add_argument("--copy-gigabytes", type=int, default=10)
+    parser.add_argument("--tree-gigabytes", type=int, default=10)
+    sizes = parse_when_idle(parser)
+    if missing := [each for each in ("git", "rclone", "rsync") if not shutil.which(each)]:
+        sys.exit(f"missing: {', '.join(missing)}")
+    with tempfile.TemporaryDirectory() as name, closing(Raftos(home := Path(name) / "home")) as cluster:
+        cluster.start()
+        cluster.cli("fs", "mkdir", "/data")
+        folder, os.environ["RAFTOS_HOME"] = Path(name), str(home)
+        with (
+            Client(timeout_s=60) as client,
+            mounted(folder / "ours", RAFTOS, "fs", "mount", "/data") as pid,
+            rclone(client, folder / "peer", "off"),
+            rclone(client, folder / "cached", "writes"),
+        ):
+            print(HEAD)
+            for measure in (
+                lambda: transfers(client, folder, sizes.megabytes * 10**6),
+                lambda: [git_status(client, folder)],
+                lambda: [peak_memory(folder, pid, sizes.copy_gigabytes)],
+                lambda: unchanged_sync(client, folder, sizes.tree_gigabytes),
+            ):
+                for row in measure():
+                    print(line(row), flush=True)
+
+
+if __name__ == "__main__":
+    main()
