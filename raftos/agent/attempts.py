@@ -26,6 +26,7 @@ from typing import Literal, Protocol
 import msgspec
 
 from raftos.agent.accounts import Account
+from raftos.common.limits import LEASE_SHARE
 from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
 from raftos.state.domains.tasks.instance import ImageDigests, InstanceOptions, SessionOptions
@@ -39,11 +40,6 @@ MAX_QUEUED_S = 1.0
 MAX_RESULT_CHARACTERS = 256 * 1024
 """Total characters of results per heartbeat, as requests are limited to 4 MiB. One result is always sent."""
 PORT_TRIES = 100
-LEASE_SHARE = 0.8
-"""The lease as a fraction of the task's `lost_after_ms`, after which the leader declares the attempt lost.
-
-`LEASE_SHARE` in `scheduler/heartbeats.py` is the same fraction, applied to the cluster's `down_after_ms`.
-"""
 
 
 class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -24,7 +24,7 @@ from raftos.agent.preparations import Preparations
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
 from raftos.client.services.identity import DIRECTORY_VARIABLE
-from raftos.common.health import HealthMonitor, Prober
+from raftos.probes.health import HealthMonitor, Prober
 from raftos.rpc.agents import InstanceReport
 from raftos.rpc.machines import Read
 from raftos.state.domains.services import dns_name

@@ -15,9 +15,9 @@ from typing import ClassVar
 from blake3 import blake3
 from lz4 import block
 
+from raftos.common.limits import CHUNK_BYTES as CHUNK_BYTES
 from raftos.errors import InvalidInput, NoSpace, NotFound, RaftosError
 
-CHUNK_BYTES = 4 * 1024 * 1024
 NAME_BYTES = 32
 
 SAMPLE_BYTES = 64 * 1024

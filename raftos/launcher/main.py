@@ -27,6 +27,7 @@ from raftos.launcher.steps import fetch_step
 
 KILLED = 137
 MAX_RESULT_BYTES = 64 * 1024
+"""Repeats `common/limits.py`, which is not in the launcher's archive. A test compares the two."""
 
 
 def main() -> int:

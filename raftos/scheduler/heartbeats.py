@@ -27,6 +27,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from raftos.common.limits import LEASE_SHARE, MAX_RESULT_BYTES
 from raftos.errors import UNDECODABLE
 from raftos.levels import GROUPS_SINCE, LEVEL, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
@@ -49,12 +50,6 @@ from raftos.state.domains.tasks import (
 )
 from raftos.state.domains.tasks.queries import Work
 
-LEASE_SHARE = 0.8
-"""The lease as a fraction of `down_after_ms`, after which an attempt is lost. The rest allows for clock
-drift.
-
-`LEASE_SHARE` in `agent/attempts.py` is the same fraction, applied to a task's own `lost_after_ms`.
-"""
 MAX_TICK_GAP_S = 0.5
 """The most that one gap between liveness checks adds to an agent's time without heartbeats. A longer gap
 means that the leader itself stalled.
@@ -65,7 +60,6 @@ LONG_MS = 10_000
 The scheduler queues tasks on busy nodes in advance only in proportion to how short they are, so this high
 estimate makes it queue fewer tasks of that submission.
 """
-MAX_RESULT_BYTES = 64 * 1024
 MAX_PART_BYTES = 1024 * 1024
 """Limits the bytes of task results in one command, to half the size of a log entry. Also limits the
 assignments in one heartbeat response, as members relay many responses in one message.

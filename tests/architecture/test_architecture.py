@@ -18,6 +18,9 @@ from pathlib import Path
 
 import pytest
 
+from raftos.common import limits
+from raftos.launcher import main as launcher
+
 ROOT = Path(__file__).parents[2]
 SOURCES = {"raftos": ROOT / "raftos", "raftos_cli": ROOT / "cli" / "raftos_cli"}
 DOMAINS = ROOT / "raftos" / "state" / "domains"
@@ -57,9 +60,9 @@ MAY_IMPORT = {
         "package", "backup", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
-    "common.health": {"config", "state.domains"},
+    "probes": {"config", "state.domains"},
     "agent": {
-        "common.health", "launcher.layout", "client", "rpc", "state", "common.durable", "levels", "config",
+        "probes", "launcher.layout", "client", "rpc", "state", "common.durable", "levels", "config",
         "common.system", "errors",
     },
     "client": {
@@ -90,7 +93,7 @@ MAY_IMPORT = {
     },
     "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.environment": {"launcher.layout", "scheduler", "member", "state", "errors"},
-    "scheduler.services.controller": {"scheduler", "common.health", "member", "rpc", "state", "errors"},
+    "scheduler.services.controller": {"scheduler", "probes", "member", "rpc", "state", "errors"},
     "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "levels", "errors"},
     "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
@@ -155,6 +158,7 @@ MAY_IMPORT = {
     "errors": set(),
     "common.histogram": set(),
     "common.home": set(),
+    "common.limits": set(),  # Every part may import it.
     "common.lookup": set(),
     "common.system": set(),
     "common.body_reader": set(),
@@ -271,7 +275,7 @@ def part_of_file(file: Path) -> str:
 
 def is_allowed(importer: str, module: str) -> bool:
     part = part_of(module)
-    if part is None or part == importer or part.partition(".")[0] in MAY_IMPORT[importer]:
+    if part in {None, importer, "common.limits"} or part.partition(".")[0] in MAY_IMPORT[importer]:
         return True
     inner = ".".join(module.split(".")[1 : 4 if module.startswith("raftos.member.") else 3])
     return part in MAY_IMPORT[importer] or any(
@@ -494,7 +498,7 @@ def test_raft_core_has_no_io_or_async_code(file: Path) -> None:
 
 
 def test_the_supervisor_needs_the_standard_library_alone() -> None:
-    """The supervisor starts without site-packages, and shares only three modules with the daemon."""
+    """The supervisor starts without site-packages, and shares only four modules with the daemon."""
     agent = ROOT / "raftos" / "agent"
     wrong = [
         f"{short(file)}:{line} imports {module}"
@@ -503,11 +507,18 @@ def test_the_supervisor_needs_the_standard_library_alone() -> None:
             agent / "output.py",
             agent.parent / "levels.py",
             agent.parent / "common" / "system.py",
+            agent.parent / "common" / "limits.py",
         )
         for line, module in imports(file)
         if module.split(".")[0] not in sys.stdlib_module_names
         and not module.startswith(
-            ("raftos.agent.supervisor", "raftos.agent.output", "raftos.levels", "raftos.common.system")
+            (
+                "raftos.agent.supervisor",
+                "raftos.agent.output",
+                "raftos.levels",
+                "raftos.common.system",
+                "raftos.common.limits",
+            )
         )
     ]
     assert not wrong, "\n".join(wrong)
@@ -516,6 +527,10 @@ def test_the_supervisor_needs_the_standard_library_alone() -> None:
 def test_the_launcher_needs_the_standard_library_alone() -> None:
     used = {name for file in (ROOT / "raftos" / "launcher").glob("*.py") for _, name in imports(file)}
     assert {name.partition(".")[0] for name in used} - sys.stdlib_module_names == {"raftos"}
+
+
+def test_the_launcher_has_the_shared_result_limit() -> None:
+    assert launcher.MAX_RESULT_BYTES == limits.MAX_RESULT_BYTES
 
 
 def test_only_the_engine_imports_pysyncobj() -> None:

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from raftos.common.health import Prober
+from raftos.probes.health import Prober
 from raftos.state.domains.services import HealthCheck
 
 

@@ -34,6 +34,7 @@ from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import Group, Limits, OomCause
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
+from raftos.common.limits import MAX_RESULT_BYTES
 from raftos.levels import (
     PRINCIPALS_SINCE,
     SESSION_OPTIONS_SINCE,
@@ -60,7 +61,6 @@ BRIEF_SETTLE_S, BRIEF_SETTLE_SHARE = 0.1, 0.01
 """Any other exit after `SETTLE_S` is held back this long, but at most for this share of the run time."""
 OOM_EXIT_S = 2.0
 """If a command that survives OOM kills exits within this time of one, the kill is taken as the cause."""
-MAX_RESULT_BYTES = 64 * 1024
 STDERR_TAIL_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
 RESULT = ".raftos-result"

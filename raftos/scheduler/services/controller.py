@@ -13,10 +13,10 @@ import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from raftos.common.health import HealthMonitor, Prober
 from raftos.errors import RaftosError
 from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
+from raftos.probes.health import HealthMonitor, Prober
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.outages import Outages, healthy_since

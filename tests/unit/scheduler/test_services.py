@@ -5,7 +5,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from raftos.common.health import Thresholds
+from raftos.probes.health import Thresholds
 from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.state.domains import services, tasks
 from raftos.state.domains.access import Origin, PutUser

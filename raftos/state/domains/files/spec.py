@@ -19,13 +19,13 @@ from __future__ import annotations
 import re
 from typing import Annotated
 
+from raftos.common.limits import CHUNK_BYTES as CHUNK_BYTES
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import FIRST_LEVEL, S3_KEYS_SINCE
 from raftos.state.command import described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_count, check_number, check_text
 
-CHUNK_BYTES = 4 * 1024 * 1024
 MAX_CHUNKS = 400
 """The maximum number of chunks in a segment: a batch of a file's chunks that an upload reserves with one Raft
 command.

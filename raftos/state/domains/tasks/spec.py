@@ -16,6 +16,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from raftos.common.limits import MAX_RESULT_BYTES as MAX_RESULT_BYTES
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import (
     CONTAINERS_SINCE,
@@ -48,7 +49,6 @@ MAX_COUNT = MAX_ROWS
 """The maximum number of tasks in one submit command; a larger task array takes several commands."""
 MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
-MAX_RESULT_BYTES = 64 * 1024
 MAX_REASON_BYTES = 1024
 RESULT_DROPPED = "its result was dropped"
 """The prefix of the `reason` of a task that succeeded, but whose result could not be stored."""

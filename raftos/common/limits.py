@@ -1,0 +1,10 @@
+"""Constants on which several layers must agree. The supervisor imports this, so it imports nothing."""
+
+CHUNK_BYTES = 4 * 1024 * 1024
+"""The maximum size of a chunk."""
+MAX_RESULT_BYTES = 64 * 1024
+"""The maximum size of a task's result."""
+LEASE_SHARE = 0.8
+"""A task's lease as a fraction of the time after which its attempt is lost: the cluster's `down_after_ms`, or
+its own `lost_after_ms`. The rest allows for clock drift.
+"""

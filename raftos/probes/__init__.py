@@ -1,0 +1,1 @@
+"""Health checks of services, which agents and the leader run."""
