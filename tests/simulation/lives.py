@@ -27,7 +27,7 @@ from tests.simulation.history import History, Violation
 from tests.simulation.node import Node
 from tests.simulation.plan import Plan
 from tests.simulation.saves import interrupt
-from tests.simulation.shelves import Shelf
+from tests.simulation.snapshots import Shelf
 from tests.simulation.storage import SimulatedStorage
 from tests.simulation.timeline import Timeline
 from tests.simulation.turns import Turns

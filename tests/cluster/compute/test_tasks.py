@@ -11,7 +11,7 @@ import pytest
 from raftos.errors import NodeDown
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.cluster.harness.growing import Growing
-from tests.unit.agent.kept import is_alive
+from tests.unit.agent.supervisor_harness import is_alive
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.daemons import wait_until
-from tests.unit.agent.kept import is_alive
+from tests.unit.agent.supervisor_harness import is_alive
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 SCRIPT = "cd $RAFTOS_VOLUME_DATA; setsid sleep 999 & echo $! >>pids; echo $PWD; wait"

@@ -17,8 +17,8 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.levels import LEVEL
 from raftos.rpc.agents import About, Load
 from raftos.state.features import required_level
-from tests.unit.agent.desk import FakeCluster
-from tests.unit.agent.kept import is_alive, until
+from tests.unit.agent.fake_cluster import FakeCluster
+from tests.unit.agent.supervisor_harness import is_alive, until
 
 pytestmark = pytest.mark.timeout(60)
 

@@ -2,7 +2,7 @@
 
 from raftos.agent.exec import MAX_EXEC_COMMANDS, ExecCommands
 from raftos.rpc.machines import Execute, Read, Write
-from tests.unit.agent.kept import kept, until
+from tests.unit.agent.supervisor_harness import supervised, until
 
 
 async def last_page(sessions, name):
@@ -12,7 +12,7 @@ async def last_page(sessions, name):
 
 
 async def test_session_does_not_end_with_an_unrelated_task(tmp_path):
-    async with kept(tmp_path) as machine:
+    async with supervised(tmp_path) as machine:
         sessions = ExecCommands(machine.client, None)
         name = await sessions.start(Execute(node="n1", argv=("cat",)))
         await machine.end(machine.start("sh", "-c", "exit 7"))
@@ -21,7 +21,7 @@ async def test_session_does_not_end_with_an_unrelated_task(tmp_path):
 
 
 async def test_keeper_forgets_a_dropped_session(tmp_path):
-    async with kept(tmp_path) as machine:
+    async with supervised(tmp_path) as machine:
         sessions = ExecCommands(machine.client, None)
         name = await sessions.start(Execute(node="n1", argv=("sleep", "60")))
         await until((tmp_path / "record").read_bytes)
@@ -30,7 +30,7 @@ async def test_keeper_forgets_a_dropped_session(tmp_path):
 
 
 async def test_finished_sessions_do_not_block_new_ones(tmp_path):
-    async with kept(tmp_path, "tree") as machine:
+    async with supervised(tmp_path, "tree") as machine:
         sessions = ExecCommands(machine.client, None)
         for _ in range(MAX_EXEC_COMMANDS + 1):
             name = await sessions.start(Execute(node="n1", argv=("true",)))

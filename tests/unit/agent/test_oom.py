@@ -13,7 +13,7 @@ from raftos.agent.supervisor.containment import Branch, Cgroup, Tree, base_name,
 from raftos.agent.supervisor.run import Order, Run, boot_s
 from raftos.agent.supervisor.spawn import user
 from raftos.agent.supervisor_client import End, Ended
-from tests.unit.agent.kept import kept, until
+from tests.unit.agent.supervisor_harness import supervised, until
 
 MIB = 2**20
 
@@ -34,7 +34,7 @@ def test_task_keeps_its_exit_code_when_the_node_runs_out_of_memory(code, reason)
 
 @pytest.mark.skipif("memory" not in writable_groups(), reason="needs a writable cgroup v1")
 async def test_cgroup_v1_kill_for_a_parents_limit_is_not_blamed_on_the_task(tmp_path):
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         script = f"until [ -e {tmp_path}/go ]; do sleep 0.05; done; exec tail /dev/zero"
         run = harness.start("sh", "-c", script, memory_bytes=400 * MIB)
         await harness.pid(run)

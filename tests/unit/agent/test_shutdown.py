@@ -12,8 +12,8 @@ import pytest
 from raftos.agent.accounts import Accounts
 from raftos.agent.supervisor import procfs
 from raftos.agent.teardown import stop_tasks
-from tests.unit.agent.desk import FakeCluster
-from tests.unit.agent.kept import is_alive, until
+from tests.unit.agent.fake_cluster import FakeCluster
+from tests.unit.agent.supervisor_harness import is_alive, until
 from tests.unit.agent.test_agent import agent, pid_in
 
 HANDLER = "trap 'exit 0' TERM"

@@ -9,7 +9,7 @@ from raftos.agent.attempts import Attempts
 from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions, VolumeMount
-from tests.unit.agent.kept import kept
+from tests.unit.agent.supervisor_harness import supervised
 from tests.unit.agent.test_attempts import RecordingExecutor
 
 PROGRAM = """
@@ -37,7 +37,7 @@ IN_SHELL = ("sh", "-c", '"$@"; true', "sh", *DIRECT)
     ],
 )
 async def test_program_finishes_its_handler(tmp_path, kind, argv, options, printed):
-    async with kept(tmp_path, kind) as harness:
+    async with supervised(tmp_path, kind) as harness:
         run = harness.start(*argv, **options)
         await harness.wait("it is ready", (tmp_path / "output" / run).exists)
         harness.client.stop(run, 60)
@@ -46,7 +46,7 @@ async def test_program_finishes_its_handler(tmp_path, kind, argv, options, print
 
 
 async def test_orphan_that_ignores_the_signal_is_killed_after_the_grace_period(tmp_path):
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start("sh", "-c", "(trap '' TERM; exec sleep 60) & wait", time_limit_s=0.2, grace_s=0.4)
         end = await harness.end(run)
         assert (end.reason, end.ran_s >= 0.6) == ("time_limit", True)

@@ -19,7 +19,7 @@ from raftos.agent.output import STDERR
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.run import boot_s
 from tests.cluster.harness.disks import fill, may_mount, mounted
-from tests.unit.agent.kept import SupervisorHarness, is_alive, kept
+from tests.unit.agent.supervisor_harness import SupervisorHarness, is_alive, supervised
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -27,7 +27,7 @@ both_kinds = pytest.mark.parametrize("kind", ["cgroup", "tree"])
 
 
 async def test_end_reports_exit_code_output_and_result(tmp_path: Path) -> None:
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start("sh", "-c", 'echo hi; echo no >&2; echo "[1]" >$RAFTOS_RESULT; exit 3')
         end = await harness.end(run)
         assert (end.reason, end.exit_code, end.message, end.result) == ("exited", 3, "no", [1])
@@ -38,7 +38,7 @@ async def test_end_reports_exit_code_output_and_result(tmp_path: Path) -> None:
 @pytest.mark.parametrize("result", ["[" * 60_000, "[" * 900 + "]" * 900, "NaN", "[1e999]", r'{"\ud800": 1}'])
 async def test_undecodable_result_is_dropped(tmp_path: Path, result: str) -> None:
     """A bad result must neither crash the supervisor nor break the agent's connection to it."""
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         other = await harness.pid(harness.start("sleep", "60"))
         run = harness.start("sh", "-c", f"printf %s '{result}' >$RAFTOS_RESULT")
         end = await harness.end(run)
@@ -62,7 +62,7 @@ async def test_failed_command_reports_exit_code_and_reason(tmp_path: Path) -> No
         (["sh", "-c", "kill -9 $$"], {}, 137, ""),
         (["sleep", "9"], {"time_limit_s": 0.1}, 143, ""),
     ]
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         runs = [harness.start(*argv, **settings) for argv, settings, _, _ in cases]
         for run, (argv, _, code, says) in zip(runs, cases, strict=True):
             end = await harness.end(run)
@@ -74,7 +74,7 @@ async def test_failed_command_reports_exit_code_and_reason(tmp_path: Path) -> No
 async def test_work_directory_of_another_user_is_rejected(tmp_path: Path) -> None:
     """Its owner could replace task directories with symlinks."""
     os.chown(_mkdir(tmp_path / "work"), 1, 1)
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         assert "belongs to another user" in (await harness.end(harness.start("true"))).message
 
 
@@ -82,7 +82,7 @@ async def test_work_directory_of_another_user_is_rejected(tmp_path: Path) -> Non
 async def test_working_directory_is_entered_with_the_task_users_permissions(tmp_path: Path) -> None:
     """A readable directory beneath one that the user cannot traverse stays inaccessible."""
     (_mkdir(tmp_path / "state") / "hashes").write_text("secret", encoding="ascii")
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start("cat", "hashes", user="nobody", folder=str(tmp_path / "state"))
         end = await harness.end(run)
         assert end.exit_code is None
@@ -97,7 +97,7 @@ async def test_reissued_uid_cannot_read_the_home_of_its_previous_principal(tmp_p
     with TemporaryDirectory(dir="/tmp") as homes:
         await asyncio.to_thread(os.chmod, homes, 0o711)
         ann, bob = f"{homes}/7-aaaa", f"{homes}/7-bbbb"
-        async with kept(tmp_path) as harness:
+        async with supervised(tmp_path) as harness:
 
             async def succeeds(home: str, script: str) -> bool:
                 run = harness.start("sh", "-c", script, uid=60_007, home=home, folder="/")
@@ -120,7 +120,7 @@ async def test_command_does_not_inherit_the_daemons_environment(
 ) -> None:
     """The daemon's environment contains credentials."""
     monkeypatch.setenv("RAFTOS_TOKEN", "secret")
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start("env", environment={"A": "1"})
         await harness.end(run)
         names = {line.split(b"=")[0] for line in harness.printed(run).splitlines()}
@@ -132,7 +132,7 @@ async def test_command_does_not_inherit_the_daemons_environment(
 @both_kinds
 async def test_daemonized_child_is_killed_with_its_command(tmp_path: Path, kind: str) -> None:
     """The child has been reparented, and holds the output pipe open."""
-    async with kept(tmp_path, kind) as harness:
+    async with supervised(tmp_path, kind) as harness:
         run = harness.start("sh", "-c", "(setsid sh -c 'echo $$; exec sleep 60' &); sleep 0.3")
         other = harness.start("sleep", "60")
         end = await harness.end(run)
@@ -145,7 +145,7 @@ async def test_daemonized_child_is_killed_with_its_command(tmp_path: Path, kind:
 @both_kinds
 async def test_command_is_killed_when_its_lease_expires(tmp_path: Path, kind: str) -> None:
     """It gets SIGTERM first, and SIGKILL at the expiry. A command whose lease was extended keeps running."""
-    async with kept(tmp_path, kind) as harness:
+    async with supervised(tmp_path, kind) as harness:
         covered = harness.start("sleep", "60", lease_s=1.0)
         stubborn = harness.start(
             "sh", "-c", "trap 'echo told' TERM; while :; do sleep 0.05; done", lease_s=1.5
@@ -160,7 +160,7 @@ async def test_command_is_killed_when_its_lease_expires(tmp_path: Path, kind: st
 
 async def test_draining_a_killed_command_does_not_trigger_the_guard(tmp_path: Path) -> None:
     """Another process holds the pipe, so output is drained for a second past the lease."""
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         other = await harness.pid(harness.start("sleep", "60"))
         run = harness.start("sleep", "60", lease_s=2.0)
         holder = os.open(f"/proc/{await harness.pid(run)}/fd/1", os.O_WRONLY)
@@ -170,7 +170,7 @@ async def test_draining_a_killed_command_does_not_trigger_the_guard(tmp_path: Pa
 
 
 async def test_supervisor_does_not_spin_during_a_grace_period(tmp_path: Path) -> None:
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start("sh", "-c", "trap '' TERM; while :; do sleep 0.2; done", time_limit_s=0.1)
         await harness.pid(run)
         supervisor = psutil.Process(await harness.supervisor_pid())
@@ -182,14 +182,14 @@ async def test_supervisor_does_not_spin_during_a_grace_period(tmp_path: Path) ->
 
 async def test_order_with_expired_lease_is_not_started(tmp_path: Path) -> None:
     """The task may be running elsewhere by now, for example if this host was suspended."""
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         end = await harness.end(harness.start("touch", str(tmp_path / "began"), lease_s=-1.0))
         assert (end.is_broken, end.message) == (True, "")
         assert not (tmp_path / "began").exists()
 
 
 async def test_new_client_receives_the_state_of_running_commands(tmp_path: Path) -> None:
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start("sh", "-c", "sleep 0.5; exit 4")
         pid = await harness.pid(run)
         successor = SupervisorHarness(tmp_path)
@@ -206,7 +206,7 @@ async def test_no_process_outlives_a_killed_or_stopped_supervisor(
     tmp_path: Path, kind: str, number: signal.Signals
 ) -> None:
     """The guard kills all commands, and the next supervisor reports them as lost."""
-    async with kept(tmp_path, kind) as harness:
+    async with supervised(tmp_path, kind) as harness:
         run = harness.start("sh", "-c", "(setsid sh -c 'echo $$; exec sleep 60' &); sleep 60", lease_s=2.0)
         stray, pid = await harness.printed_pid(run), await harness.pid(run)
         os.kill(await harness.supervisor_pid(), number)
@@ -223,7 +223,7 @@ async def test_no_process_outlives_the_supervisor_and_its_guards(
 ) -> None:
     """The last guard kills the commands; if it is killed too, the next supervisor does before it listens."""
     user = "games" if os.geteuid() == 0 else None  # A user that no other test uses, to isolate the scan.
-    async with kept(tmp_path, kind) as harness:
+    async with supervised(tmp_path, kind) as harness:
         run = harness.start(
             "sh", "-c", "(setsid sh -c 'echo $$; exec sleep 60' &); sleep 60", user=user, folder="/"
         )
@@ -245,7 +245,7 @@ async def test_reused_pid_is_not_killed(tmp_path: Path) -> None:
             "uid": os.geteuid(), "mark": "0" * 16, "kind": "tree",
         }  # fmt: skip
         (tmp_path / "record").write_bytes(msgspec.json.encode(on_record) + b"\n")
-        async with kept(tmp_path, "tree") as harness:
+        async with supervised(tmp_path, "tree") as harness:
             assert (await harness.end("7.1")).reason == "lost"
             assert bystander.poll() is None
         bystander.kill()
@@ -253,7 +253,7 @@ async def test_reused_pid_is_not_killed(tmp_path: Path) -> None:
 
 async def test_command_is_killed_above_its_memory_limit(tmp_path: Path) -> None:
     """The limit is enforced by either the kernel or the supervisor's sampling."""
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         run = harness.start(
             "python3", "-c", "import time; a = b'x' * 10**8; time.sleep(60)", memory_bytes=50_000_000
         )
@@ -263,13 +263,13 @@ async def test_command_is_killed_above_its_memory_limit(tmp_path: Path) -> None:
 
 
 async def test_enforced_command_is_killed_without_kernel_limits(tmp_path: Path) -> None:
-    async with kept(tmp_path, kind="tree") as harness:
+    async with supervised(tmp_path, kind="tree") as harness:
         end = await harness.end(harness.start("sleep", "60", cpu_limit=500, enforced=True))
         assert end.reason == "unenforced"
 
 
 async def test_stop_sends_sigterm_then_sigkill_after_the_grace_period(tmp_path: Path) -> None:
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         polite = harness.start("sh", "-c", "trap 'exit 5' TERM; echo; while :; do sleep 0.05; done")
         stubborn = harness.start("sh", "-c", "trap '' TERM; echo; while :; do sleep 0.05; done")
         for run in (polite, stubborn):
@@ -282,7 +282,7 @@ async def test_stop_sends_sigterm_then_sigkill_after_the_grace_period(tmp_path: 
 async def test_full_disk_drops_output_but_does_not_stop_commands(tmp_path: Path) -> None:
     """A running command continues and its end is reported; new ones fail until space is freed."""
     with mounted(tmp_path / "disk", "size=2m"):
-        async with kept(tmp_path / "disk") as harness:
+        async with supervised(tmp_path / "disk") as harness:
             script = "echo first; while [ ! -e go ]; do sleep 0.02; done; head -c 100000 /dev/zero; exit 6"
             run = harness.start("sh", "-c", script, folder=str(tmp_path))
             await harness.wait("it printed", (tmp_path / "disk" / "output" / run).exists)
@@ -300,7 +300,7 @@ async def test_full_disk_drops_output_but_does_not_stop_commands(tmp_path: Path)
 @pytest.mark.nightly
 async def test_gigabyte_of_output_does_not_delay_other_commands(tmp_path: Path) -> None:
     """About 17 MiB of it are retained."""
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         loud = harness.start("sh", "-c", "head -c 1000000000 /dev/zero")
         await harness.pid(loud)
         while len(harness.events[loud]) == 1:
@@ -312,7 +312,7 @@ async def test_gigabyte_of_output_does_not_delay_other_commands(tmp_path: Path) 
 
 
 async def test_ended_commands_hold_no_descriptors(tmp_path):
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         await harness.end(harness.start("true"))
         supervisor = psutil.Process(await harness.supervisor_pid())
         baseline = supervisor.num_fds()
@@ -323,7 +323,7 @@ async def test_ended_commands_hold_no_descriptors(tmp_path):
 
 @pytest.mark.nightly
 async def test_commands_start_while_the_supervisor_has_over_1024_descriptors(tmp_path):
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         await harness.end(harness.start("true"))
         resource.prlimit(await harness.supervisor_pid(), resource.RLIMIT_NOFILE, (4096, 4096))
         for run in [harness.start("sleep", "60") for _ in range(550)]:
@@ -334,7 +334,7 @@ async def test_commands_start_while_the_supervisor_has_over_1024_descriptors(tmp
 
 
 async def test_running_out_of_descriptors_is_a_node_fault(tmp_path):
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         running = await harness.pid(harness.start("sleep", "60"))
         resource.prlimit(await harness.supervisor_pid(), resource.RLIMIT_NOFILE, (66, 66))
         end = await harness.end(harness.start("true", folder="/"))
@@ -351,7 +351,7 @@ async def test_start_failures_name_their_cause(tmp_path):
         (b"true\n", 0o755, 126, "no valid #! line"),
     ]
     script = tmp_path / "job.sh"
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         for content, mode, code, cause in cases:
             script.write_bytes(content)
             script.chmod(mode)
@@ -366,7 +366,7 @@ async def test_start_failures_name_their_cause(tmp_path):
 
 async def test_dropped_result_keeps_the_exit_code_and_has_a_reason(tmp_path):
     cases = {"echo done >": "not JSON", "head -c 70000 /dev/zero >": "70000 bytes", "mkdir ": "regular file"}
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         for script, cause in cases.items():
             run = harness.start("sh", "-c", f"{script}$RAFTOS_RESULT")
             end = await harness.end(run)
@@ -377,7 +377,7 @@ async def test_dropped_result_keeps_the_exit_code_and_has_a_reason(tmp_path):
 
 
 async def test_a_command_has_a_higher_oom_score_than_its_supervisor(tmp_path: Path) -> None:
-    async with kept(tmp_path) as harness:
+    async with supervised(tmp_path) as harness:
         await harness.client.ready()
         procfs.write(f"/proc/{await harness.supervisor_pid()}/oom_score_adj", "998")
         pid = await harness.pid(harness.start("sleep", "60"))
@@ -406,7 +406,7 @@ def make_tools(root):
 async def test_path_search_runs_the_first_file_that_the_user_may_run_once(tmp_path, search_path, expected):
     with TemporaryDirectory(dir="/tmp") as root:  # Other users cannot enter `tmp_path`.
         make_tools(root)
-        async with kept(tmp_path) as harness:
+        async with supervised(tmp_path) as harness:
             user = "nobody" if os.geteuid() == 0 else None
             run = harness.start(
                 "tool", folder=root, user=user, environment={"PATH": search_path.replace("@", root)}

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from raftos.agent.supervisor import user_names
-from tests.unit.agent.kept import kept
+from tests.unit.agent.supervisor_harness import supervised
 
 UID = 60_008
 pytestmark = [
@@ -21,7 +21,7 @@ pytestmark = [
 async def run(script, **environment):
     with TemporaryDirectory(dir="/tmp") as public:  # Other users cannot enter `tmp_path`.
         await asyncio.to_thread(os.chmod, public, 0o711)
-        async with kept(Path(public, "agent")) as harness:
+        async with supervised(Path(public, "agent")) as harness:
             account = {"user": "raftos-8", "uid": UID, "home": f"{public}/homes/8-a"}
             name = harness.start("sh", "-c", script, environment=environment, folder="/", **account)
             await harness.end(name)

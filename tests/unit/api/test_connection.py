@@ -21,7 +21,7 @@ from raftos.api.http.connection import (
     chunk,
 )
 from raftos.api.http.responses import Outlet, Response, StreamResponse
-from tests.unit.agent.kept import until
+from tests.unit.agent.supervisor_harness import until
 from tests.unit.api.harness import Peer
 
 Scenario = Callable[[Peer], Awaitable[None]]

@@ -1,10 +1,10 @@
 from raftos import Client
-from tests.unit.client.conftest import agreement as agreement
+from tests.unit.client.conftest import file_cluster as file_cluster
 from tests.unit.client.conftest import home as home
-from tests.unit.client.conftest import shelves as shelves
+from tests.unit.client.conftest import memory_cluster as memory_cluster
 
 
-def test_incomplete_backup_does_not_displace_a_complete_one(shelves, tmp_path, monkeypatch):
+def test_incomplete_backup_does_not_displace_a_complete_one(file_cluster, tmp_path, monkeypatch):
     target = tmp_path / "backups"
     with Client() as client:
         complete = client.backup.create(target)

@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from raftos.client import contexts
 from raftos_cli.main import root
-from tests.unit.client.conftest import agreement as agreement
 from tests.unit.client.conftest import cluster as cluster
-from tests.unit.client.conftest import shelves as shelves
+from tests.unit.client.conftest import file_cluster as file_cluster
+from tests.unit.client.conftest import memory_cluster as memory_cluster
 
 Raftos = Callable[..., Result]
 

@@ -285,19 +285,19 @@ def test_presence_and_typing_are_exchanged_until_the_room_is_left() -> None:
 
 
 @pytest.mark.usefixtures("cluster")
-def test_failed_message_is_kept_and_can_be_retried(agreement: MemoryCluster, monkeypatch) -> None:
+def test_failed_message_is_kept_and_can_be_retried(memory_cluster: MemoryCluster, monkeypatch) -> None:
     # A last attempt that the deadline cuts short would have an unknown outcome instead.
     monkeypatch.setattr("raftos.client.http.pool.SHORTEST_ATTEMPT_S", 1.5)
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
-        agreement.delay_s = 5.0
+        memory_cluster.delay_s = 5.0
         await screen.type("are you there?")
         await screen.press("enter")
         await screen.shows("\u2026 sending")
         await screen.type("still typing")
         await screen.shows("\u2717 not sent:", "still typing")
-        agreement.delay_s = 0.0
+        memory_cluster.delay_s = 0.0
         await screen.press("up", "s")
         await screen.hides("not sent")
         assert (await screen.texts())[1:] == ["are you there?"]
@@ -307,12 +307,12 @@ def test_failed_message_is_kept_and_can_be_retried(agreement: MemoryCluster, mon
 
 
 @pytest.mark.usefixtures("cluster")
-def test_unknown_outcome_is_resolved_when_the_message_appears(agreement: MemoryCluster) -> None:
+def test_unknown_outcome_is_resolved_when_the_message_appears(memory_cluster: MemoryCluster) -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
         await screen.settled(lambda: screen.has_read("general", 1))
-        agreement.outcome_unknown = True
+        memory_cluster.outcome_unknown = True
         await screen.type("once")
         await screen.press("enter")
         # The write was applied, so its event resolves the unknown outcome.
@@ -320,7 +320,7 @@ def test_unknown_outcome_is_resolved_when_the_message_appears(agreement: MemoryC
         await screen.hides("\u2026 sending")
         await screen.pilot.pause(1.0)
         assert "outcome unknown" not in screen.text
-        agreement.outcome_unknown = False
+        memory_cluster.outcome_unknown = False
         assert (await screen.texts())[1:] == ["once"]
         await screen.press("up", "e")
         await screen.type("!")
@@ -332,21 +332,21 @@ def test_unknown_outcome_is_resolved_when_the_message_appears(agreement: MemoryC
 
 
 @pytest.mark.usefixtures("cluster")
-def test_footer_shows_member_failover_and_reconnection(agreement: MemoryCluster) -> None:
+def test_footer_shows_member_failover_and_reconnection(memory_cluster: MemoryCluster) -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all", "following n", "s behind")
         first = screen.app.model.link.member
         assert first is not None
-        agreement.cut(first)
+        memory_cluster.cut(first)
         await screen.shows(f"{first} lost touch; following n")
         await screen.chat.send("general", "meanwhile", sender="bob")
         await screen.shows("meanwhile")
         for name in ("n1", "n2", "n3"):
-            agreement.cut(name)
+            memory_cluster.cut(name)
         await screen.shows("reconnecting ... (")
         for name in ("n1", "n2", "n3"):
-            agreement.heal(name)
+            memory_cluster.heal(name)
         await screen.shows("following n")
         await screen.chat.send("general", "afterwards", sender="bob")
         await screen.shows("afterwards")

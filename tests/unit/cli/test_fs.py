@@ -13,7 +13,7 @@ from raftos import Client
 from raftos.errors import InvalidInput
 from tests.unit.cli.conftest import Raftos
 
-pytestmark = pytest.mark.usefixtures("shelves")
+pytestmark = pytest.mark.usefixtures("file_cluster")
 
 
 @pytest.fixture

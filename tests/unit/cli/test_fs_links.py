@@ -13,7 +13,7 @@ from raftos.client import contexts
 from raftos.client.files import dir_sync, hash_cache
 from tests.trees import read, write
 
-pytestmark = pytest.mark.usefixtures("shelves")
+pytestmark = pytest.mark.usefixtures("file_cluster")
 LINKS = {
     "file": "a",
     "folder": "sub/",

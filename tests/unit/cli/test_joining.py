@@ -62,21 +62,21 @@ def test_join_writes_the_configuration_and_a_private_secret(
 
 
 def test_restart_needs_no_cluster_and_rejects_another_name(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     start = ("start", "--data-dir", str(tmp_path / "mine"), "--prepare")
     assert raftos(*start, "--join", cluster[0], "--name", "n4").exit_code == 0
-    before = (load_config(tmp_path / "mine"), agreement.configuration)
+    before = (load_config(tmp_path / "mine"), memory_cluster.configuration)
     for name in ("n1", "n2", "n3"):
-        agreement.cut(name)
+        memory_cluster.cut(name)
     assert raftos(*start).exit_code == 0
     assert raftos(*start, "--join", "http://127.0.0.1:9").exit_code == 0
-    assert (load_config(tmp_path / "mine"), agreement.configuration) == before
+    assert (load_config(tmp_path / "mine"), memory_cluster.configuration) == before
     assert raftos(*start, "--name", "n5").exit_code == 2
 
 
 def test_interrupted_join_resumes_with_the_same_id(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     """The join is interrupted both before and after the cluster has added the member."""
     folder = tmp_path / "mine"
@@ -93,17 +93,17 @@ def test_interrupted_join_resumes_with_the_same_id(
         "1",
     )
     for name in ("n1", "n2"):
-        agreement.cut(name)
+        memory_cluster.cut(name)
     assert raftos(*start).exit_code == 5
     plan = Home(folder).plan()
     assert plan is not None
     for name in ("n1", "n2"):
-        agreement.heal(name)
+        memory_cluster.heal(name)
     with Client() as client:
         client.members.add(plan.id, "n4", peer_address="127.0.0.1:1", endpoint="http://127.0.0.1:1")
     assert raftos("start", "--data-dir", str(folder), "--prepare").exit_code == 0
     assert load_config(folder).member_id == plan.id
-    assert len(agreement.configuration.peers) == 4
+    assert len(memory_cluster.configuration.peers) == 4
     with Client() as client:
         [mine] = [each for each in client.members.show().items if each.name == "n4"]
     assert mine.peer_address == load_config(folder).peer_address
@@ -237,7 +237,7 @@ def prepare_member(raftos: Raftos, cluster: list[str], folder: Path) -> Config:
 
 
 def test_rejoin_gets_a_new_id_and_moves_or_purges_old_data(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
     ids = [prepare_member(raftos, cluster, folder).member_id]
@@ -248,7 +248,7 @@ def test_rejoin_gets_a_new_id_and_moves_or_purges_old_data(
         assert not (folder / "data").exists()
         (folder / "data").mkdir()
     assert len(set(ids)) == 3
-    assert agreement.configuration.removed == tuple(ids[:2])
+    assert memory_cluster.configuration.removed == tuple(ids[:2])
     kept = [each.name for each in folder.iterdir() if each.name.startswith("data.was")]
     assert kept == [f"data.was-{ids[0]}"]
     assert (folder / kept[0] / "journal").read_text() == "damaged"
@@ -256,7 +256,7 @@ def test_rejoin_gets_a_new_id_and_moves_or_purges_old_data(
 
 @pytest.mark.parametrize("step", ["decided", "moved", "unconfigured", "joined"])
 def test_interrupted_rejoin_resumes_from_every_step(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path, step: str
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path, step: str
 ) -> None:
     folder = tmp_path / "mine"
     old = prepare_member(raftos, cluster, folder)
@@ -276,8 +276,8 @@ def test_interrupted_rejoin_resumes_from_every_step(
     done = raftos("start", "--data-dir", str(folder), "--prepare")
     assert done.exit_code == 0, done.stderr
     assert load_config(folder).member_id == plan.id
-    assert agreement.configuration.removed == (old.member_id,)
-    assert len(agreement.configuration.peers) == 4
+    assert memory_cluster.configuration.removed == (old.member_id,)
+    assert len(memory_cluster.configuration.peers) == 4
     assert (folder / f"data.was-{old.member_id}" / "journal").read_text() == "damaged"
     assert home.plan() is None
     assert home.data.exists() is (step == "joined")
@@ -389,7 +389,7 @@ def test_rejoin_is_rejected_while_the_daemon_runs(raftos: Raftos, cluster: list[
 
 
 def test_concurrent_starts_join_exactly_one_member(
-    cluster: list[str], agreement: MemoryCluster, home: Path, tmp_path: Path
+    cluster: list[str], memory_cluster: MemoryCluster, home: Path, tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
     start = ("start", "--join", cluster[0], "--name", "n4", "--data-dir", str(folder), "--prepare")
@@ -401,7 +401,7 @@ def test_concurrent_starts_join_exactly_one_member(
     for stderr, code in results:
         assert code == 0 or (code, "another `raftos start`" in stderr) == (Conflict.exit_code, True), results
     assert 0 in {code for _, code in results}
-    peers = {peer.id for peer in agreement.configuration.peers}
+    peers = {peer.id for peer in memory_cluster.configuration.peers}
     assert peers == {load_config(folder).member_id, "n1", "n2", "n3"}
 
 
@@ -448,22 +448,22 @@ def test_rejected_join_deletes_its_plan(raftos: Raftos, cluster: list[str], tmp_
 
 
 def test_start_rejects_a_name_that_differs_from_the_plan(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     home = Home(tmp_path / "mine")
     home.begin("n4", "voter")
     done = raftos("start", "--join", cluster[0], "--data-dir", str(home.folder), "--name", "n5", "--prepare")
     assert (done.exit_code, "n4" in done.stderr) == (2, True)
-    assert len(agreement.configuration.peers) == 3
+    assert len(memory_cluster.configuration.peers) == 3
 
 
 def test_rejoin_without_a_quorum_changes_nothing(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     folder = tmp_path / "mine"
     before = prepare_member(raftos, cluster, folder)
     for name in ("n1", "n2", "n3"):
-        agreement.cut(name)
+        memory_cluster.cut(name)
     done = raftos("start", "--rejoin", "--data-dir", str(folder), "--prepare", "--timeout", "1")
     assert done.exit_code == NoQuorum.exit_code
     assert Home(folder).plan() is None
@@ -490,7 +490,7 @@ def test_plan_round_trips_through_a_private_file(tmp_path: Path) -> None:
 
 
 def test_join_can_be_retried_under_another_name(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     """This also holds if an attempt that reached no member left a plan with the first name."""
     join = ("join", "--token", str(administrator(SECRET, PLAIN)), "--data-dir", str(tmp_path), "--prepare")

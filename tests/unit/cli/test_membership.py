@@ -48,11 +48,11 @@ def test_promote_and_remove_are_idempotent(raftos: Raftos, name: str) -> None:
     assert json.loads(done.stdout) == {"id": "id-n4", "name": "n4", "role": "none", "changed": False}
 
 
-def test_removing_the_leader_transfers_leadership(raftos: Raftos, agreement: MemoryCluster) -> None:
-    assert agreement.leader_id == "n1"
+def test_removing_the_leader_transfers_leadership(raftos: Raftos, memory_cluster: MemoryCluster) -> None:
+    assert memory_cluster.leader_id == "n1"
     assert raftos("node", "remove", "n1", "--yes").exit_code == 0
-    assert agreement.leader_id == "n2"
-    assert agreement.configuration.voters == ("n2", "n3")
+    assert memory_cluster.leader_id == "n2"
+    assert memory_cluster.configuration.voters == ("n2", "n3")
 
 
 @pytest.mark.parametrize(
@@ -65,21 +65,23 @@ def test_removing_the_leader_transfers_leadership(raftos: Raftos, agreement: Mem
     ],
 )
 def test_remove_requires_confirmation(
-    raftos: Raftos, agreement: MemoryCluster, answer: bytes, exit_code: int, said: str
+    raftos: Raftos, memory_cluster: MemoryCluster, answer: bytes, exit_code: int, said: str
 ) -> None:
     done = raftos("node", "remove", "n3", stdin=answer)
     assert (done.exit_code, said in done.stderr) == (exit_code, True), done.stderr
-    assert ("n3" in agreement.configuration.voters) is (exit_code != 0)
+    assert ("n3" in memory_cluster.configuration.voters) is (exit_code != 0)
 
 
-def test_prompt_never_prints_a_piped_password(raftos: Raftos, agreement: MemoryCluster) -> None:
+def test_prompt_never_prints_a_piped_password(raftos: Raftos, memory_cluster: MemoryCluster) -> None:
     """In `echo PASSWORD | raftos login HOST --user NAME`, the first prompt reads the password."""
     done = raftos("node", "remove", "n3", stdin=b"hunter2\n")
     assert (done.exit_code, "hunter2" in done.stderr) == (2, False), done.stderr
 
 
-def test_remove_rejects_quorum_loss_and_unknown_members(raftos: Raftos, agreement: MemoryCluster) -> None:
-    agreement.cut("n3")
+def test_remove_rejects_quorum_loss_and_unknown_members(
+    raftos: Raftos, memory_cluster: MemoryCluster
+) -> None:
+    memory_cluster.cut("n3")
     refused = raftos("node", "remove", "n2", "--force", "--yes")
     assert refused.exit_code == 4
     assert "majority" in refused.stderr
@@ -87,8 +89,8 @@ def test_remove_rejects_quorum_loss_and_unknown_members(raftos: Raftos, agreemen
     assert raftos("node", "promote", "nobody").exit_code == 3
 
 
-def test_status_reports_an_incomplete_join(raftos: Raftos, agreement: MemoryCluster) -> None:
-    agreement.changing = True
+def test_status_reports_an_incomplete_join(raftos: Raftos, memory_cluster: MemoryCluster) -> None:
+    memory_cluster.changing = True
     with Client(timeout_s=0.3) as client, pytest.raises(Conflict, match="in progress"):
         client.members.add("id-n4", "n4", peer_address="127.0.0.1:1", endpoint="http://127.0.0.1:1")
     shown = raftos("status")
@@ -125,10 +127,10 @@ def test_corrupt_snapshot_does_not_replace_the_existing_file(
 
 
 def test_snapshot_save_fails_without_a_directory_or_quorum(
-    raftos: Raftos, agreement: MemoryCluster, tmp_path: Path
+    raftos: Raftos, memory_cluster: MemoryCluster, tmp_path: Path
 ) -> None:
     assert raftos("snapshot", "save", str(tmp_path / "no" / "backup")).exit_code == 1
     for name in ("n2", "n3"):
-        agreement.cut(name)
+        memory_cluster.cut(name)
     assert raftos("snapshot", "save", str(tmp_path / "backup"), "--timeout", "0.5").exit_code == 5
     assert raftos("snapshot", "save", str(tmp_path / "backup"), "--stale", "--no-verify").exit_code == 0

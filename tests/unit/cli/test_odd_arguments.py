@@ -5,7 +5,11 @@ import pytest
 
 from raftos_cli.main import root
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600), pytest.mark.usefixtures("project", "shelves")]
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.timeout(600),
+    pytest.mark.usefixtures("project", "file_cluster"),
+]
 
 # Commands that only talk to the test's cluster, and return without waiting.
 COMMANDS = {

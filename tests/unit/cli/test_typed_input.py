@@ -137,7 +137,7 @@ def test_blank_lines_are_not_items(raftos, cluster):
         assert len(list(client.tasks.list())) == 2
 
 
-def test_bytes_that_are_not_utf8_are_bad_input(raftos, shelves):
+def test_bytes_that_are_not_utf8_are_bad_input(raftos, file_cluster):
     for line in (
         "task submit -- echo {}",
         "task submit --env A={} -- true",

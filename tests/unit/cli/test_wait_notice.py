@@ -18,11 +18,11 @@ def test_stopped_cluster_fails_fast_unless_a_timeout_is_given(raftos: Raftos, de
 
 @pytest.mark.parametrize("verb", [["put", "a", "1"], ["get", "a"]], ids=" ".join)
 def test_notice_is_printed_only_while_waiting_for_a_leader(
-    raftos: Raftos, cluster: list[str], agreement: MemoryCluster, verb: list[str]
+    raftos: Raftos, cluster: list[str], memory_cluster: MemoryCluster, verb: list[str]
 ) -> None:
     assert raftos("kv", "put", "a", "0").stderr == ""
     for name in ("n1", "n2"):
-        agreement.cut(name)
+        memory_cluster.cut(name)
     waited = raftos("kv", *verb, "--timeout", "2")
     assert waited.exit_code == 5
     assert "yet; retrying for 1 s more" in waited.stderr

@@ -42,30 +42,30 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
-def agreement() -> MemoryCluster:
+def memory_cluster() -> MemoryCluster:
     """The in-memory consensus behind `cluster`, into which a test can inject faults."""
     return MemoryCluster()
 
 
 @pytest.fixture
-def cluster(home: Path, agreement: MemoryCluster) -> Iterator[list[str]]:
+def cluster(home: Path, memory_cluster: MemoryCluster) -> Iterator[list[str]]:
     """The endpoints of three members with the real API and state, also saved as the current context."""
-    yield from _running(home, agreement, keeps_files=False)
+    yield from _running(home, memory_cluster, keeps_files=False)
 
 
 @pytest.fixture
-def shelves(home: Path, agreement: MemoryCluster) -> Iterator[list[str]]:
+def file_cluster(home: Path, memory_cluster: MemoryCluster) -> Iterator[list[str]]:
     """Like `cluster`, but each member also stores file contents in its own directory."""
-    yield from _running(home, agreement, keeps_files=True)
+    yield from _running(home, memory_cluster, keeps_files=True)
 
 
-def _running(home: Path, agreement: MemoryCluster, *, keeps_files: bool) -> Iterator[list[str]]:
+def _running(home: Path, memory_cluster: MemoryCluster, *, keeps_files: bool) -> Iterator[list[str]]:
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     serving = AsyncExitStack()
     endpoints = asyncio.run_coroutine_threadsafe(
-        _serve(home.parent, serving, agreement, keeps_files=keeps_files), loop
+        _serve(home.parent, serving, memory_cluster, keeps_files=keeps_files), loop
     ).result(10)
     contexts.put("test", contexts.Context(tuple(endpoints), str(administrator(SECRET)), "test"))
     yield endpoints
@@ -76,7 +76,7 @@ def _running(home: Path, agreement: MemoryCluster, *, keeps_files: bool) -> Iter
 
 
 async def _serve(
-    path: Path, stack: AsyncExitStack, agreement: MemoryCluster, *, keeps_files: bool
+    path: Path, stack: AsyncExitStack, memory_cluster: MemoryCluster, *, keeps_files: bool
 ) -> list[str]:
     listeners = [listen("127.0.0.1:0") for _ in NAMES]
     ports = [listener.getsockname()[1] for listener in listeners]
@@ -86,7 +86,7 @@ async def _serve(
     for voter, listener, port in zip(voters, listeners, ports, strict=True):
         machine = enabled(Machine(path / voter.name))
         stack.callback(machine.close)
-        consensus = agreement.join(voter.id, machine)
+        consensus = memory_cluster.join(voter.id, machine)
         member = Member(
             _config(voter.id, voters), consensus, machine, version="0.1.0", credentials=Credentials([SECRET])
         )
@@ -104,12 +104,12 @@ async def _serve(
         files
     ) in file_services:  # Stop the file services before any server, because they connect to each other.
         stack.push_async_callback(files.stop)
-    agreement.commit([_registration(voter) for voter in voters], 1)
+    memory_cluster.commit([_registration(voter) for voter in voters], 1)
     if keeps_files:
         # No planner runs here, so place every group on all members.
         places = [Placing(group, 0, NAMES) for group in range(GROUPS)]
         commands = [Place(tuple(places[at : at + MAX_PLACED])) for at in range(0, GROUPS, MAX_PLACED)]
-        agreement.commit([encode_request(new_request_id(1), command) for command in commands], 1)
+        memory_cluster.commit([encode_request(new_request_id(1), command) for command in commands], 1)
     return endpoints
 
 

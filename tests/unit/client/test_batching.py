@@ -11,7 +11,7 @@ from raftos.client import AsyncClient
 from raftos.client.http.batcher import BATCH_BYTES, BATCH_ITEMS, FLIGHTS
 from raftos.errors import InvalidInput, OutcomeUnknown, RaftosError, TooLarge
 from raftos.state.domains.kv import Get, Put
-from tests.unit.client.double import HANG, NO_QUORUM, members
+from tests.unit.client.fake_member import HANG, NO_QUORUM, members
 
 pytestmark = pytest.mark.timeout(30)
 

@@ -11,7 +11,7 @@ from raftos.client.files import change_guard
 from raftos.errors import RaftosError
 from raftos.launcher.api import Api, JobError
 
-pytestmark = pytest.mark.usefixtures("shelves")
+pytestmark = pytest.mark.usefixtures("file_cluster")
 
 SMALL, LARGE = 1_000, 9 * 2**20
 
@@ -51,13 +51,13 @@ class Changing(FileIO):
 
 
 @pytest.fixture(params=["sdk", "launcher"])
-def put(request, shelves, monkeypatch):
+def put(request, file_cluster, monkeypatch):
     with Client() as client:
         if request.param == "sdk":
             yield client.files.put
             return
     monkeypatch.setenv("RAFTOS_TOKEN", contexts.resolve(None, None).token)
-    monkeypatch.setenv("RAFTOS_ENDPOINTS", ",".join(shelves))
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", ",".join(file_cluster))
     api = Api()
     yield api.upload
     api._connection.close()

@@ -149,11 +149,11 @@ async def test_history_applies_bounds_across_pages() -> None:
             [message async for message in client.chat.history("nowhere", last=1)]
 
 
-async def test_stale_reads_work_without_quorum(agreement: MemoryCluster) -> None:
+async def test_stale_reads_work_without_quorum(memory_cluster: MemoryCluster) -> None:
     async with client_of_room() as client:
         await post_in_order(client, ["one apple", "two pears"])
-        for member_id in list(agreement.members)[1:]:
-            agreement.cut(member_id)
+        for member_id in list(memory_cluster.members)[1:]:
+            memory_cluster.cut(member_id)
         stale = client.chat
         assert [room.room for room in await stale.rooms(stale=True)] == ["r"]
         history = [message.text async for message in stale.history("r", stale=True)]

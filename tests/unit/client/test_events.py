@@ -23,7 +23,7 @@ from raftos.errors import (
     Unauthorized,
     Unreachable,
 )
-from tests.unit.client.teller import Cut, Ending, EventServer, Fault, Garbage, Refusal, event_servers
+from tests.unit.client.event_server import Cut, Ending, EventServer, Fault, Garbage, Refusal, event_servers
 
 pytestmark = pytest.mark.timeout(30)
 

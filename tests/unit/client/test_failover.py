@@ -23,7 +23,7 @@ from raftos.errors import (
     Unreachable,
     error_for,
 )
-from tests.unit.client.double import GARBAGE, HANG, NO_QUORUM, RESET, UNKNOWN, Fault, Member, members
+from tests.unit.client.fake_member import GARBAGE, HANG, NO_QUORUM, RESET, UNKNOWN, Fault, Member, members
 
 pytestmark = pytest.mark.timeout(30)
 

@@ -18,7 +18,7 @@ WRITING = ("wb", "w", "wt", "bw", "w+b", "wb+", "ab", "a", "a+b", "r+b", "r+")
 
 
 @pytest.fixture
-def files(shelves):
+def files(file_cluster):
     with Client() as client:
         client.files.put("/a", b"line 1\n")
         yield client.files
@@ -88,7 +88,7 @@ def test_append_does_not_overwrite_a_file_that_took_its_path(files):
     assert files.cat("/a") == b"theirs"
 
 
-async def test_append_keeps_a_large_file_and_its_permissions(shelves, tmp_path):
+async def test_append_keeps_a_large_file_and_its_permissions(file_cluster, tmp_path):
     (local := tmp_path / "a").write_bytes(content := Random(1).randbytes(2 * CHUNK_BYTES + 5))
     local.chmod(0o700)
     async with AsyncClient() as client:
@@ -128,7 +128,7 @@ def test_only_unclosed_writers_warn(files, caplog):
     assert files.version("/dropped") == 0
 
 
-def test_writer_that_is_open_at_exit_warns(shelves):
+def test_writer_that_is_open_at_exit_warns(file_cluster):
     assert (
         "/late" in run("import raftos; f = raftos.Client().files.open('/late', 'wb'); f.write(b'1')").stderr
     )

@@ -26,7 +26,7 @@ from raftos.security.keys import administrator
 from raftos.state.domains.files import CHUNK_BYTES, Abandon
 from tests.unit.client.conftest import SECRET
 
-pytestmark = pytest.mark.usefixtures("shelves")
+pytestmark = pytest.mark.usefixtures("file_cluster")
 
 LONG = Random(1).randbytes(3 * CHUNK_BYTES + 5)
 
@@ -129,17 +129,17 @@ def test_tree_listing_continues_past_a_deleted_folder() -> None:
     assert asyncio.run(scenario()) == ["/t/a", "/t/b", "/t/b/x"]
 
 
-def test_file_is_not_committed_after_a_failed_write(agreement: MemoryCluster) -> None:
+def test_file_is_not_committed_after_a_failed_write(memory_cluster: MemoryCluster) -> None:
     """Repeating the write is rejected too, because part of it may already be stored."""
-    others = list(agreement.members)[1:]
+    others = list(memory_cluster.members)[1:]
     with Client(timeout_s=0.5) as client:
         file = client.files.open("/a", "wb")
         for member in others:
-            agreement.cut(member)
+            memory_cluster.cut(member)
         with pytest.raises(Unavailable):
             file.write(LONG)
         for member in others:
-            agreement.heal(member)
+            memory_cluster.heal(member)
         with pytest.raises(Conflict, match="restart the upload"):
             file.write(LONG)
         with pytest.raises(Conflict, match="restart the upload"):
@@ -179,15 +179,15 @@ def test_expired_upload_cannot_continue() -> None:
     asyncio.run(scenario())
 
 
-def test_partitioned_member_rejects_chunks(shelves: list[str], agreement: MemoryCluster) -> None:
+def test_partitioned_member_rejects_chunks(file_cluster: list[str], memory_cluster: MemoryCluster) -> None:
     """Its placement may be outdated, so it could store the chunk on a former replica."""
     chunk = Chunk(blake3(b"content").digest(), memoryview(b"content"))
 
     async def scenario() -> None:
-        async with AsyncClient([shelves[2]], token=str(administrator(SECRET)), timeout_s=0.5) as client:
+        async with AsyncClient([file_cluster[2]], token=str(administrator(SECRET)), timeout_s=0.5) as client:
             sender = Sender(client.files._core)
             assert await sender.send([chunk], [2]) == len(chunk.data)
-            agreement.cut("n3")
+            memory_cluster.cut("n3")
             with pytest.raises(Unavailable):
                 await sender.send([chunk], [2])
 

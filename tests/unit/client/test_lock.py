@@ -107,13 +107,13 @@ async def test_acquire_times_out_after_wait_s() -> None:
         assert 0.5 <= time.monotonic() - began < 5
 
 
-async def test_waiter_sends_no_requests_while_lock_is_held(agreement: MemoryCluster) -> None:
+async def test_waiter_sends_no_requests_while_lock_is_held(memory_cluster: MemoryCluster) -> None:
     async with AsyncClient() as client, client.lock("a") as held:
         waiting = asyncio.create_task(client.lock("a").acquire())
         await asyncio.sleep(0.5)
-        before = [(member.proposals, member.barriers) for member in agreement.members.values()]
+        before = [(member.proposals, member.barriers) for member in memory_cluster.members.values()]
         await asyncio.sleep(1.5)
-        assert [(member.proposals, member.barriers) for member in agreement.members.values()] == before
+        assert [(member.proposals, member.barriers) for member in memory_cluster.members.values()] == before
         await held.release()
         second = await asyncio.wait_for(waiting, 5)
         assert second.token > held.token
@@ -213,21 +213,21 @@ async def test_loss_is_detected_and_next_holder_is_unaffected() -> None:
         assert (await client.lock.show("a")).token == other.token > held.token
 
 
-async def test_lease_expires_locally_without_quorum(agreement: MemoryCluster) -> None:
+async def test_lease_expires_locally_without_quorum(memory_cluster: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.5) as client, client.lock("a", ttl_s=2) as held:
         began = now_s()
-        agreement.delay_s = 1_000
+        memory_cluster.delay_s = 1_000
         reason = await asyncio.wait_for(held.until_lost(), 5)
         assert 1.5 < now_s() - began < 4
         assert reason == "lock 'a' was not renewed before its lease expired"
-        agreement.delay_s = 0
+        memory_cluster.delay_s = 0
 
 
-async def test_lock_survives_an_outage_shorter_than_its_lease(agreement: MemoryCluster) -> None:
+async def test_lock_survives_an_outage_shorter_than_its_lease(memory_cluster: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client, client.lock("a", ttl_s=2) as held:
-        agreement.delay_s = 1_000
+        memory_cluster.delay_s = 1_000
         await asyncio.sleep(1.3)
-        agreement.delay_s = 0
+        memory_cluster.delay_s = 0
         await asyncio.sleep(1.5)
         assert not held.lost
         assert (await client.kv.get(KEY)).revision == held.token
@@ -268,71 +268,71 @@ async def test_closing_the_client_loses_its_locks() -> None:
         assert (await other.lock.show("a")).token == held.token
 
 
-async def test_failed_release_leaves_the_lock_to_expire(agreement: MemoryCluster) -> None:
+async def test_failed_release_leaves_the_lock_to_expire(memory_cluster: MemoryCluster) -> None:
     """Leaving the block hides the error, and `release` raises it. Both stop the renewals."""
     async with AsyncClient(timeout_s=1) as client:
         async with client.lock("a", ttl_s=2):
-            agreement.delay_s = 1_000
-        agreement.delay_s = 0
+            memory_cluster.delay_s = 1_000
+        memory_cluster.delay_s = 0
         await force_release(client)
         held = await client.lock("a", ttl_s=2).acquire()
-        agreement.delay_s = 1_000
+        memory_cluster.delay_s = 1_000
         with pytest.raises(NoQuorum):
             await held.release()
-        agreement.delay_s = 0
+        memory_cluster.delay_s = 0
         expires_ms = (await client.kv.get(KEY)).expires_ms
         await asyncio.sleep(1)
         assert (await client.kv.get(KEY)).expires_ms == expires_ms
 
 
-async def test_release_with_lost_response_frees_the_lock(agreement: MemoryCluster) -> None:
+async def test_release_with_lost_response_frees_the_lock(memory_cluster: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client:
         async with client.lock("a"):
-            agreement.outcome_unknown = True
-        agreement.outcome_unknown = False
+            memory_cluster.outcome_unknown = True
+        memory_cluster.outcome_unknown = False
         assert await is_free(client)
 
 
 # Acquisitions with an unknown outcome.
 
 
-async def test_acquire_with_lost_response_adopts_its_lock(agreement: MemoryCluster) -> None:
-    agreement.outcome_unknown = True
+async def test_acquire_with_lost_response_adopts_its_lock(memory_cluster: MemoryCluster) -> None:
+    memory_cluster.outcome_unknown = True
     async with AsyncClient(timeout_s=0.3) as client:
         waiting = asyncio.create_task(client.lock("a").acquire())
         await asyncio.sleep(0.6)
-        agreement.outcome_unknown = False
+        memory_cluster.outcome_unknown = False
         held = await asyncio.wait_for(waiting, 5)
         item = await client.kv.get(KEY)
         assert (item.version, item.revision) == (1, held.token)
         await held.release()
 
 
-async def test_unconfirmed_acquire_raises_and_is_withdrawn(agreement: MemoryCluster) -> None:
-    agreement.outcome_unknown = True
+async def test_unconfirmed_acquire_raises_and_is_withdrawn(memory_cluster: MemoryCluster) -> None:
+    memory_cluster.outcome_unknown = True
     async with AsyncClient(timeout_s=0.3) as client:
         with pytest.raises(OutcomeUnknown, match="within 15 s"):
             await client.lock("a", wait_s=0).acquire()
-        agreement.outcome_unknown = False
+        memory_cluster.outcome_unknown = False
         await until("the claim is withdrawn", lambda: is_free(client))
 
 
-async def test_acquire_cancelled_in_flight_is_withdrawn(agreement: MemoryCluster) -> None:
-    agreement.delay_s = 1.5
+async def test_acquire_cancelled_in_flight_is_withdrawn(memory_cluster: MemoryCluster) -> None:
+    memory_cluster.delay_s = 1.5
     async with AsyncClient() as client:
         claiming = asyncio.create_task(client.lock("a").acquire())
 
         async def is_under_way() -> bool:
-            return any(member.proposals for member in agreement.members.values())
+            return any(member.proposals for member in memory_cluster.members.values())
 
         await until("the put is in flight", is_under_way)
         claiming.cancel()
         with pytest.raises(asyncio.CancelledError):
             await claiming
-        agreement.delay_s = 0
+        memory_cluster.delay_s = 0
         assert await is_free(client), "the put was no longer in flight, so the test proves nothing"
         revision = (await client.kv.put("b", "1")).revision
-        machine = next(iter(agreement.members.values())).machine
+        machine = next(iter(memory_cluster.members.values())).machine
 
         async def is_over() -> bool:
             return machine.revision >= revision + 2
@@ -342,27 +342,27 @@ async def test_acquire_cancelled_in_flight_is_withdrawn(agreement: MemoryCluster
         assert (await client.kv.put("b", "2")).revision == revision + 3, "put and deleted"
 
 
-async def test_close_waits_briefly_for_a_withdrawal(agreement: MemoryCluster) -> None:
+async def test_close_waits_briefly_for_a_withdrawal(memory_cluster: MemoryCluster) -> None:
     for delay_s, is_withdrawn in ((0.2, True), (1_000, False)):
-        agreement.outcome_unknown = True
+        memory_cluster.outcome_unknown = True
         client = AsyncClient(timeout_s=0.5)
         with pytest.raises(OutcomeUnknown):
             await client.lock("a", wait_s=0).acquire()
-        agreement.outcome_unknown, agreement.delay_s = False, delay_s
+        memory_cluster.outcome_unknown, memory_cluster.delay_s = False, delay_s
         began = time.monotonic()
         await client.close()
         assert time.monotonic() - began < 5
-        agreement.delay_s = 0
+        memory_cluster.delay_s = 0
         async with AsyncClient() as other:
             assert await is_free(other) is is_withdrawn
 
 
-async def test_withdrawal_does_not_release_another_holder(agreement: MemoryCluster) -> None:
+async def test_withdrawal_does_not_release_another_holder(memory_cluster: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client, AsyncClient() as elsewhere:
-        agreement.outcome_unknown = True
+        memory_cluster.outcome_unknown = True
         with pytest.raises(OutcomeUnknown):
             await client.lock("a", wait_s=0).acquire()
-        agreement.outcome_unknown = False
+        memory_cluster.outcome_unknown = False
         async with elsewhere.lock("a") as held:
             await asyncio.sleep(0.6)
             assert (await elsewhere.kv.get(KEY)).revision == held.token
@@ -378,16 +378,16 @@ async def test_cancelled_waiter_never_acquires() -> None:
         assert await is_free(client)
 
 
-async def test_waiter_survives_an_outage(agreement: MemoryCluster) -> None:
+async def test_waiter_survives_an_outage(memory_cluster: MemoryCluster) -> None:
     """Only a first attempt fails immediately when the cluster is unavailable."""
     async with AsyncClient(timeout_s=0.3) as client:
         held = await client.lock("a").acquire()
         waiting = asyncio.create_task(client.lock("a", wait_s=10).acquire())
         await asyncio.sleep(0.3)
-        agreement.delay_s = 1_000
+        memory_cluster.delay_s = 1_000
         with pytest.raises(NoQuorum):
             await client.lock("b", wait_s=10).acquire()
-        agreement.delay_s = 0
+        memory_cluster.delay_s = 0
         await held.release()
         await (await asyncio.wait_for(waiting, 5)).release()
 

@@ -57,12 +57,12 @@ async def test_snapshot_replaces_its_file_atomically(tmp_path: Path) -> None:
 
 
 async def test_snapshot_without_quorum_keeps_old_file_but_stale_works(
-    tmp_path: Path, agreement: MemoryCluster
+    tmp_path: Path, memory_cluster: MemoryCluster
 ) -> None:
     file = tmp_path / "backup"
     file.write_text("the one before")
     for name in ("n2", "n3"):
-        agreement.cut(name)
+        memory_cluster.cut(name)
     async with AsyncClient(timeout_s=0.5) as client:
         with pytest.raises(NoQuorum):
             await client.snapshot.save(file)

@@ -13,7 +13,6 @@ import structlog
 from raftos.consensus.links.handshake import Dialling, Identity, first_offer
 from raftos.consensus.links.link import CLOSED_EARLY, Settings
 from raftos.levels import LEVEL
-from tests.unit.consensus.cables import Cable, cables
 from tests.unit.consensus.peers import (
     NOWHERE,
     PATIENT,
@@ -25,6 +24,7 @@ from tests.unit.consensus.peers import (
     started,
     stranger_at,
 )
+from tests.unit.consensus.tcp_proxy import Proxy, proxies
 
 EAGER_REDIAL = msgspec.structs.replace(QUICK, reverse_after_s=0.0)
 
@@ -177,9 +177,9 @@ def test_higher_id_dials_only_after_the_fallback_delay(run: Run) -> None:
 @asynccontextmanager
 async def wired_pair(
     settings: Settings, *, known: bool = True
-) -> AsyncIterator[tuple[Member, Member, Cable, Cable]]:
+) -> AsyncIterator[tuple[Member, Member, Proxy, Proxy]]:
     """Yield two members that dial each other through proxies, and the two proxies."""
-    async with cables(2) as (to_a, to_b):
+    async with proxies(2) as (to_a, to_b):
         peers = {"a": to_a.address, "b": to_b.address} if known else {}
         a = Member("a", peers, settings=settings, advertise_address=to_a.address)
         b = Member("b", peers, settings=settings, advertise_address=to_b.address)

@@ -14,8 +14,8 @@ import structlog
 
 from raftos.security.certificates import Certificates
 from raftos.security.tls import Links, trusting
-from tests.unit.consensus.cables import cables
 from tests.unit.consensus.peers import NOWHERE, SECRET, Member, Run, started
+from tests.unit.consensus.tcp_proxy import proxies
 
 OWN = Certificates([SECRET])
 FOREIGN = Certificates([b"another cluster's secret".ljust(32)])
@@ -113,16 +113,16 @@ def test_frames_are_encrypted_on_the_wire(run: Run, encrypted: bool) -> None:
 
     async def scenario() -> None:
         links = OWN.links if encrypted else None
-        async with cables(1) as [cable]:
+        async with proxies(1) as [proxy]:
             b = member("b", {"a": NOWHERE}, links)
             async with started(b):
-                cable.leads_to = b.transport.address
-                a = member("a", {"b": cable.address}, links)
+                proxy.leads_to = b.transport.address
+                a = member("a", {"b": proxy.address}, links)
                 async with started(a):
                     await a.until_told(1)
                     a.send(FRAME)
                     await b.until(lambda: b.frames == [FRAME])
-            assert (FRAME in cable.carried) is not encrypted
+            assert (FRAME in proxy.carried) is not encrypted
 
     run(scenario())
 

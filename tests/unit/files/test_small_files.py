@@ -11,7 +11,7 @@ from raftos.files import repair
 from raftos.rpc.base import MEMBER
 from raftos.rpc.chunks import ReadStore
 from raftos.state.domains import files
-from tests.unit.agent.kept import until
+from tests.unit.agent.supervisor_harness import until
 from tests.unit.api.test_content import URL
 from tests.unit.files.test_losses import run
 

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 READ_BYTES = 16384
 
 
-class Cable:
+class Proxy:
     """Proxies connections to a member. While it is cut, data is held back and delivered after `heal`."""
 
     def __init__(self) -> None:
@@ -74,19 +74,19 @@ class Cable:
 
 
 @asynccontextmanager
-async def cables(count: int) -> AsyncIterator[list[Cable]]:
+async def proxies(count: int) -> AsyncIterator[list[Proxy]]:
     """Start `count` proxies on free ports. The test sets each one's `leads_to` afterwards."""
-    made = [Cable() for _ in range(count)]
+    made = [Proxy() for _ in range(count)]
     servers = []
-    for cable in made:
-        server = await asyncio.start_server(cable.accept, "127.0.0.1", 0, limit=READ_BYTES)
+    for proxy in made:
+        server = await asyncio.start_server(proxy.accept, "127.0.0.1", 0, limit=READ_BYTES)
         host, port = server.sockets[0].getsockname()
-        cable.address = f"{host}:{port}"
+        proxy.address = f"{host}:{port}"
         servers.append(server)
     try:
         yield made
     finally:
-        for cable, server in zip(made, servers, strict=True):
+        for proxy, server in zip(made, servers, strict=True):
             server.close()
-            cable.heal()
-            await cable.close()
+            proxy.heal()
+            await proxy.close()

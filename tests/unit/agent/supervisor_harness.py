@@ -97,7 +97,7 @@ class SupervisorHarness:
 
 
 @asynccontextmanager
-async def kept(folder: Path, kind: str = "cgroup") -> AsyncIterator[SupervisorHarness]:
+async def supervised(folder: Path, kind: str = "cgroup") -> AsyncIterator[SupervisorHarness]:
     """Run a supervisor in this directory during the block, and stop it afterwards."""
     harness = SupervisorHarness(folder, kind)
     running = asyncio.create_task(harness.client.run())
