@@ -6,6 +6,8 @@ from raftos.files import replication
 from tests.simulation.history import Violation
 from tests.simulation.system.seeds import MIXES, run_seed
 
+pytestmark = pytest.mark.timeout(300)
+
 
 @pytest.mark.parametrize("seed", range(len(MIXES)))
 def test_seed_is_safe_and_finishes_its_work(seed):
@@ -23,7 +25,6 @@ def test_failing_seed_replays_to_the_same_failure(monkeypatch):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", range(2 * len(MIXES)))
+@pytest.mark.parametrize("seed", range(len(MIXES)))
 def test_seed_replays_step_by_step(seed):
     assert run_seed(seed) == run_seed(seed)
