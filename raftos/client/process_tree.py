@@ -7,12 +7,13 @@ therefore found by their parents.
 from __future__ import annotations
 
 import ctypes
+import signal
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -100,14 +101,36 @@ def _is_alive(process: psutil.Process) -> bool:
     return False
 
 
+@contextmanager
+def _deferring_signals() -> Iterator[None]:
+    """Run the handlers of SIGINT and SIGTERM after the block. Children would inherit a signal mask."""
+    received: list[int] = []
+    numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
+    try:
+        with ExitStack() as handlers:
+            for number in numbers:
+                if callable(handler := signal.getsignal(number)):
+                    handlers.callback(signal.signal, number, handler)
+                    signal.signal(number, lambda sent, _: received.append(sent))
+            yield
+    finally:
+        for sent in received:
+            signal.raise_signal(sent)
+
+
 def run_command(
     words: Sequence[str | Path], *, data: bytes | None = None, timeout_s: float | None = None, **options: Any
 ) -> subprocess.CompletedProcess[Any]:
     """Like `subprocess.run`, but a timeout or an interruption also stops the command's descendants."""
     tree = ProcessTree()
-    with subprocess.Popen(words, **options) as process:
+    with ExitStack() as starting:
+        starting.enter_context(_deferring_signals())
+        process = subprocess.Popen(words, **options)
+        tree.track(process.pid)
+        deferred = starting.pop_all()
+    with process:
         try:
-            tree.track(process.pid)
+            deferred.close()
             stdout, stderr = process.communicate(data, timeout_s)
         except BaseException:
             tree.stop()

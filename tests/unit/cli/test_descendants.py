@@ -8,6 +8,7 @@ import psutil
 import pytest
 
 from raftos.client import Client
+from raftos.client.process_tree import ProcessTree, run_command
 from tests.cluster.harness.daemons import wait_until
 from tests.unit.cli.terminal import CTRL_C, RAFTOS, Terminal
 
@@ -97,3 +98,17 @@ def test_stopped_watch_stops_its_commands_children(start, number):
     cli.send_signal(number)
     assert cli.wait(30) == (130 if number == signal.SIGINT else -number)
     assert not is_alive(program)
+
+
+def test_interruption_while_a_command_starts_stops_it(monkeypatch):
+    track, started = ProcessTree.track, []
+
+    def track_late(tree, pid):
+        started.append(psutil.Process(pid))
+        signal.raise_signal(signal.SIGINT)
+        track(tree, pid)
+
+    monkeypatch.setattr(ProcessTree, "track", track_late)
+    with pytest.raises(KeyboardInterrupt):
+        run_command(["sleep", "20"])
+    assert not is_alive(started[0])
