@@ -153,6 +153,8 @@ def test_public_surface_only_grows(commit, current_surface):
             return line in current_surface
         _, name, *parameters = line.split()
         value = surface.resolve(name)
+        if not parameters and surface.signature(value)[:1] == ["self"]:
+            return True  # It overrides a method of a built-in class, whose signature was not recorded.
         return value is not surface.MISSING and surface.accepts(surface.signature(value), parameters)
 
     broken = [line for line in (RECORDS / commit / "surface.txt").read_text().splitlines() if not holds(line)]

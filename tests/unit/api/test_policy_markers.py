@@ -155,6 +155,8 @@ async def sweep_s3(api, token):
         query = f"uploadId={cases.UPLOAD.encode().hex()}&partNumber=1" if query == "uploadId" else query
         body = f"<Delete><Object><Key>{FILE.removeprefix('/shared/')}</Key></Object></Delete>"
         body = {"delete": body, "uploadId": parts}.get(part, "") if method == "POST" else ""
+        if (method, part) == ("PUT", "tagging"):
+            body = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
         headers = {"x-amz-copy-source": source} if part.endswith("copy") else {}
         return await s3_request(api, token, method, f"{path}?{query}".rstrip("?"), body.encode(), headers)
 
