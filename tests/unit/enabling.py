@@ -11,8 +11,8 @@ from raftos.state.machine import Machine
 from raftos.state.migrations import migrate
 from raftos.state.tally import CLUSTER_LEVEL
 
-_migrated: dict[bytes, bytes] = {}
-"""Migrated databases, by the hash of their content before. Copying one is faster than migrating again."""
+_migrated: dict[tuple[int, bytes], bytes] = {}
+"""Migrated databases, by level and the hash of their content before. A copy is faster than a migration."""
 
 
 def enabled(machine: Machine) -> Machine:
@@ -27,7 +27,7 @@ def enabled(machine: Machine) -> Machine:
 
 
 def _migrate(db: sqlite3.Connection) -> None:
-    key = sha256(db.serialize()).digest()
+    key = LEVEL, sha256(db.serialize()).digest()
     if key in _migrated:
         with closing(sqlite3.connect(":memory:")) as template:
             template.deserialize(_migrated[key])
