@@ -35,8 +35,11 @@ NIGHTLY = (
     "tests/cluster/security/test_limits.py",
     "tests/damage/",
     *(f"tests/deploy/test_{name}.py" for name in ("chart", "manifests", "units")),
+    *(f"tests/unit/cli/test_{name}.py" for name in ("completion", "devmembers", "shell", "terminal")),
+    "tests/unit/node/test_main.py",
+    "tests/unit/node/test_offline.py",
 )
-"""Paths whose tests are all nightly, because they start daemons or need other programs."""
+"""Paths whose tests are all nightly, because they start many processes or need other programs."""
 
 settings.register_profile(
     "random",
