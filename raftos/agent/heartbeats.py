@@ -126,6 +126,7 @@ class Heartbeats:
         """The send time of the heartbeat that last renewed the leases."""
         self._cluster_level = 0
         """The cluster's enabled feature level; 0 until a response states it."""
+        self._may_assume_level = True
         self._introduce = True
         self._sent_about = settings.about
         self._memory_limit: dict[str, str] = {}
@@ -247,7 +248,7 @@ class Heartbeats:
     def _on_error(self, error: RaftosError) -> None:
         # Rediscover the feature level: the cluster may have been restored on an older version.
         if isinstance(error, InvalidInput):
-            self._cluster_level = 0
+            self._cluster_level, self._may_assume_level = 0, False
         elif isinstance(error, Unauthorized):
             self._rejected_s = self._rejected_s or boot_s()
             # The token seems revoked. Stop service instances and sessions, whose leases would never expire.
@@ -281,8 +282,11 @@ class Heartbeats:
         if (here := self._supervisor.here) is not None:
             self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
         about = self._settings.about
-        level = self._supervisor.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
-        address = self.address if self.address and self._cluster_level >= GROUPS_SINCE else msgspec.UNSET
+        # Adopted instances imply the level. Registering without the address would take them out of discovery.
+        implied = SERVICES_SINCE if self._instances.monitors and self._may_assume_level else 0
+        enabled = self._cluster_level or implied
+        level = self._supervisor.level if enabled >= AGENT_LEVELS_SINCE else msgspec.UNSET
+        address = self.address if self.address and enabled >= GROUPS_SINCE else msgspec.UNSET
         labels = {**self._memory_limit, **about.labels}
         if self._is_shutting_down:
             labels = dict([(SHUTTING_DOWN, "yes"), *labels.items()][:MAX_NAMES])

@@ -195,10 +195,11 @@ class HeartbeatTracker:
     def _register(self, agent_id: str, about: About) -> list[Command]:
         name = self.cache.names.get(agent_id)
         known = self.cache.nodes[name].agent if name else None
-        if known is not None and known.version == about.version:
+        if known is not None:
             # A restarted agent omits these until it knows the cluster's level and its own address. Dropping
             # the address would take its service instances out of discovery.
-            omitted = [field for field in ("level", "address") if getattr(about, field) is msgspec.UNSET]
+            fields_kept = ("level", "address") if known.version == about.version else ("address",)
+            omitted = [field for field in fields_kept if getattr(about, field) is msgspec.UNSET]
             about = msgspec.structs.replace(about, **{field: getattr(known, field) for field in omitted})
         if known is not None and known.state == "alive" and about == About(
             known.name, known.endpoint, known.version, known.capacity, known.labels, known.level,

@@ -87,7 +87,7 @@ def watched(client):
     done = threading.Event()
 
     def discover():
-        while not done.wait(0.2):
+        while not done.wait(0.05):
             assert [name for name in SERVICES if not client.services.instances(name)] == []
 
     with ThreadPoolExecutor() as pool:

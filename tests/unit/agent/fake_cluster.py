@@ -29,9 +29,9 @@ class FakeCluster:
         self._stop: dict[str, Stop] = {}
         self._updated = asyncio.Event()
 
-    def submit(self, task: str, *argv: str, granted: bool = False, **spec: Any) -> None:
+    def submit(self, task: str, *argv: str, granted: bool = False, service=None, **spec: Any) -> None:
         self._assigned[task] = Assigned(
-            task=task, attempt=1, token=7, granted=granted, spec=Spec(argv, **spec), count=1
+            task=task, attempt=1, token=7, granted=granted, spec=Spec(argv, **spec), count=1, service=service
         )
         self._updated.set()
 

@@ -16,6 +16,7 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import boot_s
 from raftos.levels import LEVEL
 from raftos.rpc.agents import About, Load
+from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
 from raftos.state.features import required_level
 from tests.unit.agent.fake_cluster import FakeCluster
 from tests.unit.agent.supervisor_harness import is_alive, until
@@ -114,6 +115,20 @@ async def test_restarted_agent_adopts_running_attempts(tmp_path: Path) -> None:
     async with agent(tmp_path, cluster):
         end = await cluster.end("1")
         assert (end.attempt, end.exit_code) == (1, 4)
+
+
+async def test_restarted_agent_with_instances_registers_with_its_address(tmp_path: Path) -> None:
+    """A released leader drops the address of an upgraded node that omits it."""
+    cluster = FakeCluster()
+    async with agent(tmp_path, cluster, advertised="127.0.0.1"):
+        cluster.submit("1", "sleep", "30", service=InstanceOptions("web", 1, HealthCheck("none")))
+        cluster.level = 4
+        await until(lambda: any(each.instances for each in cluster.syncs))
+    cluster.syncs.clear()
+    async with agent(tmp_path, cluster, advertised="127.0.0.1"):
+        cluster.stop("1", cancelled=True)
+        await cluster.end("1")
+    assert cluster.syncs[0].about.address == "127.0.0.1"
 
 
 async def test_partitioned_node_kills_tasks_by_lease_expiry(tmp_path: Path) -> None:

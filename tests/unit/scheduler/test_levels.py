@@ -55,3 +55,5 @@ def test_restarted_agent_keeps_its_address_until_it_reports_one(cluster):
     registered = msgspec.structs.replace(restarted, level=4, address="127.0.0.1")
     cluster.do(*leader.receive([Sync(agent="id", about=registered)], "m", 0.0))
     assert leader.receive([Sync(agent="id", about=restarted)], "m", 1.0) == []
+    [upgraded] = leader.receive([Sync(agent="id", about=About("a", version="0.4.0"))], "m", 2.0)
+    assert (upgraded.address, upgraded.level) == ("127.0.0.1", msgspec.UNSET)
