@@ -10,6 +10,7 @@ import sqlite3
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -61,9 +62,13 @@ class BackgroundMigration:
             except (sqlite3.Error, OSError) as error:
                 raise storage.CannotApply(f"cannot open the state to migrate it: {error}") from error
             db.set_progress_handler(lambda: self._is_cancelled, storage.PACE_STEPS)
-            batch, results = writer.apply(
-                self._entries, guarded=True, with_contents=True, may_defer=True, may_migrate=True
-            )
+            apply = partial(writer.apply, self._entries, with_contents=True, may_defer=True, may_migrate=True)
+            try:  # A savepoint would copy every changed page to a temporary file.
+                batch, results = apply(guarded=False)
+            except storage.CannotApply:
+                raise
+            except Exception:  # noqa: BLE001 - A command hit a bug; the retry with savepoints logs it.
+                batch, results = apply(guarded=True)
             db.set_progress_handler(None, 0)
             self.is_committing = True
             writer.save()
