@@ -120,10 +120,11 @@ async def test_leases_are_renewed_during_a_migration(tmp_path, monkeypatch):
         try:
             for command in (*UPGRADE, tasks.Submit(tasks.Spec(("true",)), count=2)):
                 await submit(command)
-            given = ()
+            given = set()  # A pushed update may repeat an assignment.
             while len(given) < 2:
-                given = (await heartbeat(about=About("a", capacity={"cpu": 2000}), wait_ms=100)).assigned
-            running, ending = (Attempt(each.task, 1) for each in given)
+                response = await heartbeat(about=About("a", capacity={"cpu": 2000}), wait_ms=100)
+                given |= {Attempt(each.task, 1) for each in response.assigned}
+            running, ending = sorted(given)
             await heartbeat(held=(running, ending), starts=tuple(Wanted(each.task, 1) for each in given))
             enabling = asyncio.create_task(submit(ENABLE))
             report = {"held": (running, Attempt("99", 1)), "ends": (Ended(ending.task, 1, 0),)}
