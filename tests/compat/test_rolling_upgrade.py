@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import psutil
 import pytest
 
 from raftos import Client
@@ -49,6 +50,15 @@ class Cluster:
             f"{task} waits for {node}",
             lambda: f"upgrade {node}" in (self.client.tasks.show(task).waits_for or ""),
         )
+
+    def lease_renewers(self):
+        """How many of the old release's lease renewers have connected to their supervisors."""
+        count = 0
+        for process in psutil.process_iter(["cmdline", "cwd"], ad_value=""):
+            is_own = (process.info["cwd"] or "").startswith(str(self.home))
+            if is_own and "raftos.agent.standin" in process.info["cmdline"]:
+                count += bool(process.net_connections("unix"))
+        return count
 
     def check_wait_works(self):
         """Through an upgraded member and the last one, on both of them and the old agent."""
@@ -125,6 +135,8 @@ def test_rolling_upgrade(cluster):
     running = {node: cluster.submit(node, "sleep", "400") for node in cluster.nodes()}
     for task in running.values():
         cluster.wait_for(task, "running")
+    # Until then, a daemon that takes longer than a lease to restart loses its task.
+    wait_until("the lease renewers are ready", lambda: cluster.lease_renewers() == len(running))
 
     with under_load():
         for name, release, behind in (
