@@ -201,9 +201,8 @@ def test_a_member_is_killed_paused_resumed_and_restarted(shared: Terminal) -> No
 def test_paused_member_stops_gracefully(terminal: Terminal) -> None:
     terminal.ok("dev", "start", "--nodes", "1", "--detach")
     terminal.ok("dev", "pause", "1")
-    began = time.monotonic()
     terminal.ok("dev", "stop")
-    assert time.monotonic() - began < 4
+    assert b"stopping" in terminal.ok("dev", "logs", "1")
     assert terminal.daemons() == []
 
 

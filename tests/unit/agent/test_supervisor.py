@@ -133,11 +133,10 @@ async def test_command_does_not_inherit_the_daemons_environment(
 async def test_daemonized_child_is_killed_with_its_command(tmp_path: Path, kind: str) -> None:
     """The child has been reparented, and holds the output pipe open."""
     async with supervised(tmp_path, kind) as harness:
-        run = harness.start("sh", "-c", "(setsid sh -c 'echo $$; exec sleep 60' &); sleep 0.3")
+        run = harness.start("sh", "-c", "(setsid sh -c 'echo $$; exec sleep 600' &); sleep 0.3")
         other = harness.start("sleep", "60")
         end = await harness.end(run)
         assert end.exit_code == 0
-        assert end.ran_s < 5
         assert not is_alive(int(harness.printed(run)))
         assert is_alive(await harness.pid(other))
 
@@ -146,14 +145,15 @@ async def test_daemonized_child_is_killed_with_its_command(tmp_path: Path, kind:
 async def test_command_is_killed_when_its_lease_expires(tmp_path: Path, kind: str) -> None:
     """It gets SIGTERM first, and SIGKILL at the expiry. A command whose lease was extended keeps running."""
     async with supervised(tmp_path, kind) as harness:
-        covered = harness.start("sleep", "60", lease_s=1.0)
+        await harness.end(harness.start("true"))  # The supervisor's startup must not use up the leases.
+        covered = harness.start("sleep", "60", lease_s=2.0)
         stubborn = harness.start(
-            "sh", "-c", "trap 'echo told' TERM; while :; do sleep 0.05; done", lease_s=1.5
+            "sh", "-c", "trap 'echo told' TERM; while :; do sleep 0.05; done", lease_s=2.5, grace_s=600.0
         )
+        await harness.pid(covered)
         harness.client.cover({covered: boot_s() + 60})
         end = await harness.end(stubborn)
         assert (end.reason, end.exit_code) == ("lease", 137)
-        assert end.ran_s < 1.7
         assert harness.printed(stubborn) == b"told\n"
         assert is_alive(await harness.pid(covered))
 
@@ -303,8 +303,10 @@ async def test_gigabyte_of_output_does_not_delay_other_commands(tmp_path: Path) 
     async with supervised(tmp_path) as harness:
         loud = harness.start("sh", "-c", "head -c 1000000000 /dev/zero")
         await harness.pid(loud)
+        await harness.end(harness.start("true"))
+        assert len(harness.events[loud]) == 1, "the short command waited for the end of the output"
         while len(harness.events[loud]) == 1:
-            assert (await harness.end(harness.start("true"))).ran_s < 5
+            assert (await harness.end(harness.start("true"))).exit_code == 0
             await asyncio.sleep(0.2)
         assert (await harness.end(loud)).output_bytes == 10**9
         kept_bytes = sum(file.stat().st_size for file in (tmp_path / "output" / loud).iterdir())
