@@ -13,6 +13,7 @@ _LIBRARIES = (
     "bundled/report.py",
     "bundled/dask_tls.py",
     "launcher/api.py",
+    "launcher/layout.py",
 )
 
 
