@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from email.utils import formatdate
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -105,17 +106,20 @@ class Call:
         return await self.files.uploads.submit(self.who, command, answer)
 
     async def require_bucket(self, bucket: str = "") -> None:
-        """Raise S3Error if the bucket does not exist. Only a miss in the local state needs a quorum read."""
+        """Raise S3Error if the bucket does not exist.
+
+        A request for an object trusts a hit in the local state, to save a quorum read.
+        """
         query = files.Stat(path_of(bucket or self.bucket, ""))
         self.space.member.allow(self.who, "files.stat")
         require_visible(self.who, query.path)
-        try:
-            found = await self.files.groups.ask_cached(query)
-        except NotFound:
-            try:
+        found = None
+        if self.key:
+            with suppress(NotFound):
+                found = await self.files.groups.ask_cached(query)
+        if found is None:
+            with suppress(NotFound):
                 found = await self.query(query)
-            except NotFound:
-                found = None
         if found is None or found.kind != "folder":
             raise S3Error("NoSuchBucket", f"there is no bucket {bucket or self.bucket}", 404)
 

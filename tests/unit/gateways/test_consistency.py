@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import closing
 
+import pytest
+
 from tests.unit.api.harness import TOKEN, Api
 from tests.unit.gateways.test_etcd import call_ok, gateway_of, make_request, text, watch_during
 from tests.unit.gateways.test_s3 import Served, code_of
@@ -10,11 +12,12 @@ from tests.unit.gateways.test_s3 import Served, code_of
 KEY = {"key": text(b"a")}
 
 
-def test_s3_read_needs_a_quorum(tmp_path):
+@pytest.mark.parametrize("operation", ["list_objects_v2", "head_bucket", "get_bucket_location"])
+def test_s3_read_needs_a_quorum(tmp_path, operation):
     with closing(Served(tmp_path)) as served, closing(served.client()) as s3:
         s3.create_bucket(Bucket="docs")
         served.api.cluster.cut("id-n1")
-        assert code_of(s3.list_objects_v2, Bucket="docs")[0] == 503
+        assert code_of(getattr(s3, operation), Bucket="docs")[0] == 503
 
 
 async def test_etcd_read_needs_a_quorum_by_default(tmp_path):
