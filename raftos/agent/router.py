@@ -31,8 +31,6 @@ from raftos.state.domains.sessions import SessionDetail, ShowSession
 
 ATTEMPT_S = 2.0
 """The timeout of a relayed request; slightly shorter than the client's."""
-LIST_S = 1.0
-"""The timeout per node when listing all processes, so that unresponsive nodes do not delay the list."""
 DOWN_S = 1.2
 """The timeout of a request to a node that is marked down, which may just have come back."""
 POLL_S = 0.05
@@ -285,9 +283,8 @@ class NodeRouter:
             return None
         try:
             relayed = msgspec.structs.replace(request, node=agent.name)
-            async with asyncio.timeout(LIST_S):
-                return (await self._relay_to(agent, verbs.PROCESSES, relayed)).items
-        except (RaftosError, TimeoutError):
+            return (await self._relay_to(agent, verbs.PROCESSES, relayed)).items
+        except RaftosError:
             return None
 
     async def _own_processes(self, request: verbs.ListProcesses) -> list[verbs.Process]:

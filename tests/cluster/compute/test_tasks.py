@@ -51,7 +51,7 @@ def test_process_list_names_the_owning_task(shared: Cluster) -> None:
 
         def mine() -> list[tuple[str, str]]:
             found = client.machines.processes(limit=10_000)
-            assert {process.node for process in found.items} == {"n1", "n2", "n3"}
+            assert {process.node for process in found.items} == {"n1", "n2", "n3"}, found.silent
             return [(process.node, process.name) for process in found.items if process.task == task]
 
         wait_until("the task runs", lambda: mine() == [("n2", "sleep")])
