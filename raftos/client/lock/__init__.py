@@ -182,9 +182,10 @@ class AsyncLock:
         if renewer is None:
             return False
         renewer.cancel()
+        self._lost_because = self._lost_because or reason or (self._expiry_reason() if was_lost else None)
         await asyncio.wait([renewer])
         self._busy = False
-        self._end(reason or (self._expiry_reason() if was_lost else None))
+        self._over.set()
         return not was_lost
 
     async def _renew_until_lost(self) -> None:
@@ -221,7 +222,7 @@ class AsyncLock:
     def _expiry_reason(self) -> str:
         return f"lock {self.name!r} was not renewed before its lease expired"
 
-    def _end(self, reason: str | None) -> None:
+    def _end(self, reason: str) -> None:
         self._lost_because = self._lost_because or reason
         self._over.set()
 

@@ -245,6 +245,14 @@ async def test_lock_is_lost_after_event_loop_blocks_past_its_lease() -> None:
         assert held.lost
 
 
+async def test_expired_lock_stays_lost_during_its_release() -> None:
+    async with AsyncClient() as client, client.lock("a", ttl_s=1) as held:
+        time.sleep(1.2)  # noqa: ASYNC251 - the renewal task must not notice the expiry
+        seen = []
+        asyncio.get_running_loop().call_soon(lambda: seen.append(held.lost))
+    assert seen == [True]
+
+
 async def test_fenced_write_of_former_holder_is_rejected() -> None:
     async with AsyncClient() as client, client.lock("a") as held:
         fence = [Compare(KEY, revision=held.token)]
