@@ -45,12 +45,16 @@ class BackgroundMigration:
         self._path, self._new_writer, self._entries = path, new_writer, list(entries)
         self._level, self._long_reads = level, long_reads
         self._is_cancelled = False
-        self.is_committing = False
-        """Whether other connections may see the migrated state already."""
+        self._writer: StateWriter | None = None
         thread = ThreadPoolExecutor(1, "migration")
         self.outcome = thread.submit(self._run)
         """Fails with CannotApply, and has then changed nothing."""
         thread.shutdown(wait=False)
+
+    @property
+    def is_committing(self) -> bool:
+        """Whether other connections may see the migrated state already."""
+        return self._writer is not None and self._writer.has_begun_commit
 
     def _run(self) -> Migrated:
         _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self._level)
@@ -58,7 +62,7 @@ class BackgroundMigration:
             try:
                 db = storage.connect(self._path)
                 on_failure.callback(db.close)
-                writer = self._new_writer(db)
+                writer = self._writer = self._new_writer(db)
             except (sqlite3.Error, OSError) as error:
                 raise storage.CannotApply(f"cannot open the state to migrate it: {error}") from error
             db.set_progress_handler(lambda: self._is_cancelled, storage.PACE_STEPS)
@@ -70,7 +74,6 @@ class BackgroundMigration:
             except Exception:  # noqa: BLE001 - A command hit a bug; the retry with savepoints logs it.
                 batch, results = apply(guarded=True)
             db.set_progress_handler(None, 0)
-            self.is_committing = True
             writer.save()
             on_failure.pop_all()
         if not batch.faults:  # A fault has logged itself.

@@ -52,6 +52,8 @@ class StateWriter:
         self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
         self.has_failed = False
         """Set by a rollback. Until a commit succeeds, no further entry is left unsaved."""
+        self.has_begun_commit = False
+        """Whether other connections may see any of this writer's changes."""
         self._applied_tallies = self.tallies.written
         self._unsaved: list[tuple[int, bytes]] = []
         self._unsaved_bytes = 0
@@ -175,6 +177,7 @@ class StateWriter:
         self._flush(position)
         if self.has_failed:
             self._db.execute("PRAGMA cache_spill = 1")  # The default: spill once the cache is full.
+        self.has_begun_commit = True
         self._db.execute("COMMIT")
         self._rows.trim(size_bytes)
         self.requests.commit()

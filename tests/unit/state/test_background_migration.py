@@ -65,6 +65,23 @@ def test_result_equals_that_of_a_replay_and_is_hidden_until_it_is_applied(feeder
     assert digest_of(machine._db) == digest_of(direct.machine._db)
 
 
+def test_readers_are_held_back_before_a_large_batch_commits(feeder, monkeypatch):
+    """A large batch commits as it is applied, without waiting for the final save."""
+
+    def trace(db):
+        assert has_started.wait(30)
+        db.set_trace_callback(lambda sql: sql == "COMMIT" and held.append(feeder.machine.is_file_ahead))
+
+    entries, held, has_started = prepared(feeder), [], threading.Event()
+    add_action(monkeypatch, trace)
+    monkeypatch.setattr("raftos.state.writer.MAX_UNSAVED_BYTES", 1)
+    with pytest.raises(Migrating):
+        feeder.apply(*entries)
+    has_started.set()
+    wait([feeder.machine._migration.outcome], 30)
+    assert held == [True]
+
+
 def test_content_check_sees_exactly_the_migrating_entry(feeder):
     entries, views = prepared(feeder), []
     feeder.machine.request_view(2, views.append)
