@@ -133,3 +133,28 @@ def test_resent_running_attempt_never_starts_without_its_ports() -> None:
     attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(resent,)), 10)
     assert executor.done == []
     assert attempts.report() == ((), (), (Ended("1", 1, started=False),))
+
+
+def test_response_without_a_lease_does_not_renew_a_tasks_own_lease() -> None:
+    attempts, executor = make_attempts()
+    attempts.on_running("1-1", Allocation({}, lease_s=48))
+    attempts.apply_response(Sync(agent="a", held=attempts.report()[0]), 10, Told(introduce=True), 10)
+    assert executor.done == []
+
+
+def test_lost_attempt_is_killed_and_a_cancelled_one_keeps_its_lease() -> None:
+    attempts, executor = make_attempts()
+    for run in ("1-1", "2-1"):
+        attempts.on_running(run, Allocation({}, grace_s=30))
+    response = Told(lease_ms=4_000, stop=(Stop("1", 1), Stop("2", 1, cancelled=True)))
+    attempts.apply_response(Sync(agent="a", held=attempts.report()[0]), 10, response, 11)
+    assert executor.done == [("stop", "1-1", 0), ("stop", "2-1", 30), ("cover", {"2-1": 14})]
+
+
+def test_attempt_with_a_lease_starts_only_on_its_own_grant() -> None:
+    attempts, executor = make_attempts()
+    response = Told(lease_ms=4_000, assigned=(assigned("1", granted=False),), granted=(Attempt("1", 2),))
+    attempts.apply_response(Sync(agent="a"), 10, response, 10)
+    assert executor.done == []
+    attempts.apply_response(Sync(agent="a"), 11, Told(granted=(Attempt("1", 1),)), 11)
+    assert executor.done == [("start", "1-1", (), 14)]

@@ -187,3 +187,19 @@ def test_a_quarter_million_ids_take_at_most_40_mb(feeder: Feeder) -> None:
     used, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert used < 40_000_000, f"{used} bytes"
+
+
+@pytest.mark.parametrize("ages_ms", [[(30, 10, 20)], [(10,), (30,), (20,)]], ids=["one-entry", "three"])
+def test_evicted_ids_expire_whatever_their_creation_order(
+    feeders: Callable[..., Feeder], ages_ms: list[tuple[int, ...]]
+) -> None:
+    feeder = feeders(max_requests=5)
+    entries = [[(feeder.new_id(START_MS - age_ms), PUT) for age_ms in each] for each in ages_ms]
+    for entry in entries:
+        feeder.send(*entry)
+    for _ in range(5):
+        feeder.do(kv.Put("b", b"1"))
+    for _ in range(2):
+        assert all(is_rejected(result, "expired") for entry in entries for result in feeder.send(*entry))
+        feeder.reopen()
+    assert write_count(feeder) == 3

@@ -1,0 +1,51 @@
+"""The cases in which garbage collection must keep a replica."""
+
+import time
+
+import pytest
+
+from raftos.errors import NotReady
+from raftos.files.gc import GarbageCollector, spared_until
+from raftos.files.store import Store
+from tests.unit.files.test_foreign_chunks import NAME, Others
+
+WITH_THIS_MEMBER = ("a", "b", Others.own_id)
+
+
+class Unresponsive(Others):
+    async def has(self, member, names):
+        if member not in self._having:
+            raise NotReady("no response")
+        return set(names)
+
+
+class Lagging(Others):
+    """The local state does not show yet that the group has moved back to this member."""
+
+    async def ask(self, query, *, fresh=False):
+        return await (super() if fresh else Others("abc", "")).ask(query)
+
+
+@pytest.mark.parametrize(
+    "others",
+    [Others("abc", "bc"), Unresponsive("abc", "ab"), Lagging(WITH_THIS_MEMBER, (*WITH_THIS_MEMBER, "c"))],
+    ids=["first-lacks", "unresponsive", "moved-back"],
+)
+async def test_needed_chunk_stays_unless_all_replicas_are_confirmed_elsewhere(tmp_path, others):
+    store = Store(tmp_path, floor_bytes=0)
+    try:
+        await store.keep_small([(NAME, b"survivor")])
+        await GarbageCollector(store, others, others, 0.0).collect([NAME])
+        assert await store.has([NAME])
+    finally:
+        await store.close()
+
+
+@pytest.mark.parametrize("owner", [("restored", "m1"), ("c1", "rejoined")])
+def test_inherited_chunks_are_spared_for_a_week_across_restarts(tmp_path, owner):
+    file, began_s = tmp_path / "owner", time.time()
+    assert spared_until(file, "c1", "m1", is_empty=True) == 0
+    assert spared_until(file, "c1", "m1", is_empty=False) == 0
+    until_s = spared_until(file, *owner, is_empty=False)
+    assert until_s >= began_s + 7 * 24 * 3600
+    assert spared_until(file, *owner, is_empty=False) == until_s
