@@ -79,6 +79,7 @@ def test_readers_are_held_back_before_a_large_batch_commits(feeder, monkeypatch)
         feeder.apply(*entries)
     has_started.set()
     wait([feeder.machine._migration.outcome], 30)
+    feeder.apply(*entries)
     assert held == [True]
 
 
