@@ -44,6 +44,16 @@ def test_large_chunk_and_its_path_are_synced(tmp_path, synced, content):
         assert unsynced_entries(synced, file, tmp_path) == []
 
 
+def test_second_chunk_of_a_directory_is_synced_too(tmp_path, synced):
+    first = bytes(ODD)
+    others = (number.to_bytes(4) + first for number in range(10_000))
+    second = next(each for each in others if name_of(each)[0] == name_of(first)[0])
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        keep(disk, first)
+        keep(disk, second)
+        assert [unsynced_entries(synced, file, tmp_path) for file in tmp_path.glob("chunks/*/*")] == [[], []]
+
+
 def test_path_of_a_small_chunk_is_synced(tmp_path, synced):
     with closing(Disk(tmp_path / "store", BUFFERS, floor_bytes=0)) as disk:
         keep(disk, random_bytes(SHORT))

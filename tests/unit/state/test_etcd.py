@@ -63,6 +63,13 @@ def test_lease_expiry_deletes_its_keys_unless_renewed(feeder: Feeder) -> None:
     assert rejected == Rejected("not_found", etcd.NO_LEASE)
 
 
+@pytest.mark.parametrize("lease", [0, 8])
+def test_rewritten_key_leaves_its_old_lease(feeder: Feeder, lease: int) -> None:
+    for command in (Grant(7, 10), Grant(8, 10), put(b"key", 7), put(b"key", lease), Revoke(7)):
+        feeder.ok(command)
+    assert keys(feeder) == [b"key"]
+
+
 def test_new_leader_waits_a_full_ttl_before_expiring_a_lease(feeder: Feeder) -> None:
     """After an outage, the lease's owner needs a chance to renew it."""
     feeder.ok(Grant(7, 10))
