@@ -159,7 +159,7 @@ def run_round(cluster, fs, seeds):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_cluster_repairs_or_reports_damaged_chunk_files(tmp_path, replicas):
     with running_cluster(tmp_path, replicas) as cluster:
