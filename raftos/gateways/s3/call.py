@@ -17,7 +17,7 @@ from xml.etree.ElementTree import Element as Node
 
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, TooLarge
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, TooLarge, Unavailable
 from raftos.files.manager import Files
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import tags
@@ -108,18 +108,23 @@ class Call:
     async def require_bucket(self, bucket: str = "") -> None:
         """Raise S3Error if the bucket does not exist.
 
-        A request for an object trusts a hit in the local state, to save a quorum read.
+        A request for an object trusts a hit in the local state, to save a quorum read. So does any request
+        without a quorum, which earlier releases served.
         """
         query = files.Stat(path_of(bucket or self.bucket, ""))
         self.space.member.allow(self.who, "files.stat")
         require_visible(self.who, query.path)
         found = None
-        if self.key:
-            with suppress(NotFound):
-                found = await self.files.groups.ask_cached(query)
-        if found is None:
-            with suppress(NotFound):
+        with suppress(NotFound):
+            found = await self.files.groups.ask_cached(query)
+        if found is None or (not self.key and self.space.member.consensus.status().has_quorum):
+            try:
                 found = await self.query(query)
+            except NotFound:
+                found = None
+            except Unavailable:
+                if found is None:
+                    raise
         if found is None or found.kind != "folder":
             raise S3Error("NoSuchBucket", f"there is no bucket {bucket or self.bucket}", 404)
 

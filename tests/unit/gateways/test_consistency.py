@@ -2,9 +2,11 @@
 
 import asyncio
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
+from raftos.gateways.s3.call import Call
 from tests.unit.api.harness import TOKEN, Api
 from tests.unit.gateways.test_etcd import call_ok, gateway_of, make_request, text, watch_during
 from tests.unit.gateways.test_s3 import Served, code_of
@@ -12,12 +14,23 @@ from tests.unit.gateways.test_s3 import Served, code_of
 KEY = {"key": text(b"a")}
 
 
-@pytest.mark.parametrize("operation", ["list_objects_v2", "head_bucket", "get_bucket_location"])
-def test_s3_read_needs_a_quorum(tmp_path, operation):
+@pytest.mark.parametrize("operation", ["head_bucket", "get_bucket_location"])
+def test_bucket_is_confirmed_by_a_quorum_if_there_is_one(tmp_path, operation):
+    with closing(Served(tmp_path)) as served, closing(served.client()) as s3:
+        s3.create_bucket(Bucket="docs")
+        with patch.object(Call, "query", autospec=True, side_effect=Call.query) as quorum_read:
+            getattr(s3, operation)(Bucket="docs")
+        assert quorum_read.call_count == 1
+        served.api.cluster.cut("id-n1")
+        assert getattr(s3, operation)(Bucket="docs")["ResponseMetadata"]["HTTPStatusCode"] == 200
+        assert code_of(getattr(s3, operation), Bucket="other")[0] == 503
+
+
+def test_s3_read_needs_a_quorum(tmp_path):
     with closing(Served(tmp_path)) as served, closing(served.client()) as s3:
         s3.create_bucket(Bucket="docs")
         served.api.cluster.cut("id-n1")
-        assert code_of(getattr(s3, operation), Bucket="docs")[0] == 503
+        assert code_of(s3.list_objects_v2, Bucket="docs")[0] == 503
 
 
 async def test_etcd_read_needs_a_quorum_by_default(tmp_path):
