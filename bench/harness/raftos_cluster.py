@@ -33,15 +33,18 @@ class Node(msgspec.Struct, frozen=True):
 class Raftos:
     """A raftos dev cluster. `close()` stops every process that it started."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, python: str = sys.executable) -> None:
+        self._program = Path(python).absolute().with_name("raftos")
         folder.mkdir(parents=True)
         self._folder = folder
         self._environment = {**os.environ, "RAFTOS_HOME": str(folder)}
         self._environment.pop("RAFTOS_ENDPOINTS", None)
+        if python != sys.executable:  # Its members must not import raftos from the working directory.
+            self._environment["PYTHONSAFEPATH"] = "1"
 
     def cli(self, *arguments: str) -> str:
         """Run the CLI and return its stdout. Raises RuntimeError with its stderr on failure."""
-        command = [str(Path(sys.executable).with_name("raftos")), *arguments]
+        command = [str(self._program), *arguments]
         done = subprocess.run(command, check=False, capture_output=True, text=True, env=self._environment)
         if done.returncode:
             raise RuntimeError(f"{' '.join(command)} failed with {done.returncode}: {done.stderr}")

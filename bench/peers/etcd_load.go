@@ -3,7 +3,8 @@
 // N workers each keep one request in flight over at most eight connections. One JSON object on stdout says
 // what came of it. `-op failover` instead writes every 5 ms, moves to the next endpoint when a write fails,
 // and prints the largest gap between two acknowledgements. `-op watch` writes to the first endpoint, watches at
-// the second, and measures from the start of each write to its event.
+// the second, and measures from the start of each write to its event. `-op flood` puts like a client of
+// bench/harness/flood.py: it starts when stdin is closed, and prints the count of each outcome.
 package main
 
 import (
@@ -11,6 +12,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log"
 	"os"
 	"sort"
@@ -19,6 +21,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/pkg/logutil"
+	"go.uber.org/zap"
 )
 
 const (
@@ -158,6 +162,51 @@ func closedLoop(l load, endpoint string, duration time.Duration) {
 	report(tallies, time.Since(began))
 }
 
+// outcome names the result of a put with raftos's error code, where there is one.
+func outcome(err error) string {
+	if err == nil {
+		return "ok"
+	}
+	for text, code := range map[string]string{
+		"too many requests":       "limit_reached",
+		"no connection available": "unavailable",
+		"no leader":               "no_quorum",
+		"space exceeded":          "no_space",
+	} {
+		if strings.Contains(err.Error(), text) {
+			return code
+		}
+	}
+	return "outcome_unknown"
+}
+
+func flood(endpoint, value string, inFlight int, duration time.Duration) {
+	logutil.DefaultZapLoggerConfig.Level.SetLevel(zap.ErrorLevel) // It logs each failed call as a warning.
+	var clients [maxConnections]*clientv3.Client
+	for i := range clients {
+		clients[i] = open(endpoint)
+	}
+	fmt.Println("ready")
+	io.Copy(io.Discard, os.Stdin)
+	stop, outcomes := time.Now().Add(duration), map[string]int{}
+	var lock sync.Mutex
+	var group sync.WaitGroup
+	for worker := 0; worker < inFlight; worker++ {
+		group.Add(1)
+		go func(worker int) {
+			defer group.Done()
+			for time.Now().Before(stop) {
+				code := outcome(put(clients[worker%maxConnections], key(worker%keys), value, requestTimeout))
+				lock.Lock()
+				outcomes[code]++
+				lock.Unlock()
+			}
+		}(worker)
+	}
+	group.Wait()
+	json.NewEncoder(os.Stdout).Encode(outcomes)
+}
+
 func failover(endpoints []string, value string, duration time.Duration) {
 	clients := make([]*clientv3.Client, len(endpoints))
 	for i, endpoint := range endpoints {
@@ -215,7 +264,7 @@ func watch(endpoints []string, value string, duration time.Duration) {
 }
 
 func main() {
-	op := flag.String("op", "put", "put, get, fill, failover or watch")
+	op := flag.String("op", "put", "put, get, fill, flood, failover or watch")
 	endpoints := flag.String("endpoints", "", "comma separated; all but failover and watch use the first")
 	inFlight := flag.Int("in-flight", 64, "workers, each with one request in flight")
 	duration := flag.Duration("duration", 4*time.Second, "how long (put, get, failover)")
@@ -227,6 +276,10 @@ func main() {
 	list := strings.Split(*endpoints, ",")
 	if *op == "failover" {
 		failover(list, value, *duration)
+		return
+	}
+	if *op == "flood" {
+		flood(list[0], value, *inFlight, *duration)
 		return
 	}
 	if *op == "watch" {
