@@ -21,6 +21,7 @@
     |   |-- Unreachable         no member responded (client side)                503  exit 5
     |   |-- NodeDown            the only node that has the data is down          503  exit 5
     |   |-- SlowWatcher         the watcher fell behind: resume from its last id 503  exit 5
+    |   |-- Overloaded          too busy, so not applied; also a RateLimited     429  exit 5
     |   `-- OutcomeUnknown      may be applied: retry with the same request id   504  exit 5
     |-- Fault                   a bug in raftos, rolled back and reported        500  exit 1
     `-- StartupError            the daemon cannot start                          500  exit 1
@@ -49,6 +50,8 @@ class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
     leader: str | None = None
     oldest_revision: int | msgspec.UnsetType = msgspec.UNSET
     """Only for `compacted`: the earliest revision that a watcher can still resume from."""
+    overloaded: bool | msgspec.UnsetType = msgspec.UNSET
+    """Only for `limit_reached`: true if the member is too busy, rather than a quota or policy exceeded."""
 
 
 class RaftosError(Exception):
@@ -157,6 +160,13 @@ class Unavailable(RaftosError):
     http_status = 503
     exit_code = 5
     retryable = True
+
+
+class Overloaded(RateLimited, Unavailable):
+    """The request could not be served before its deadline, so it was not started."""
+
+    def body(self) -> ErrorBody:
+        return msgspec.structs.replace(super().body(), overloaded=True)
 
 
 class NoQuorum(Unavailable):

@@ -97,6 +97,14 @@ groups:
         annotations:
           summary: "A member lags behind the leader"
           runbook: docs/operations/alarms.md#lagging
+      - alert: RaftosOverloaded
+        expr: max by (job) (raftos_alarm{alarm="OVERLOADED"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member delays or rejects requests"
+          runbook: docs/operations/alarms.md#overloaded
       - alert: RaftosClockSkew
         expr: max by (job) (raftos_alarm{alarm="CLOCK_SKEW"}) == 1
         for: 5m

@@ -1,6 +1,7 @@
 """A member's HTTP API: the route table, and the order in which a request is validated.
 
-    gate (Host, Origin) -> credential, if the route needs one -> route (404) -> method (405) -> handler
+    gate (Host, Origin) -> credential, if the route needs one -> route (404) -> method (405)
+        -> admission (429) -> handler
 
 Every error is rendered in one JSON format. Every response carries the cluster time, from which clients
 generate their request ids.
@@ -8,6 +9,7 @@ generate their request ids.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable, Mapping
 from typing import Protocol
@@ -18,7 +20,8 @@ import structlog
 from raftos.api.auth import Gate, token_of
 from raftos.api.cookies import BrowserLogins
 from raftos.api.fast_path import FastPath
-from raftos.api.http.connection import Request
+from raftos.api.http.connection import NODE_ROUTES, Request
+from raftos.api.http.requests import deadline
 from raftos.api.http.responses import MethodNotAllowed, Response, error_response, time_headers
 from raftos.api.openapi import OpenApi
 from raftos.api.routes import dashboard, domains, rpc, swagger
@@ -33,7 +36,7 @@ from raftos.api.routes.health import Readyz, livez
 from raftos.api.routes.metrics import Metrics
 from raftos.api.routes.snapshots import SnapshotService
 from raftos.api.routes.watch import Streams
-from raftos.errors import Denied, Fault, LimitReached, NotFound, RaftosError, Unauthorized
+from raftos.errors import Denied, Fault, InvalidInput, LimitReached, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.member.auth.access import AccessService
 from raftos.member.handlers.compaction import CompactionService
@@ -50,6 +53,7 @@ from raftos.rpc.base import Identity, Served
 from raftos.rpc.history import HISTORY
 from raftos.security.keys import pin_of
 from raftos.security.throttle import AuthThrottle
+from raftos.state.command import RENEWALS
 
 KEYS = "/.well-known/jwks.json"
 OPEN_ROUTES = frozenset(
@@ -79,6 +83,11 @@ MEMBERS = b"raftos-members"
 PROBES = frozenset({"/livez", "/readyz"})
 """Routes exempt from the Host and Origin checks: orchestrators probe any address, and nothing is revealed."""
 
+FIRST = (*NODE_ROUTES, "/metrics", "/v1/cluster/", "/v1/events", *map(domains.path_of, RENEWALS))
+"""Prefixes of the requests that never wait to start. Released clients give up a join or a watch on a 429."""
+RENEWAL_BATCH_BYTES = 4_096
+
+_RENEWAL = re.compile("|".join(map(re.escape, RENEWALS)).encode())
 _log = structlog.get_logger(__name__)
 
 
@@ -131,6 +140,13 @@ def build_routes(
     return routes
 
 
+def _goes_first(request: Request) -> bool:
+    """Whether a request starts without waiting. A batch is not decoded yet, so its bytes are searched."""
+    if request.path == "/v1/batch":
+        return len(request.body) <= RENEWAL_BATCH_BYTES and _RENEWAL.search(request.body) is not None
+    return request.path.startswith(FIRST)
+
+
 class ProtocolGateway(Protocol):
     """A gateway that serves another protocol, such as S3, on the API's port."""
 
@@ -164,6 +180,7 @@ class App:
         self._member = member
         self._gate = gate
         self._logins = BrowserLogins(tls=gate.tls)
+        self.bodies = member.admission.bodies
         self.streams = Streams(member)
         self.refusals = refusals or AuthThrottle()
         self._metrics = Metrics(member, self.streams, self.refusals, files.store if files else None)
@@ -256,7 +273,20 @@ class App:
         handler = methods.get(request.method)
         if handler is None:
             raise MethodNotAllowed(f"{request.path} accepts {' or '.join(methods)}, not {request.method}")
+        if request.rejection is not None:
+            raise request.rejection
+        if request.who.role and not _goes_first(request):
+            await self._wait_for_turn(request)
         return handler
+
+    async def _wait_for_turn(self, request: Request) -> None:
+        began_s, default_ms = time.monotonic(), self._member.config.request_timeout_ms
+        try:
+            until = deadline(request, default_ms)
+        except InvalidInput:  # The routes that use the header report this.
+            until = began_s + default_ms / 1000
+        await self._member.admission.start_request(request.who, len(request.body), until)
+        request.queued_s += time.monotonic() - began_s
 
     def _error_response(self, error: RaftosError) -> Response:
         response = error_response(

@@ -31,7 +31,7 @@ class BootstrapApp:
     `seed()` returns the member's current details, and `reason()` explains what it is waiting for.
     """
 
-    repeated = None
+    repeated = bodies = None
 
     def __init__(
         self, seed: Callable[[], Seed], reason: Callable[[], str], secrets: Sequence[bytes], authority: str

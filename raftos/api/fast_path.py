@@ -11,6 +11,7 @@ A request takes the normal path, through `App.answer`, if
 
 * its head is not cached, or did not arrive in the same read as its body;
 * it is not a JSON command, or its connection is not persistent;
+* it is large, or is a renewal, which must not wait with other commands;
 * its principal has a rate limit;
 * its body is invalid: the normal path reports the error;
 * its client has left much data unread, or pipelined it behind an unanswered request.
@@ -38,15 +39,17 @@ from raftos.errors import Fault, InvalidInput, RaftosError
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
 from raftos.rpc.base import Identity
-from raftos.state.command import Command
+from raftos.state.command import RENEWALS, Command
 from raftos.state.domains.table import OFFERED
 
 MAX_HEADS = 4_096
 """Maximum cached header blocks. Each includes Content-Length, so one client needs several entries."""
 BATCH_WAIT_S = 0.001
 """How long a batch waits for the next commands of clients that have just received a response."""
+MAX_CALLS = 256
+"""The most commands that wait for admission as one request."""
 
-_COMMANDS = {path_of(tag): kind for tag, kind in OFFERED.items()}
+_COMMANDS = {path_of(tag): kind for tag, kind in OFFERED.items() if tag not in RENEWALS}
 
 _log = structlog.get_logger(__name__)
 
@@ -153,9 +156,10 @@ class FastPath:
         self._expected = max(0, self._expected - self._count)
         self._count, self._timer = 0, None
         for (who, timeout), calls in waiting.items():
-            task = asyncio.get_running_loop().create_task(self._serve(who, timeout, calls))
-            self._serving.add(task)
-            task.add_done_callback(self._serving.discard)
+            for at in range(0, len(calls), MAX_CALLS):
+                task = asyncio.create_task(self._serve(who, timeout, calls[at : at + MAX_CALLS]))
+                self._serving.add(task)
+                task.add_done_callback(self._serving.discard)
 
     async def _serve(self, who: Identity, timeout: int, calls: list[_Call]) -> None:
         deadline = time.monotonic() + timeout / 1000

@@ -18,6 +18,7 @@ from typing import Protocol
 
 from raftos.api.http.connection import Connection, Request, Shortcut, render
 from raftos.api.http.responses import Response, error_response
+from raftos.common.fair_queue import FairQueue
 from raftos.config import is_loopback, split_address
 from raftos.errors import InvalidInput, LimitReached, StartupError
 from raftos.security.acceptor import Acceptor, bind
@@ -35,13 +36,17 @@ MAX_CONNECTIONS_PER_ADDRESS = MAX_CONNECTIONS // 4
 MAX_EXCESS_CONNECTIONS = 100
 """Connections beyond the per-address limit that still get an error response; further ones are dropped."""
 MAX_HELD_BYTES = 256 * 1024 * 1024
-"""Limit on all buffered request bodies together, since they are read before authentication."""
+"""Limit on all buffered request bodies, including the small and slow ones that reserve no memory."""
 
 
 class Site(Protocol):
     """An application that a `Server` serves, such as a member's API or the bootstrap API."""
 
     refusals: AuthThrottle
+
+    @property
+    def bodies(self) -> FairQueue | None:
+        """The memory budget for request bodies. With one, `answer` must report `Request.rejection`."""
 
     @property
     def repeated(self) -> Shortcut | None:
@@ -146,13 +151,18 @@ class Server:
         self._monitor_task: asyncio.Task[None]
         self._acceptor = Acceptor(
             listener,
-            partial(protocol, self._connections),
+            partial(self._new_connection, protocol),
             lambda remote, reason: app.refusals.note("connection", remote, reason),
             context=context,
             patience_s=HANDSHAKE_TIMEOUT_S,
             has_room=self._connections.has_room,
             plain=render(error_response(_TLS_REQUIRED), last=True, with_body=True),
         )
+
+    def _new_connection(self, protocol: Callable[[set[Connection]], Connection]) -> Connection:
+        connection = protocol(self._connections)
+        connection.bodies = self._app.bodies
+        return connection
 
     def start(self) -> None:
         self._acceptor.start()

@@ -30,7 +30,9 @@ class AsyncClient(AsyncNouns):
     `endpoints` are base URLs of members, the preferred first; `token` is the cluster's credential; `context`
     names a saved context, which provides both. Omitted values come from the environment (`RAFTOS_ENDPOINTS`,
     `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then from the current context. A call is retried for `timeout_s`
-    seconds in total (at least 0.1), with `attempt_timeout_s` per attempt. Raises InvalidInput.
+    seconds in total (at least 0.1). By default that is 10 s, but a call that only waits its turn keeps
+    waiting while the client's other calls succeed. An attempt gets `attempt_timeout_s`, and up to 6 s at a
+    member that is busy. Raises InvalidInput.
     """
 
     def __init__(
@@ -39,7 +41,7 @@ class AsyncClient(AsyncNouns):
         context: str | None = None,
         *,
         token: str | None = None,
-        timeout_s: float = 10.0,
+        timeout_s: float | None = None,
         attempt_timeout_s: float = 1.0,
     ) -> None:
         target = resolve(endpoints, context, token)

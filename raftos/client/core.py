@@ -1,8 +1,9 @@
 """The transport shared by all namespaces: sends commands, queries and RPCs, and decodes their responses.
 
 Commands and linearizable queries share one batcher. Stale queries have their own, so that they still succeed
-without a quorum. Both batchers share the connection pool and its knowledge of the members. RPCs, such as
-status and leadership transfer, are not batched but fail over in the same way, until the deadline.
+without a quorum, and so do lock renewals, which must not wait behind other calls. The batchers share the
+connection pool and its knowledge of the members. RPCs, such as status and leadership transfer, are not
+batched but fail over in the same way, until the deadline.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read
 from raftos.state.command import Command, Query
 
+DEFAULT_TIMEOUT_S = 10.0
+
 Value = TypeVar("Value")
 
 
@@ -45,7 +48,9 @@ class Closable(Protocol):
 class Core:
     """One client's connection to the cluster. It is bound to the event loop of its first use."""
 
-    def __init__(self, target: Target, *, timeout_s: float, attempt_timeout_s: float) -> None:
+    def __init__(self, target: Target, *, timeout_s: float | None, attempt_timeout_s: float) -> None:
+        self._is_deadline = timeout_s is not None
+        timeout_s = DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s
         if timeout_s < SHORTEST_TIMEOUT_S or attempt_timeout_s <= 0:
             raise InvalidInput(
                 f"a call needs a timeout of at least {SHORTEST_TIMEOUT_S} s, an attempt more than 0 s"
@@ -60,6 +65,7 @@ class Core:
         self._pool: Pool
         self._default_batcher: Batcher
         self._stale_batcher: Batcher
+        self._renewal_batcher: Batcher
         self._followers: WeakSet[Closable] = WeakSet()
         self._context_updates: set[asyncio.Task[None]] = set()
         """Background tasks that are updating the saved context."""
@@ -70,14 +76,17 @@ class Core:
     def _forked(self) -> None:
         """In a forked child, drop the parent's event loop and everything bound to it."""
         if self._loop is not None:
-            _inherited.append((self._loop, self._pool, self._default_batcher, self._stale_batcher))
+            batchers = self._default_batcher, self._stale_batcher, self._renewal_batcher
+            _inherited.append((self._loop, self._pool, *batchers))
         self._loop, self._followers, self._context_updates = None, WeakSet(), set()
 
-    async def command(self, command: Command, decode: Callable[[msgspec.Raw], Value]) -> Value:
-        """Apply a command and return its value. Raises RaftosError."""
+    async def command(
+        self, command: Command, decode: Callable[[msgspec.Raw], Value], *, urgent: bool = False
+    ) -> Value:
+        """Apply a command and return its value. If `urgent`, it overtakes other calls. Raises RaftosError."""
         self._enter()
         check(command)
-        call = self._default_batcher.command(command)
+        call = (self._renewal_batcher if urgent else self._default_batcher).command(command)
         return _decode_response(await call.answer, decode, call)
 
     async def query(
@@ -120,12 +129,13 @@ class Core:
     ) -> Value:
         failures = 0
         while attempts.has_time_left():
-            endpoint = self._pool.pick()
+            endpoint, sent_at = self._pool.pick(), time.monotonic()
+            timeout_s = attempt_timeout_s or endpoint.attempt_timeout_s(self.attempt_timeout_s)
             try:
-                remaining_s = attempts.deadline - time.monotonic()
-                timeout_s = min(remaining_s, attempt_timeout_s or self.attempt_timeout_s)
-                response = await attempt(endpoint, timeout_s)
+                response = await attempt(endpoint, min(attempts.deadline - sent_at, timeout_s))
             except RaftosError as error:
+                if attempt_timeout_s is None:
+                    endpoint.record_latency(sent_at, error)
                 self._pool.record_outcome(endpoint, error)
                 if not error.retryable:
                     raise
@@ -134,7 +144,9 @@ class Core:
                 self._pool.record_outcome(endpoint, None)
                 return response
             failures += 1
-            await self._pool.back_off(failures)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(attempts.deadline - time.monotonic()):
+                    await self._pool.back_off(failures)
         raise attempts.final_error(f"within {self.timeout_s:g} s")
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
@@ -174,6 +186,7 @@ class Core:
             await asyncio.gather(*(follower.aclose() for follower in self._followers))
             await self._default_batcher.close()
             await self._stale_batcher.close()
+            await self._renewal_batcher.close()
             await self._pool.close()
             await asyncio.gather(*self._context_updates)
 
@@ -212,11 +225,17 @@ class Core:
         self._pool = Pool(self._target.endpoints, self._target.token, self.trust, on_members)
         self._default_batcher = self._batcher()
         self._stale_batcher = self._batcher()
+        self._renewal_batcher = self._batcher()
         if self._target.context and self.trust.authority != self._target.authority:
             self._save_authority()  # Another client in this process has received a newer CA certificate.
 
     def _batcher(self) -> Batcher:
-        return Batcher(self._pool, timeout_s=self.timeout_s, attempt_timeout_s=self.attempt_timeout_s)
+        return Batcher(
+            self._pool,
+            timeout_s=self.timeout_s,
+            attempt_timeout_s=self.attempt_timeout_s,
+            is_deadline=self._is_deadline,
+        )
 
 
 def check(request: Command | Query) -> None:

@@ -28,7 +28,7 @@ import msgspec
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.files.bundler import Bundler, Chunk, Short
-from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
+from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Overloaded, Unavailable
 from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.replication import QuorumWriter
@@ -244,7 +244,8 @@ class Uploads:
                 found = decode_result(outcome)
                 assert isinstance(found, Ok)
                 return msgspec.convert(found.value, answer)
-            if not isinstance(outcome, OutcomeUnknown | NoQuorum | NotReady) or time.monotonic() > until:
+            is_transient = isinstance(outcome, OutcomeUnknown | NoQuorum | NotReady | Overloaded)
+            if not is_transient or time.monotonic() > until:
                 raise outcome
             await asyncio.sleep(RETRY_S)
 

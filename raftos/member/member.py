@@ -21,6 +21,7 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL
+from raftos.member.admission import AdmissionControl
 from raftos.member.agents import agent_calls, agent_relay
 from raftos.member.auth.authorizer import Authorizer
 from raftos.member.auth.credentials import Credentials
@@ -34,7 +35,7 @@ from raftos.member.health.shared_uids import shared_uid_alarms
 from raftos.member.health.trust import StateTrust
 from raftos.member.policy.rate import RateLimiter
 from raftos.member.reads import Consistency, StateReads
-from raftos.member.requests.admission import in_order
+from raftos.member.requests.checked_writes import in_order
 from raftos.member.requests.feature_gate import BOOTSTRAPPING, not_enabled
 from raftos.member.requests.queries import Admitted, Budget, Guarded, Metered
 from raftos.member.roster import Roster
@@ -83,7 +84,8 @@ class Member:
         self.trust = StateTrust(trust or Quarantine(), consensus, machine, self.content_check.digests)
         self.distrust = self.trust.distrust
         self.disk_guard = disk_guard.DiskGuard(consensus, machine)
-        self.reads = reads = StateReads(consensus, machine, self.trust)
+        self.admission = AdmissionControl(consensus)
+        self.reads = reads = StateReads(consensus, machine, self.trust, self.admission)
         self.read_now, self.read_at_once = reads.read_now, reads.read_at_once
         self.roster = Roster(config, consensus, reads)
         self.credentials = credentials or Credentials()
@@ -102,6 +104,7 @@ class Member:
             reads=reads,
             roster=self.roster,
             cipher=self.secret_cipher,
+            admission=self.admission,
         )
         self.submit, self.submit_own = writes.submit, writes.submit_own
         self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, reads, writes)
@@ -181,7 +184,7 @@ class Member:
             except RaftosError as error:
                 rejected[index] = error
         return in_order(
-            rejected, await self.reads.answer(admitted, consistency, deadline) if admitted else []
+            rejected, await self.reads.answer(who, admitted, consistency, deadline) if admitted else []
         )
 
     def _check_access_changes(self, _applied_index: int = 0) -> None:
@@ -233,6 +236,8 @@ class Member:
             digests=list(self.content_check.digests),
             scan_problem=self.content_check.problem,
             disk=self.machine.space.latest,
+            is_overloaded=self.admission.is_overloaded,
+            busiest=self.admission.busiest(),
         )
 
     def _machines(self, *, is_leader: bool) -> Machines:

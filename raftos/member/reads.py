@@ -17,10 +17,12 @@ from raftos.consensus.base import Consensus
 from raftos.errors import (
     RaftosError,
 )
+from raftos.member.admission import AdmissionControl
 from raftos.member.health.trust import StateTrust
 from raftos.member.requests.batcher import CallBatcher
 from raftos.member.requests.freshness import Freshness
 from raftos.member.requests.queries import Admitted, answer_all
+from raftos.rpc.base import Identity
 from raftos.state import events
 from raftos.state.command import Command, Query
 from raftos.state.machine import Machine, Reader
@@ -34,7 +36,10 @@ Wants = Callable[[dict[str, Any]], bool]
 
 
 class StateReads:
-    def __init__(self, consensus: Consensus, machine: Machine, trust: StateTrust) -> None:
+    def __init__(
+        self, consensus: Consensus, machine: Machine, trust: StateTrust, admission: AdmissionControl
+    ) -> None:
+        self._admission = admission
         self._consensus = consensus
         self._machine = machine
         self._trust = trust
@@ -51,15 +56,22 @@ class StateReads:
         return answer_all(self._loop_reader, [query])[0]
 
     async def answer(
-        self, queries: Sequence[Admitted], consistency: Consistency, deadline: float
+        self, who: Identity, queries: Sequence[Admitted], consistency: Consistency, deadline: float
     ) -> list[Any | RaftosError]:
+        admission = self._admission
+        admission.count(who, len(queries))
         try:
             self._trust.require()
+            if not all(query.point for query in queries):
+                if consistency != "stale":
+                    await self._reads.call((), deadline)
+                async with admission.admitted(admission.scans, who, 1, deadline):
+                    return await self._scan(answer_all, queries)
             if consistency == "stale":
-                return await self._run_queries(queries)
+                return self._run_point_queries(queries)
             return await self._reads.call(queries, deadline)
         except RaftosError as error:
-            return [error] * len(queries)
+            return [admission.explain(error)] * len(queries)
 
     async def due(self, now_ms: int) -> list[Command]:
         """Return the background commands, such as expirations, that the local state calls for at `now_ms`."""
@@ -100,15 +112,13 @@ class StateReads:
 
     async def _run_after_barrier(self, queries: list[Admitted], deadline: float) -> list[Any | RaftosError]:
         await self._consensus.read_barrier(deadline)
-        return await self._run_queries(queries)
+        return self._run_point_queries(queries)
 
-    async def _run_queries(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
-        if all(query.point for query in queries):
-            if len(queries) == 1:
-                return answer_all(self._loop_reader, queries)
-            with self._loop_reader.together():
-                return answer_all(self._loop_reader, queries)
-        return await self._scan(answer_all, queries)
+    def _run_point_queries(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
+        if len(queries) <= 1:
+            return answer_all(self._loop_reader, queries)
+        with self._loop_reader.together():
+            return answer_all(self._loop_reader, queries)
 
     async def _scan(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         """Run `read` on the reader thread, which sees only saved entries, or on the loop if saving fails."""

@@ -15,6 +15,7 @@ from raftos.errors import (
     Unauthorized,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
+from raftos.member.admission import AdmissionControl
 from raftos.member.auth import ownership
 from raftos.member.auth.authorizer import Authorizer
 from raftos.member.auth.signatures import check_signatures
@@ -25,7 +26,7 @@ from raftos.member.health.trust import StateTrust
 from raftos.member.policy.rules import Rule
 from raftos.member.policy.secrets import check_spec
 from raftos.member.reads import StateReads
-from raftos.member.requests.admission import Admission, in_order
+from raftos.member.requests.checked_writes import CheckedWrites, in_order
 from raftos.member.requests.feature_gate import not_enabled
 from raftos.member.requests.proposer import Outcome, Proposer, Settle, Write, settle_uploads
 from raftos.member.roster import Roster
@@ -57,6 +58,7 @@ class WritePath:
         reads: StateReads,
         roster: Roster,
         cipher: SecretCipher,
+        admission: AdmissionControl,
     ) -> None:
         self._consensus = consensus
         self._machine = machine
@@ -66,7 +68,7 @@ class WritePath:
         self._reads = reads
         self._roster = roster
         self._spec_rule = Rule(lookup=partial(check_spec, cipher))
-        self._proposer = Proposer(consensus)
+        self._proposer = Proposer(consensus, machine, admission)
         self.on_done: Done = lambda *_: None
         """Called for each request that the audit log records."""
         self.settle: Settle | None = None
@@ -91,7 +93,9 @@ class WritePath:
         if batch.uploads and self.settle:
             rejected |= await settle_uploads(self.settle, batch.uploads, writes, deadline)
         accepted = batch.accepted()
-        outcomes = in_order(rejected, await self._proposer.propose(accepted, deadline) if accepted else [])
+        outcomes = in_order(
+            rejected, await self._proposer.propose(who, accepted, deadline) if accepted else []
+        )
         for index in sorted({*others, *rejected}):
             (_, command), outcome = writes[index], outcomes[index]
             self.done(
@@ -99,8 +103,8 @@ class WritePath:
             )
         return outcomes
 
-    async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> Admission:
-        batch = Admission()
+    async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> CheckedWrites:
+        batch = CheckedWrites()
         for index, write in enumerate(writes):
             request_id, command = write
             try:

@@ -12,6 +12,7 @@
     wrap          while there are two cluster secrets: wrap the secret store's key under both
     scan          check the state for damage (`scan.py`)
     space         measure the disk, and notify the peers when only its reserve is left
+    admission     measure the event loop's lag, and adapt the limit on writes in flight
     jobs          on the leader: delete the expired files of jobs
     control       on the leader: the planners (raftos/control)
     scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
@@ -100,6 +101,7 @@ class Background:
             asyncio.create_task(_every(SAMPLE_INTERVAL_S, self._sample), name="sample"),
             asyncio.create_task(_every(WAL_CHECK_S, self._checkpoint), name="checkpoint"),
             asyncio.create_task(self._member.disk_guard.run(), name="space"),
+            asyncio.create_task(self._member.admission.run(), name="admission"),
             asyncio.create_task(_every(beacons.BEAT_S, self._member.beacons.beat), name="beat"),
             asyncio.create_task(_every(hear_interval_s, self._hear), name="hear"),
             asyncio.create_task(_every(STEP_MS / 1000, self._member.load_history.note), name="history"),

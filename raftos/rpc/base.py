@@ -57,6 +57,8 @@ class Identity(msgspec.Struct, frozen=True):
     """Whether the credential is, or was derived from, a personal token."""
     is_limited: bool = False
     """Whether that personal token has a lower role than its user."""
+    connection: int | None = None
+    """Identifies a connection that carries concurrent requests, which share one turn in queues."""
 
     @property
     def is_delegated(self) -> bool:

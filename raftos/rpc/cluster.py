@@ -168,6 +168,29 @@ ENABLE_LEVEL = Verb(
 )
 
 
+# Clients
+
+
+class ShowBusiest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The principals that sent the most commands and queries in the last 10 s."""
+
+
+class PrincipalLoad(msgspec.Struct, frozen=True):
+    """One principal's requests to all members, including those rejected because of overload."""
+
+    principal: str
+    operations_per_s: float
+
+
+class Busiest(msgspec.Struct, frozen=True):
+    """The busiest principal comes first."""
+
+    items: list[PrincipalLoad]
+
+
+BUSIEST = Verb(name="cluster.busiest", request=ShowBusiest, answer=Busiest, method="GET")
+
+
 # Leadership
 
 
@@ -379,4 +402,6 @@ COMPACT = Verb(
     patience_s=CHANGE_S,
 )
 
-VERBS = (STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT, SHOW_LEVEL, ENABLE_LEVEL)
+VERBS = (
+    STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT, SHOW_LEVEL, ENABLE_LEVEL, BUSIEST
+)  # fmt: skip

@@ -55,7 +55,7 @@ _ADDED: dict[Role, str] = {
     "operator": """
         services.register services.deregister
         files.set files.drop files.purge leader.transfer cluster.promote cluster.remove quota.set snapshot
-        cluster.compact cluster.level chat.retain chat.delete
+        cluster.compact cluster.level cluster.busiest chat.retain chat.delete
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """
@@ -107,7 +107,7 @@ _NOT_AUDITED = {
     "access.policies", "access.check", "access.belongings", "access.hash_password", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
-    "stores.promote", "cluster.level",
+    "stores.promote", "cluster.level", "cluster.busiest",
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED

@@ -205,7 +205,7 @@ class ApplyBatch:
         lowest, highest = self._dedup.window(time_ms)
         encoded_results: list[bytes] = []
         new_checksums: dict[bytes, int] = {}
-        results: list[bytes] = []
+        results: dict[bytes, bytes] = {}
         for request_id, body in requests:
             if (
                 lowest <= request_id <= highest
@@ -218,22 +218,25 @@ class ApplyBatch:
                 except msgspec.MsgspecError as error:
                     raise _unreadable(self._index, str(error)) from error
                 new_checksums[request_id] = crc32(body)
-                result = execute(command)
-                results.append(result)
+                result = results[request_id] = execute(command)
             else:
                 result = self._result_without_executing(request_id, body, new_checksums, results)
             encoded_results.append(result)
-        return encoded_results, self._dedup.store(self._index, time_ms, new_checksums, results)
+        return encoded_results, self._dedup.store(self._index, time_ms, new_checksums, [*results.values()])
 
     def _result_without_executing(
-        self, request_id: bytes, body: msgspec.Raw, new_checksums: dict[bytes, int], results: list[bytes]
+        self,
+        request_id: bytes,
+        body: msgspec.Raw,
+        new_checksums: dict[bytes, int],
+        results: dict[bytes, bytes],
     ) -> bytes:
         """Return the rejection of an invalid request id, or the stored result of a retried request."""
         refusal = self._dedup.check_id(request_id, self._context.time_ms)
         if refusal is not None:
             return encode_result(refusal)
         if request_id in new_checksums:
-            checksum, result = new_checksums[request_id], results[list(new_checksums).index(request_id)]
+            checksum, result = new_checksums[request_id], results[request_id]
         else:
             checksum, result = self._dedup.lookup(request_id)
         return result if crc32(body) == checksum else _ID_CONFLICT

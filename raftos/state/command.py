@@ -155,6 +155,19 @@ def encode_request(request_id: bytes, command: Command) -> bytes:
     return _encode((request_id, command))
 
 
+split_request = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
+"""Split an encoded request into its id and its encoded command."""
+
+RENEWALS = ("kv.renew", "kv.touch", "etcd.renew")
+"""The commands that extend a lock or a lease. They overtake other writes, because a late one loses it."""
+_RENEWAL_TAGS = tuple(_encode("type") + _encode(tag) for tag in RENEWALS)
+_TAG_OFFSET = len(_encode((bytes(REQUEST_ID_BYTES), {})))
+
+
+def are_renewals(requests: Sequence[bytes]) -> bool:
+    return all(request.startswith(_RENEWAL_TAGS, _TAG_OFFSET) for request in requests)
+
+
 def encode_entry(time_ms: int, requests: Sequence[bytes], wall_ms: int | None = None) -> bytes:
     """Encode one log entry, `[version, time_ms, wall_ms, [request, ...]]`, from encoded requests.
 

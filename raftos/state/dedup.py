@@ -28,10 +28,11 @@ import sqlite3
 import struct
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
+from zlib import crc32
 
 import msgspec
 
-from raftos.state.command import REQUEST_ID_BYTES, Rejected, created_ms
+from raftos.state.command import REQUEST_ID_BYTES, Rejected, created_ms, split_request
 from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply
 
@@ -100,6 +101,8 @@ class DedupTable:
         """
         self._added: list[dict[bytes, int]] = []
         self._evicted: list[bytes] = []
+        self._last_row: tuple[bytes, list[msgspec.Raw]] = b"", []
+        """The ids and results of the row that was read last. A client retries a whole batch."""
         for index, ids in db.execute("SELECT log_index, ids FROM requests ORDER BY log_index"):
             self.known.update(dict.fromkeys(split_ids(ids), index - index % _ANCHOR_INDEXES))
         self._count = len(self.known)
@@ -145,15 +148,30 @@ class DedupTable:
 
     def lookup(self, request_id: bytes) -> tuple[int, bytes]:
         """Read the body checksum and the stored result of a known request id from the database."""
+        if (position := _position(self._last_row[0], request_id)) is None:
+            position = self._read_row(request_id)
+        ids, results = self._last_row
+        return _checksum(ids, position), bytes(results[position])
+
+    def _read_row(self, request_id: bytes) -> int:
         anchor = self.known[request_id]
         self._rows.flush(self._db)
         for ids, results in self._db.execute(_FIND, (anchor, anchor + _ANCHOR_INDEXES - 1, request_id)):
             position = _position(ids, request_id)
             if position is not None:
-                return _checksum(ids, position), bytes(_decode_results(results)[position])
+                self._last_row = ids, _decode_results(results)
+                return position
         raise CannotApply(
             f"the request ids of log index {anchor} are damaged; rejoin this member under a new id"
         )
+
+    def result_of(self, request: bytes) -> bytes | None:
+        """The result of an encoded request if exactly that request was applied, and has not expired."""
+        request_id, command = split_request(request)
+        if request_id not in self.known or created_ms(request_id) < self.horizon_ms:
+            return None
+        checksum, result = self.lookup(request_id)
+        return result if crc32(command) == checksum else None
 
     def store(self, index: int, time_ms: int, checksums: dict[bytes, int], results: Sequence[bytes]) -> bytes:
         """Store the new requests of the entry at `index`: their checksums by id, and their results in order.
@@ -213,6 +231,7 @@ class DedupTable:
         for request_id in (request_id for checksums in self._added for request_id in checksums):
             del self.known[request_id]
         self.horizon_ms, self._count = self._before
+        self._last_row = b"", []
         self._reset_pending()
 
     def check(self) -> Iterator[str]:

@@ -241,6 +241,17 @@ class Machine:
         """Whether a request was applied recently, so that a retry only returns its result."""
         return request_id in self._writer.requests
 
+    def stored_results(self, requests: Sequence[bytes]) -> list[bytes] | None:
+        """The results of encoded requests if all were applied, so that their retry needs no log entry."""
+        if self.is_migrating or self.pause_reason:
+            return None
+        try:
+            self._connection()
+            results = [result for each in requests if (result := self._writer.requests.result_of(each))]
+        except (CannotApply, sqlite3.Error):  # The leader's state may be readable.
+            return None
+        return results if len(results) == len(requests) else None
+
     def on_events(self, listener: Callable[[Sequence[EventBatch]], None]) -> None:
         """Register a listener that receives the events of each batch of log entries once it is applied."""
         self._listeners.append(listener)

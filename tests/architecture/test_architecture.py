@@ -43,6 +43,7 @@ FOUNDATION = {
     "errors",
     "common.home",
     "common.pipeline",
+    "common.fair_queue",
     "common.portable",
     "common.sqlite_features",
     "common.system",
@@ -86,7 +87,7 @@ MAY_IMPORT = {
         "common.histogram", "levels", "config", "errors",
     },
     "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
-    "api.http": {"config", "common.body_reader", "rpc", "state", "errors"},
+    "api.http": {"config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors"},
     "files": {
         "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "common.durable",
         "errors",
@@ -107,7 +108,7 @@ MAY_IMPORT = {
         "member.health.monitor", "member.health.alarms", "member.health.reports",
         "member.handlers.trigger_sources",
         "member.requests.proposer", "member.requests.batcher", "member.health.quarantine",
-        "member.handlers.beacons",
+        "member.handlers.beacons", "member.admission",
         "launcher.layout", "ledger", "security.keys", "security.passwords", "security.jwt",
         "consensus", "state", "rpc", "levels", "config", "errors",
     },
@@ -116,7 +117,10 @@ MAY_IMPORT = {
     },
     "member.health.alarms": {"member.health.reports", "rpc", "state", "config", "errors"},
     "member.health.reports": {"consensus.base", "rpc", "state.space", "levels"},
-    "member.requests.proposer": {"member.requests.batcher", "consensus.base", "state", "errors"},
+    "member.admission": {"common.fair_queue", "common.histogram", "consensus.base", "rpc", "errors"},
+    "member.requests.proposer": {
+        "member.admission", "member.requests.batcher", "consensus.base", "rpc", "state", "errors"
+    },
     "member.requests.batcher": {"errors"},
     "member.health.quarantine": {"common.durable", "errors"},
     "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
@@ -157,6 +161,7 @@ MAY_IMPORT = {
     "common.durable": set(),
     "errors": set(),
     "common.histogram": set(),
+    "common.fair_queue": {"common.histogram", "errors"},
     "common.home": set(),
     "common.limits": set(),  # Every part may import it.
     "common.lookup": set(),

@@ -22,7 +22,7 @@ from raftos.client.triggers import AsyncTriggers
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.levels import ETCD_VALUES_SINCE
-from raftos.rpc.cluster import STATUS, ShowStatus, Status
+from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
 from raftos.state.domains.tasks import SubmissionRow
@@ -74,6 +74,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
                 "note", f"member {node.name}", text, "check the firewall and the advertised address"
             )
     checks: dict[str, Check] = {
+        "clients": _clients,
         "nodes": _nodes,
         "services": _services,
         "triggers": _triggers,
@@ -129,6 +130,13 @@ async def _can_connect(endpoint: str, timeout_s: float) -> bool:
         writer.close()
         return True
     return False
+
+
+async def _clients(core: Core) -> AsyncIterator[Finding]:
+    busiest = (await core.ask(BUSIEST, ShowBusiest())).items[:MAX_WORK]
+    rates = [f"{each.principal} {rate:,.0f}/s" for each in busiest if (rate := each.operations_per_s) >= 10]
+    if rates:
+        yield Finding("ok", "clients", f"the busiest are {', '.join(rates)}")
 
 
 async def _nodes(core: Core) -> AsyncIterator[Finding]:

@@ -25,8 +25,10 @@ import httptools
 import msgspec
 import structlog
 
+from raftos.api.http.buffered_body import SMALL_BYTES, BufferedBody
 from raftos.api.http.request_body import BodyStream
 from raftos.api.http.responses import Block, Outlet, RequestTimeout, Response, StreamResponse, error_response
+from raftos.common.fair_queue import FairQueue
 from raftos.config import remote_host
 from raftos.errors import InvalidInput, RaftosError, TooLarge
 from raftos.rpc.base import NOBODY, Identity
@@ -40,6 +42,8 @@ HEAD_S, BODY_S, IDLE_S = 10.0, 30.0, 75.0
 """Timeouts for receiving a request's headers, for receiving its body, and between two requests."""
 MAX_QUEUED_REQUESTS = 16
 """Maximum pipelined requests queued on one connection; beyond it, reading pauses."""
+NODE_ROUTES = ("/v1/agents/sync", "/v1/agents/return", "/v1/stores/")
+"""Prefixes of the requests between nodes, which never queue: leases and admitted uploads depend on them."""
 
 
 class _Progress(NamedTuple):
@@ -69,6 +73,12 @@ class Request(msgspec.Struct):
     """The client's address."""
     intake: BodyStream | None = None
     """The streamed body of a PUT or of an S3 form."""
+    buffered: BufferedBody | None = None
+    """A large body, with its memory reservation."""
+    rejection: RaftosError | None = None
+    """Why the body was discarded. The application reports it in its own protocol."""
+    queued_s: float = 0.0
+    """How much of its timeout the request has spent in queues."""
 
     def header(self, name: bytes) -> str | None:
         value = self.headers.get(name)
@@ -98,6 +108,8 @@ class Connection(asyncio.Protocol):
         self._answer = answer
         self._connections = connections
         self._shortcut = shortcut
+        self.bodies: FairQueue | None = None
+        """The memory budget for large bodies."""
         self._on_fast_path = False
         """Whether a request with cached headers (`fast_path.py`) is waiting for its response."""
         self._deferred_input = b""
@@ -109,8 +121,7 @@ class Connection(asyncio.Protocol):
         self._parser = httptools.HttpRequestParser(self)
         self._url = b""
         self._headers: dict[bytes, bytes] = {}
-        self._body: list[bytes] = []
-        self._body_bytes = 0
+        self._body = BufferedBody()
         self._header_bytes = 0
         self._queue: deque[Request] = deque()
         self._current: Request | None = None
@@ -149,6 +160,10 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.discard(self)
         self._task.cancel()
+        self._body.release()
+        for request in (*self._queue, self._current):
+            if request is not None and request.buffered is not None:
+                request.buffered.release()
         # Break reference cycles, or TLS buffers and bodies stay in memory until a full garbage collection.
         self._ending, self._current, self._intake = True, None, None
         self._queue.clear()
@@ -174,13 +189,26 @@ class Connection(asyncio.Protocol):
             self._reject(InvalidInput("this is not an HTTP/1.1 request"))
         if self._intake is not None and self._intake.size_bytes is not None and not self._ending:
             self._stream_rest_of_body(self._intake)  # The rest of the body has not arrived yet.
+        if self._body.size_bytes > SMALL_BYTES and not self._ending:
+            self._reserve(int(self._headers.get(b"content-length", MAX_BODY_BYTES)), self._resume_body)
+            if self._body.is_waiting:
+                self._transport.pause_reading()
         if self._header_bytes > MAX_HEAD_BYTES:
             self._reject(TooLarge(f"the request headers exceed the limit of {MAX_HEAD_BYTES} bytes"))
+
+    def _reserve(self, size_bytes: int, resume: Callable[[], None] | None) -> None:
+        if self.bodies is not None and not self._url.decode("latin-1").startswith(NODE_ROUTES):
+            self._body.reserve(self.bodies, self.remote, self._headers, size_bytes, resume)
+
+    def _resume_body(self) -> None:
+        self._steps += 1
+        if not self._paused and not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def _try_fast_path(self, data: bytes, shortcut: Shortcut) -> bool:
         """Offer a POST that arrived in one read to the fast path, unless an earlier request is pending."""
         self._head = b""
-        if self._parsing or not data.startswith(b"POST "):
+        if self._parsing or len(data) > SMALL_BYTES or not data.startswith(b"POST "):
             return False
         # Find the end of the headers. The HTTP parser accepts only CRLF, so it would find the same end.
         end = data.find(b"\r\n\r\n") + 4
@@ -279,8 +307,7 @@ class Connection(asyncio.Protocol):
             if self._intake.hold(body):
                 self._transport.pause_reading()
             return
-        self._body_bytes += len(body)
-        if self._body_bytes > MAX_BODY_BYTES:
+        if self._body.size_bytes + len(body) > MAX_BODY_BYTES:
             self._reject(_BODY_TOO_LARGE)
         else:
             self._body.append(body)
@@ -294,29 +321,38 @@ class Connection(asyncio.Protocol):
             intake.complete()
         if not self._ending and (intake is None or intake.size_bytes is not None):
             self._deliver(self._request(intake=intake))
-        self._body, self._body_bytes = [], 0
+        else:
+            self._body.release()
+        self._body = BufferedBody()
 
     def _request(self, intake: BodyStream | None) -> Request:
         """Build a `Request` from the parser's current state."""
-        parser = self._parser
+        parser, body = self._parser, self._body
+        if body.size_bytes > SMALL_BYTES:
+            self._reserve(body.size_bytes, None)
         path, _, query = self._url.partition(b"?")
         return Request(
             parser.get_method().decode(),
             path.decode("latin-1"),
             query.decode("latin-1"),
             self._headers,
-            self._body[0] if len(self._body) == 1 else b"".join(self._body),
+            body.take(),
             parser.should_keep_alive() and parser.get_http_version() == "1.1",
-            head=self._head if intake is None and self._body_bytes == self._rest_bytes else b"",
+            head=self._head if intake is None and body.size_bytes == self._rest_bytes else b"",
             remote=self.remote,
             intake=intake,
+            buffered=body if body.ticket else None,
         )
 
     @property
     def held_bytes(self) -> int:
         """Total size of the request bodies buffered on this connection and not yet served."""
         waiting = sum(len(request.body) for request in self._queue)
-        return self._body_bytes + waiting + (0 if self._current is None else len(self._current.body))
+        return (
+            sum(map(len, self._body.pieces))
+            + waiting
+            + (0 if self._current is None else len(self._current.body))
+        )
 
     @property
     def last_progress_s(self) -> float:
@@ -332,6 +368,7 @@ class Connection(asyncio.Protocol):
             self._waiter is None
             or self._on_fast_path
             or self._ending
+            or self._body.is_waiting
             or self._steps != self._last_progress.value
         ):
             self._last_progress = _Progress(self._steps, now_s)
@@ -381,7 +418,8 @@ class Connection(asyncio.Protocol):
                 self._waiter = loop.create_future()
                 await self._waiter
             request = self._current = self._queue.popleft()
-            response = error_response(request.refused) if request.refused else await self._answer(request)
+            answer = self._answer_large if request.buffered else self._answer
+            response = error_response(request.refused) if request.refused else await answer(request)
             if self._transport.is_closing():  # The client disconnected, and uvloop would raise on a write.
                 if isinstance(response, StreamResponse):
                     response.close()
@@ -415,6 +453,19 @@ class Connection(asyncio.Protocol):
                 self._transport.write_eof()
             await asyncio.sleep(LINGER_S)
         self._transport.close()
+
+    async def _answer_large(self, request: Request) -> Response:
+        body = request.buffered
+        assert body is not None
+        assert body.ticket is not None
+        try:
+            await body.ticket.wait()
+        except RaftosError as error:
+            request.body, request.rejection = b"", error
+        request.queued_s = body.waited_s
+        response = await self._answer(request)
+        body.release()
+        return response
 
     def _on_serve_done(self, task: asyncio.Task[None]) -> None:
         """Abort the connection if the task that serves it failed or was cancelled.

@@ -28,7 +28,7 @@ def content_type(request: Request, *allowed: str) -> str:
 
 def deadline(request: Request, default_ms: int) -> float:
     """Return the request's deadline in `time.monotonic()` seconds. Raises InvalidInput."""
-    return time.monotonic() + timeout_ms(request, default_ms) / 1000
+    return time.monotonic() - request.queued_s + timeout_ms(request, default_ms) / 1000
 
 
 def timeout_ms(request: Request, default_ms: int) -> int:

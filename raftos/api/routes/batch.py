@@ -24,7 +24,7 @@ import msgspec
 
 from raftos.api.http import codec
 from raftos.api.http.connection import Request, chunk
-from raftos.api.http.requests import checked_timeout_ms, content_type, timeout_ms
+from raftos.api.http.requests import MAX_TIMEOUT_MS, checked_timeout_ms, content_type, timeout_ms
 from raftos.api.http.responses import (
     JSON,
     MSGPACK,
@@ -100,7 +100,7 @@ class BatchRoute:
         self._member.rate_limiter.charge(request.who, max(0, len(items) - 1))
         default_ms = self._member.config.request_timeout_ms
         wait_ms = timeout_ms(request, default_ms) if given_ms is None else checked_timeout_ms(given_ms)
-        until = time.monotonic() + wait_ms / 1000
+        until = time.monotonic() - request.queued_s + wait_ms / 1000
         level = LEVEL
         if kind == MSGPACK and (sdk := sdk_of(request)).level < LEVEL:
             level = sdk.level
@@ -173,10 +173,11 @@ class BatchRoute:
                     islice((n for n in range(at, len(items)) if outcomes[n] is DEFERRED), REFILL_ITEMS)
                 )
                 queries = [items[n].query for n in later]
+                until = time.monotonic() + MAX_TIMEOUT_MS / 1000
                 _fill(
                     outcomes,
                     later,
-                    await self._member.query(who, queries, "stale", 0.0, _new_budget(kind, level)),
+                    await self._member.query(who, queries, "stale", until, _new_budget(kind, level)),
                 )
             outlet.write(chunk((separator if at else head) + self._encode([outcomes[at]], kind)[0]))
             outcomes[at] = b""
@@ -185,12 +186,14 @@ class BatchRoute:
 
     def _encode(self, outcomes: Sequence[Outcome], kind: str) -> list[bytes]:
         encode, leader = encode_json if kind == JSON else encode_msgpack, self._member.roster.leader_name
-        return [
-            each
-            if isinstance(each, bytes)
-            else encode({"error": error_body(each, leader())} if isinstance(each, RaftosError) else _DEFERRED)
-            for each in outcomes
-        ]
+        # The items of a rejected batch share one error, which is encoded once.
+        others = {
+            each: encode(
+                {"error": error_body(each, leader())} if isinstance(each, RaftosError) else _DEFERRED
+            )
+            for each in {each for each in outcomes if not isinstance(each, bytes)}
+        }
+        return [each if isinstance(each, bytes) else others[each] for each in outcomes]
 
 
 def _fill(outcomes: list[Outcome], indexes: Iterable[int], results: Sequence[Outcome]) -> None:

@@ -5,16 +5,22 @@ The membership RPCs are handled in `member/handlers/membership.py`.
 
 from __future__ import annotations
 
+from collections import Counter
+
 from raftos.member.member import Member
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import (
+    BUSIEST,
     LEADER,
     SEED,
     STATUS,
     TRANSFER,
+    Busiest,
     Founder,
     Leader,
+    PrincipalLoad,
     Seed,
+    ShowBusiest,
     ShowLeader,
     ShowSeed,
     ShowStatus,
@@ -31,11 +37,18 @@ class ClusterService:
             STATUS.by(self._status),
             LEADER.by(self._leader),
             TRANSFER.by(self._transfer),
+            BUSIEST.by(self._busiest),
             SEED.by(self._seed),
         )
 
     async def _status(self, _: ShowStatus, _who: Identity, _deadline: float) -> Status:
         return await self._member.status()
+
+    async def _busiest(self, _: ShowBusiest, _who: Identity, _deadline: float) -> Busiest:
+        rates: Counter[str] = Counter()
+        for report in (await self._member.reports()).values():
+            rates.update(report.busiest)
+        return Busiest([PrincipalLoad(principal, round(rate, 1)) for principal, rate in rates.most_common()])
 
     async def _leader(self, _: ShowLeader, _who: Identity, _deadline: float) -> Leader:
         return self._member.roster.leader()

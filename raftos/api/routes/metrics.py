@@ -55,6 +55,7 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         yield self._request_metric()
         yield from self._consensus_metrics()
+        yield from self._admission_metrics()
         yield from self._tally_metrics()
         yield from self._transfer_metrics()
         yield from self._storage_metrics()
@@ -86,6 +87,23 @@ class Metrics(Collector):
         for (route, status), series in self._requests.items():
             family.add_metric([route, str(status)], series.cumulative(), series.sum_s)
         return family
+
+    def _admission_metrics(self) -> Iterator[Metric]:
+        admission, labels = self._member.admission, ["queue"]
+        lag = HistogramMetricFamily("raftos_loop_lag_seconds", "How late the event loop runs a timer.")
+        lag.add_metric([], admission.loop_lag.cumulative(), admission.loop_lag.sum_s)
+        waits = HistogramMetricFamily(
+            "raftos_admission_wait_seconds", "Queue time of the requests that had to wait.", labels=labels
+        )
+        waiting = GaugeMetricFamily("raftos_admission_waiting", "Requests that wait now.", labels=labels)
+        rejected = CounterMetricFamily(
+            "raftos_admission_rejected", "Requests rejected in a queue since startup.", labels=labels
+        )
+        for name, queue in admission.queues.items():
+            waits.add_metric([name], queue.waits.cumulative(), queue.waits.sum_s)
+            waiting.add_metric([name], len(queue))
+            rejected.add_metric([name], queue.rejected)
+        yield from (lag, waits, waiting, rejected)
 
     def _transfer_metrics(self) -> Iterator[Metric]:
         if self._store is None:

@@ -9,6 +9,9 @@ resent to the next member with the same request ids. Cancelled and timed-out cal
 attempt usually succeeds, so on an idle connection it runs as a callback, and a task is created only for
 retries.
 
+When a member reports overload, the number of calls in flight is halved; it grows again with each success.
+Without a fixed deadline, a call that no attempt has applied times out only once no other call succeeds.
+
 A member defers the queries whose results would make its response too large, and the flight sends them again.
 
 A request id cannot change once an attempt may have applied it, and members reject an id that is not close to
@@ -18,17 +21,29 @@ cluster time. So a flight reads cluster time first, unless the client has done s
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
+from copy import copy
 
 import msgspec
 
 from raftos.client.http.connection import Answer, Broken, Connection
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
-from raftos.common.pipeline import PipelineDepth
-from raftos.errors import ErrorBody, Expired, Fault, NoSpace, NotReady, OutcomeUnknown, RaftosError, TooLarge
+from raftos.common.pipeline import MAX_DEPTH, PipelineDepth
+from raftos.errors import (
+    ErrorBody,
+    Expired,
+    Fault,
+    NoSpace,
+    NotReady,
+    OutcomeUnknown,
+    Overloaded,
+    RaftosError,
+    TooLarge,
+)
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
 FLIGHTS = 2
@@ -39,6 +54,10 @@ together are still sent together.
 """
 BATCH_ITEMS = 512
 BATCH_BYTES = 1024 * 1024
+MIN_WINDOW, WINDOW_STEP = 64, 16
+"""The least limit on the calls in flight, and how much each successful batch adds to it."""
+OLD_ID_S = 1.0
+"""A command that was queued for longer gets a new request id: busy members accept only recent ones."""
 CALL_BYTES = 4 * 1024 * 1024 - 1024
 """The maximum size of one call: alone, it may fill a request up to the members' limit of 4 MiB."""
 DEADLINE_GRACE_S = 0.02
@@ -112,8 +131,15 @@ class _Flight:
 class Batcher:
     """A queue of calls that are sent in batches. It must be used from a single event loop."""
 
-    def __init__(self, pool: Pool, *, timeout_s: float, attempt_timeout_s: float) -> None:
+    def __init__(
+        self, pool: Pool, *, timeout_s: float, attempt_timeout_s: float, is_deadline: bool = True
+    ) -> None:
         self._pool = pool
+        self._is_deadline = is_deadline
+        self._progress_at = -math.inf
+        """When a batch last succeeded."""
+        self._last_error: RaftosError | None = None
+        self._window = BATCH_ITEMS * MAX_DEPTH
         self._timeout_s = timeout_s
         self._attempt_timeout_s = attempt_timeout_s
         self._loop = asyncio.get_running_loop()
@@ -177,9 +203,14 @@ class Batcher:
         if not self._waiting:
             return False
         flights, depth = self._flights, self._waiting[0].depth
-        return len(flights) < depth.limit and depth.has_room(
-            len(flights), sum([flight.size_bytes for flight in flights])
+        return (
+            len(flights) < depth.limit
+            and depth.has_room(len(flights), sum([flight.size_bytes for flight in flights]))
+            and self._calls_in_flight() < self._window
         )
+
+    def _calls_in_flight(self) -> int:
+        return sum([len(flight.calls) for flight in self._flights])
 
     def _launch(self) -> None:
         self._launching = False
@@ -191,15 +222,17 @@ class Batcher:
 
     def _take_batch(self) -> list[Call]:
         batch: list[Call] = []
-        size_bytes = 0
-        while self._waiting and len(batch) < BATCH_ITEMS:
+        size_bytes, max_items = 0, min(BATCH_ITEMS, self._window // FLIGHTS)
+        recent_deadline = time.monotonic() + self._timeout_s - min(OLD_ID_S, self._timeout_s / 4)
+        while self._waiting and len(batch) < max_items:
             size_bytes += len(self._waiting[0].item)
             if batch and size_bytes > BATCH_BYTES:
                 break
             call = self._waiting.popleft()
-            if not call.has_time_left():
-                call.fail(self._timeout_error(call))
-            elif not call.answer.done():
+            if call.deadline < recent_deadline:
+                call.needs_id = call.may_write
+                self._fail_if_late(call)
+            if not call.answer.done():
                 batch.append(call)
         return batch
 
@@ -223,7 +256,9 @@ class Batcher:
             else:
                 flight.task = self._loop.create_task(self._run_flight(flight, failures=0 if served else 1))
 
-        flight.connection = self._pool.begin(endpoint, _request(batch), self._timeout_for(batch), landed)
+        flight.connection = self._pool.begin(
+            endpoint, _request(batch), self._timeout_for(endpoint, batch), landed
+        )
         flight.in_flight = flight.connection is not None
         return flight.in_flight
 
@@ -233,7 +268,8 @@ class Batcher:
             while True:
                 if failures:
                     await self._pool.back_off(failures)
-                    self._fail_expired(flight)
+                    for call in flight.calls:
+                        self._fail_if_late(call)
                 batch = [call for call in flight.calls if not call.answer.done()]
                 if not batch:
                     break
@@ -267,7 +303,7 @@ class Batcher:
         clock, calls = self._pool.clock, _need_ids(batch)
         if calls and not clock.is_synchronized:
             try:
-                await self._pool.synchronize(endpoint, self._timeout_for(batch))
+                await self._pool.synchronize(endpoint, self._timeout_for(endpoint, batch))
             except RaftosError as error:
                 self._pool.record_outcome(endpoint, error)
                 unsent = NotReady(error.message) if isinstance(error, OutcomeUnknown) else error
@@ -282,15 +318,15 @@ class Batcher:
         """Send the batch to one member. Returns False if any call got a retryable error."""
         sent_at = time.monotonic()
         try:
-            answer = await self._pool.send(endpoint, _request(batch), self._timeout_for(batch))
+            answer = await self._pool.send(endpoint, _request(batch), self._timeout_for(endpoint, batch))
         except RaftosError as error:
             return self._handle_response(endpoint, batch, error, sent_at)
         return self._handle_response(endpoint, batch, answer, sent_at)
 
-    def _timeout_for(self, batch: Sequence[Call]) -> float:
+    def _timeout_for(self, endpoint: Endpoint, batch: Sequence[Call]) -> float:
         """Return the timeout of one attempt, capped by the batch's latest deadline."""
         remaining_s = max([call.deadline for call in batch]) - time.monotonic()
-        return max(0.001, min(self._attempt_timeout_s, remaining_s))
+        return max(0.001, min(endpoint.attempt_timeout_s(self._attempt_timeout_s), remaining_s))
 
     def _handle_response(
         self,
@@ -316,6 +352,11 @@ class Batcher:
         else:
             retryable_error = self._settle(batch, outcomes)
         self._pool.record_outcome(endpoint, retryable_error)
+        endpoint.record_latency(sent_at, retryable_error)
+        if retryable_error is None:
+            self._progress_at, self._window = time.monotonic(), self._window + WINDOW_STEP
+        elif isinstance(retryable_error, Overloaded):
+            self._window = max(MIN_WINDOW, min(self._window, self._calls_in_flight()) // 2)
         return retryable_error is None
 
     def _settle(self, batch: Sequence[Call], outcomes: Sequence[Outcome]) -> RaftosError | None:
@@ -330,6 +371,7 @@ class Batcher:
                 call.was_deferred, call.deadline = True, time.monotonic() + self._timeout_s
             elif not call.answer.done():
                 call.answer.set_result(outcome)
+        self._last_error = copy(retryable_error)  # Without its traceback, which would keep the client alive.
         return retryable_error
 
     def _handle_error(self, call: Call, error: RaftosError) -> None:
@@ -346,12 +388,30 @@ class Batcher:
         else:
             call.fail(error)
 
-    def _fail_expired(self, flight: _Flight) -> None:
-        for call in flight.calls:
-            if not call.has_time_left():
-                call.fail(self._timeout_error(call))
+    def _extend(self, call: Call) -> float:
+        """Return a call's deadline, moved for the progress of other calls if only load holds this one up."""
+        if self._is_deadline or call.maybe_applied:
+            return call.deadline
+        is_queued = not call.last_trouble or isinstance(call.throttled, Overloaded)
+        return max(call.deadline, self._progress_at + self._timeout_s) if is_queued else call.deadline
+
+    def _fail_if_late(self, call: Call) -> None:
+        """Fail a call that is not in flight if another attempt could only make its outcome unknown."""
+        call.deadline = self._extend(call)
+        left_s = call.deadline - time.monotonic()
+        is_risky = call.may_write and not call.maybe_applied and left_s < self._timeout_s / 2
+        if not call.has_time_left() or (is_risky and left_s < 2 * self._pool.pick().latency_s):
+            call.fail(self._timeout_error(call))
 
     def _timeout_error(self, call: Call, *, in_flight: bool = False) -> RaftosError:
+        if (
+            not call.last_trouble and not in_flight
+        ):  # It never left the queue, because of the calls before it.
+            error = self._last_error or Overloaded(
+                f"the request waited behind this client's other calls, and was not sent within "
+                f"{self._timeout_s:g} s; make fewer calls at a time, or omit `timeout_s`"
+            )
+            call.record_failure(NotReady(error.message) if isinstance(error, OutcomeUnknown) else error)
         return call.final_error(f"within {self._timeout_s:g} s", in_flight=in_flight)
 
     def _set_deadline_timer(self, deadline: float) -> None:
@@ -363,12 +423,16 @@ class Batcher:
         """Fail the calls whose deadline has passed, and set the timer for the next deadline."""
         self._deadline_timer = None
         now = time.monotonic() - DEADLINE_GRACE_S
-        later = []
+        later, in_flights = [], self._calls_in_flight()
         for call, in_flight in self._pending_calls():
-            if call.deadline > now:
-                later.append(call.deadline)
-            else:
+            if (deadline := self._extend(call)) <= now:
                 call.fail(self._timeout_error(call, in_flight=in_flight))
+                continue
+            later.append(deadline)
+            if len(later) > in_flights:  # The queue is in the order of its deadlines.
+                break
+        while self._waiting and self._waiting[0].answer.done():
+            self._waiting.popleft()
         if later:
             self._set_deadline_timer(min(later))
 

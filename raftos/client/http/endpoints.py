@@ -9,6 +9,9 @@ long-lived, so they are spread round-robin instead, from a random start.
     unavailable (503, 504)            50 ms: another member may know the new leader
     connection lost                   100 ms: the next attempt shows whether it is down
     unreachable or timed out          3 s, or until a background probe of /livez succeeds
+
+A busy member responds late, or with an error, but a hung one does not respond at all. So an attempt may take
+three times as long as that member's recent responses did.
 """
 
 from __future__ import annotations
@@ -21,17 +24,20 @@ from urllib.parse import urlsplit
 
 from raftos.client.http.connection import Address
 from raftos.client.http.trust import Trust
+from raftos.errors import OutcomeUnknown, Overloaded, RaftosError
 
 UNAVAILABLE_S = 0.05
 BROKEN_S = 0.1
 GONE_S = 3.0
 PROBE_EVERY_S = 0.5
+LATENCY_VALID_S = 10.0
+MAX_ATTEMPT_S = 6.0
 
 
 class Endpoint:
     """One member's address and recent health. Times are monotonic seconds."""
 
-    __slots__ = ("address", "answered_at", "aside_until", "probe")
+    __slots__ = ("_latency_s", "_measured_at", "address", "answered_at", "aside_until", "probe")
 
     def __init__(self, url: str, trust: Trust | None = None) -> None:
         parts = urlsplit(url)
@@ -40,6 +46,25 @@ class Endpoint:
         self.answered_at = 0.0
         self.aside_until = 0.0
         self.probe: asyncio.Task[None] | None = None
+        self._latency_s = self._measured_at = 0.0
+
+    @property
+    def latency_s(self) -> float:
+        """A decaying maximum of the member's recent response times."""
+        return self._latency_s if time.monotonic() < self._measured_at + LATENCY_VALID_S else 0.0
+
+    def attempt_timeout_s(self, minimum_s: float) -> float:
+        return max(minimum_s, min(MAX_ATTEMPT_S, 3 * self.latency_s))
+
+    def record_latency(self, sent_at: float, error: RaftosError | None) -> None:
+        """Record an attempt that has just ended. Only a member that has a leader counts as busy."""
+        now = time.monotonic()
+        if error is None or isinstance(error, Overloaded) or (type(error) is OutcomeUnknown and error.leader):
+            # A member rejects a request well before its deadline.
+            took_s = (now - sent_at) * (2 if isinstance(error, Overloaded) else 1)
+            self._latency_s, self._measured_at = max(took_s, 0.8 * self.latency_s), now
+        elif error.retryable:
+            self._latency_s = 0.0
 
 
 class Endpoints:

@@ -31,6 +31,7 @@ from raftos.errors import (
     NotEnabled,
     NotReady,
     OutcomeUnknown,
+    Overloaded,
     RaftosError,
     RateLimited,
     Unreachable,
@@ -41,6 +42,7 @@ from raftos.state.command import RequestIds
 
 FIRST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.1
+OVERLOAD_PAUSE_S = 1.0
 PROBE_TIMEOUT_S = 1.0
 CLOCK_VALID_S = 20.0
 """How long a reading of cluster time is extrapolated. Cluster time stops during an outage, and members reject
@@ -137,10 +139,12 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     last_trouble: str = ""
     last_doubt: str = ""
     """The last error with an unknown outcome; only such an error is quoted in OutcomeUnknown."""
-    is_throttled: bool = False
+    throttled: RateLimited | None = None
+    """The last error from a member, if it asked the client to slow down."""
 
     def record_failure(self, error: RaftosError) -> None:
-        self.is_throttled = isinstance(error, RateLimited)
+        if not isinstance(error, Unreachable):
+            self.throttled = error if isinstance(error, RateLimited) else None
         self.last_trouble = error.message
         self.reached |= not isinstance(error, Unreachable)
         if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited):
@@ -162,8 +166,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
                 f"no member confirmed the request {when}{detail}; an attempt may have been applied, so read "
                 "before writing again"
             )
-        if self.is_throttled:
-            return RateLimited(self.last_trouble)
+        if self.throttled is not None:
+            return type(self.throttled)(self.throttled.message)
         last = _quoted(self.last_trouble)
         if self.reached or in_flight:
             unchanged = "; nothing was changed" if self.may_write else ""
@@ -194,6 +198,7 @@ class Pool:
         self._on_members = on_members
         self._members_header = _ASK_MEMBERS if on_members else ""
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
+        self._is_overloaded = False
         self._dialling = Dialer()
         self._connections = Connections(self._dialling)
         self._bulk = Bulk(self._dialling)
@@ -304,6 +309,7 @@ class Pool:
 
     def record_outcome(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
         """Record an attempt's outcome: prefer the member on success, avoid it after a retryable error."""
+        self._is_overloaded = isinstance(trouble, Overloaded)
         if trouble is None:
             self._endpoints.mark_responsive(endpoint)
         elif trouble.retryable:
@@ -312,8 +318,13 @@ class Pool:
                 self._members_header = _ASK_MEMBERS
 
     async def back_off(self, failures: int, longest_s: float = LONGEST_PAUSE_S) -> None:
-        """Back off exponentially after `failures` failed attempts, unless a member is ready to be tried."""
-        if not self._endpoints.any_ready():
+        """Back off exponentially after `failures` failed attempts, unless a member is ready to be tried.
+
+        All members share one log, so after an overload the client always backs off, and for longer.
+        """
+        if self._is_overloaded:
+            failures, longest_s = failures + 2, max(longest_s, OVERLOAD_PAUSE_S)
+        if self._is_overloaded or not self._endpoints.any_ready():
             longest = min(longest_s, FIRST_PAUSE_S * 2 ** min(failures, 10))
             await asyncio.sleep(longest * random.uniform(0.5, 1))  # noqa: S311 - spreading load, not secrets
 
@@ -359,7 +370,7 @@ def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:
 def error_from(body: ErrorBody) -> RaftosError:
     """Convert an error body to a typed error. A retryable one is an Unavailable or RateLimited."""
     if body.retryable and body.code == RateLimited.code:
-        return RateLimited(body.message)
+        return (Overloaded if body.overloaded is True else RateLimited)(body.message)
     if (pattern := _UNKNOWN_REQUEST.get(body.code)) and (unknown := pattern.match(body.message)):
         message = f"this member's version does not support {unknown[1]}; upgrade all members"
         return NotEnabled(message, leader=body.leader)

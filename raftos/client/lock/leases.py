@@ -37,7 +37,7 @@ class Leases:
 
     async def renew(self, name: str, token: int, *, ttl_s: float) -> None:
         """Hold a lock for `ttl_s` seconds from now. Raises NotFound, Conflict."""
-        await self._core.command(Renew(name, token, _milliseconds(ttl_s)), _decode_locked)
+        await self._core.command(Renew(name, token, _milliseconds(ttl_s)), _decode_locked, urgent=True)
 
     async def release(self, name: str, token: int) -> None:
         """Release the lock held with `token`. Raises NotFound, Conflict."""

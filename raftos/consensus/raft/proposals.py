@@ -9,6 +9,9 @@ proposes immediately, and a busy one writes larger entries. The pipeline holds t
 commits take long (`common/pipeline.py`). The last of them waits until it is large enough to justify a sync.
 Retrying after a leader change is safe, because the state machine deduplicates by request id.
 
+Renewals of locks and leases go first. Other requests keep their order: each member bounds what it has in
+flight (`member/admission.py`), so the members take turns.
+
 At its deadline a call fails with `NoQuorum` if it was never sent, and otherwise with `OutcomeUnknown`.
 """
 
@@ -18,14 +21,15 @@ import math
 from collections import deque
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
 from raftos.common.pipeline import PipelineDepth
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import MAX_ENTRY_BYTES
 from raftos.consensus.raft.guard import REGULAR
 from raftos.consensus.raft.messages import ForwardAnswered, Forwarded, Outcome
-from raftos.errors import NoQuorum, OutcomeUnknown, TooLarge
-from raftos.state.command import encode_entry
+from raftos.errors import NoQuorum, OutcomeUnknown, Overloaded, TooLarge
+from raftos.state.command import are_renewals, encode_entry
 
 MIN_ENTRY_DEPTH = 2
 MIN_PIPELINED_REQUESTS = 32
@@ -36,11 +40,13 @@ many as an uncommitted entry has.
 """
 MIN_FORWARD_DEPTH = 4
 MAX_BATCH_REQUESTS = 2_000
+MAX_MERGED_REQUESTS = 640
+"""Proposals are merged only up to this size, because every member applies an entry in one step."""
 MAX_BATCH_BYTES = 2**20
 MAX_PROPOSAL_BYTES = MAX_ENTRY_BYTES - 64
 """The size limit of one proposal: the largest entry, less its header."""
 MAX_PENDING_BYTES = 64 * 2**20
-"""The size limit of a member's proposal queue. Further writes would time out, so they get `NoQuorum`."""
+"""The size limit of a member's proposal queue. Further writes would time out, so they get `Overloaded`."""
 
 
 @dataclass(slots=True)
@@ -55,6 +61,7 @@ class _Proposal:
     """Identifies the connection that a forwarded proposal came on; the response is sent only on that one."""
     forward_id: int = 0
     sent: bool = False
+    is_urgent: bool = False
 
 
 @dataclass(slots=True)
@@ -99,8 +106,9 @@ class Proposals:
             self._core.finish(token, TooLarge(f"a write is limited to {MAX_PROPOSAL_BYTES} bytes; split it"))
             return
         if self._pending_bytes + size > MAX_PENDING_BYTES:
+            kind = NoQuorum if self._core.leader is None else Overloaded
             self._core.finish(
-                token, NoQuorum("too many writes are waiting on this member; try again, or slow down")
+                token, kind("too many writes are waiting on this member; try again, or slow down")
             )
             return
         self._add(_Proposal(requests, size, deadline, token))
@@ -116,7 +124,11 @@ class Proposals:
         self._add(_Proposal(message.requests, size, deadline, None, peer, generation, message.id))
 
     def _add(self, proposal: _Proposal) -> None:
-        self._pending.append(proposal)
+        proposal.is_urgent = are_renewals(proposal.requests)
+        if proposal.is_urgent:
+            self._pending.insert(len([*takewhile(lambda each: each.is_urgent, self._pending)]), proposal)
+        else:
+            self._pending.append(proposal)
         self._pending_bytes += proposal.size_bytes
         self._next_expiry = min(self._next_expiry, proposal.deadline)
 
@@ -162,13 +174,22 @@ class Proposals:
         while self._pending:
             proposal = self._pending[0]
             count, size_bytes = batch.count + len(proposal.requests), batch.size_bytes + proposal.size_bytes
-            if batch.proposals and (count > MAX_BATCH_REQUESTS or size_bytes > MAX_BATCH_BYTES):
+            if batch.proposals and not self._can_merge(batch, proposal, count, size_bytes):
                 break
             batch.proposals.append(self._pending.popleft())
             batch.count, batch.size_bytes = count, size_bytes
             proposal.sent = True
             self._pending_bytes -= proposal.size_bytes
         return batch
+
+    def _can_merge(self, batch: _Batch, proposal: _Proposal, count: int, size_bytes: int) -> bool:
+        if not batch.proposals[-1].is_urgent:
+            return count <= MAX_MERGED_REQUESTS and size_bytes <= MAX_BATCH_BYTES
+        # Renewals are forwarded alone, so that the leader can put them first too. There they share their
+        # entry with the next proposal, so that they cannot starve it.
+        if self._core.is_leader:
+            return size_bytes <= MAX_PROPOSAL_BYTES
+        return proposal.is_urgent and count <= MAX_BATCH_REQUESTS and size_bytes <= MAX_BATCH_BYTES
 
     def _forward_pending(self, leader: str) -> None:
         core = self._core

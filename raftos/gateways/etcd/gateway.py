@@ -53,6 +53,7 @@ class Gateway:
     ) -> None:
         self.refusals = refusals
         self.repeated: Shortcut | None = None
+        self.bodies = member.admission.bodies
         self.service = service = EtcdService(member, access, refusals, url, is_open=is_open)
         self._member = member
         self._routes: dict[str, tuple[type[msgspec.Struct], Handler]] = {
@@ -89,6 +90,8 @@ class Gateway:
             return refusal(Fault(f"etcdserver: a bug in raftos: {type(error).__name__}"))
 
     async def _answer(self, request: Request) -> Response:
+        if request.rejection is not None:
+            raise request.rejection
         deadline = time.monotonic() + DEADLINE_S
         if request.path == "/version":
             return _json({"etcdserver": VERSION, "etcdcluster": VERSION})
@@ -109,6 +112,7 @@ class Gateway:
             renewed = await asyncio.gather(*(self.service.renew(lease, who, deadline) for lease in leases))
             return Response(200, b"".join(map(_line, renewed)))
         kind, handler = self._routes[name]
+        await self._member.admission.start_request(who, len(request.body), deadline)
         result = await handler(wire.read(request.body, kind), who, deadline)
         return (
             StreamResponse(200, b"", run=partial(_stream, result))

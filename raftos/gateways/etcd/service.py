@@ -29,6 +29,8 @@ from raftos.errors import (
     Expired,
     InvalidInput,
     LimitReached,
+    OutcomeUnknown,
+    Overloaded,
     RaftosError,
     Unauthorized,
     Unavailable,
@@ -54,6 +56,8 @@ VERSION = "3.4.31"
 its cache only from this version, the first whose progress requests are reliable.
 """
 RETRY_S = 0.05
+PAGE_S = 60.0
+"""The deadline of each further page of a range, whose response has begun."""
 TOPIC, BEACON_MS = "raftos/etcd", 60_000
 ALARMS = {NO_SPACE: 1, CORRUPT: 2}
 """The alarms that etcd has under the same names, mapped to its enum values."""
@@ -109,6 +113,7 @@ class EtcdService:
         """Commit a command and return its result, retrying under one request id until the deadline."""
         consensus = self.member.consensus
         request_id, is_first = new_request_id(consensus.cluster_time_ms()), True
+        doubt: OutcomeUnknown | None = None
         while True:
             [outcome] = await self.member.submit(who, [(request_id, command)], deadline)
             if not isinstance(outcome, RaftosError):
@@ -119,13 +124,15 @@ class EtcdService:
                 # rejected entry, which updates that clock.
                 await consensus.read_barrier(deadline)
                 request_id = new_request_id(consensus.cluster_time_ms())
+            elif isinstance(outcome, Overloaded):
+                raise doubt or outcome
             elif not (is_busy or isinstance(outcome, Unavailable)) or time.monotonic() + RETRY_S >= deadline:
                 raise outcome
             else:
                 await asyncio.sleep(RETRY_S)
                 if is_busy:  # The rejection is the recorded result of this request id.
                     request_id = new_request_id(consensus.cluster_time_ms())
-            is_first = False
+            is_first, doubt = False, outcome if isinstance(outcome, OutcomeUnknown) else doubt
 
     async def _query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
         is_stale = stale and self._has_caught_up
@@ -153,7 +160,10 @@ class EtcdService:
     async def range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Message | Paged:
         query = ranges.paged(etcd.Range(**wire.range_fields(request)))
         found = await self._query(who, query, deadline, stale=request.serializable)
-        read = partial(self._query, who, deadline=deadline, stale=True)
+
+        async def read(page: Query) -> Any:
+            return await self._query(who, page, time.monotonic() + PAGE_S, stale=True)
+
         return await ranges.response(query, found, self._header, read, self.member)
 
     async def put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Message:

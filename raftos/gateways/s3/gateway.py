@@ -47,6 +47,8 @@ from raftos.state.domains import files
 from raftos.state.domains.files.buckets import bucket_rules
 
 IDENTIFY_S = 1.0
+REQUEST_BYTES = 16 * 1024
+"""An S3 request takes about as much CPU as a batch of this size."""
 REGION = "us-east-1"
 
 Handler = Callable[[Call], Awaitable[Response]]
@@ -223,6 +225,8 @@ class Gateway:
         return self._last_rules[1]
 
     async def _answer(self, request: Request, bucket: str, key: str, rules: files.BucketRules) -> Response:
+        if request.rejection is not None:
+            raise request.rejection
         if request.method == "OPTIONS":
             return cors.preflight(request, rules.cors)
         if request.method == "POST" and request.intake is not None:
@@ -264,6 +268,8 @@ class Gateway:
             self._refusals.note("credential", request.remote, error.message)
             raise
         self._member.rate_limiter.admit(who)
+        until = time.monotonic() + self._member.config.request_timeout_ms / 1000
+        await self._member.admission.start_request(who, REQUEST_BYTES + len(request.body), until)
         request.who = msgspec.structs.replace(who, address=request.remote)
 
     async def _upload_form(self, request: Request, bucket: str, rules: files.BucketRules) -> Response:

@@ -9,6 +9,7 @@
 | `DISK_LOW`   | a member's disk is close to its reserve                                              |
 | `TROUBLE`    | a member reports any other problem                                                   |
 | `LAGGING`    | a member has been `lagging_entries` behind for `lagging_after_ms`                    |
+| `OVERLOADED` | a member keeps rejecting requests, or delaying them by more than half a second       |
 | `CLOCK_SKEW` | a member's wall clock is certainly more than `clock_skew_ms` from the leader's       |
 | `DOWN`       | a member is recorded as down, and is still unresponsive                              |
 | `NO_STARTS`  | three tasks in a row failed to start on a node, which then gets none for a minute    |
@@ -50,6 +51,7 @@ DISK_FULL = "DISK_FULL"
 DISK_LOW = "DISK_LOW"
 TROUBLE = "TROUBLE"
 LAGGING = "LAGGING"
+OVERLOADED = "OVERLOADED"
 CLOCK_SKEW = "CLOCK_SKEW"
 DOWN = "DOWN"
 NO_STARTS = "NO_STARTS"
@@ -67,7 +69,7 @@ SHARED_UID = "SHARED_UID"
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
-    SHARED_UID, TRIGGER_FAILED,
+    SHARED_UID, TRIGGER_FAILED, OVERLOADED,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.
@@ -220,6 +222,15 @@ def _lagging(inputs: AlarmInputs) -> Iterable[Alarm]:
         yield Alarm(LAGGING, f"{message}; check its disk and load", inputs.name(member_id))
 
 
+def _overload(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
+        if report.is_overloaded:
+            message = "it gets more requests than it can serve, so they wait or are rejected"
+            yield Alarm(
+                OVERLOADED, f"{message}; slow down the busiest clients, which `raftos doctor` names", name
+            )
+
+
 def _clocks(inputs: AlarmInputs) -> Iterable[Alarm]:
     reference = inputs.readings.get(inputs.clock)
     if reference is None:
@@ -290,6 +301,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _down,
     _starts,
     _lagging,
+    _overload,
     _clocks,
     _files,
     _cold_tier,

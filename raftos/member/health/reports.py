@@ -75,6 +75,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     disk: DiskSpace | None = None
     restore_problem: str | None = None
     """Why `start --restore-from` has not restored the file contents yet."""
+    is_overloaded: bool = False
+    busiest: dict[str, float] = {}
+    """The commands and queries per second of the member's busiest principals."""
 
 
 encode_report = msgspec.msgpack.Encoder().encode

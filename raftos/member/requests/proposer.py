@@ -3,6 +3,9 @@
 **Batching.** A lone write is proposed immediately. While it is in flight, the writes of each event loop
 iteration are combined into one proposal.
 
+**Admission.** Clients' writes wait their turn here (`member/admission.py`). A retry of requests that this
+member has applied gets their stored results instead, so it waits for neither the log nor a disk.
+
 **Request ids.** A request id contains its creation time. The state machine deduplicates requests for a
 limited period, so it rejects ids older than ten minutes as `expired`. A command without an id gets one here,
 stamped with this member's copy of the cluster clock. After a restart, that clock shows the time of the last
@@ -25,12 +28,15 @@ from contextlib import suppress
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Expired, Fault, OutcomeUnknown, RaftosError, Unavailable, error_for
+from raftos.member.admission import WRITE_BYTES, AdmissionControl
 from raftos.member.requests.batcher import CallBatcher
+from raftos.rpc.base import Identity
 from raftos.state.command import (
     Command,
     Failed,
     Rejected,
     RequestIds,
+    are_renewals,
     created_ms,
     decode_result,
     encode_request,
@@ -38,6 +44,7 @@ from raftos.state.command import (
     is_ok,
 )
 from raftos.state.dedup import REJECT_AFTER_MS
+from raftos.state.machine import Machine
 
 Write = tuple[bytes | None, Command]
 """A 16-byte request id, or None to generate one, and its command."""
@@ -53,18 +60,21 @@ Raises RaftosError.
 class Proposer:
     """Proposes commands to consensus. All deadlines are `time.monotonic()` seconds."""
 
-    def __init__(self, consensus: Consensus) -> None:
+    def __init__(self, consensus: Consensus, machine: Machine, admission: AdmissionControl) -> None:
         self._consensus = consensus
+        self._machine = machine
+        self._admission = admission
+        self._renewal_batcher = CallBatcher(consensus.propose)
         self._batcher = CallBatcher(consensus.propose)
         self._lone_write_in_flight = False
         self._ids = RequestIds()
 
-    async def propose(self, writes: Sequence[Write], deadline: float) -> list[Outcome]:
+    async def propose(self, who: Identity, writes: Sequence[Write], deadline: float) -> list[Outcome]:
         """Commit commands, and return one outcome for each, in order."""
         asked_at = time.monotonic()
         now_ms = self._consensus.cluster_time_ms()
         requests = [(client_id or self._ids.mint(now_ms), command) for client_id, command in writes]
-        outcomes = await self._propose(requests, deadline)
+        outcomes = await self._propose(who, requests, deadline)
         if any(isinstance(outcome, RaftosError) for outcome in outcomes):
             made = [index for index, (client_id, _) in enumerate(writes) if client_id is None]
             to_retry = await self._stale_id_indexes(requests, outcomes, made, asked_at, deadline)
@@ -73,7 +83,7 @@ class Proposer:
                 _, command = requests[index]
                 requests[index] = (self._ids.mint(now_ms), command)
             if to_retry:
-                retried = await self._propose([requests[index] for index in to_retry], deadline)
+                retried = await self._propose(who, [requests[index] for index in to_retry], deadline)
                 for index, outcome in zip(to_retry, retried, strict=True):
                     outcomes[index] = outcome
             for index in made:
@@ -81,13 +91,27 @@ class Proposer:
                 outcomes[index] = _with_id(outcomes[index], request_id)
         return outcomes
 
-    async def _propose(self, requests: Sequence[tuple[bytes, Command]], deadline: float) -> list[Outcome]:
+    async def _propose(
+        self, who: Identity, requests: Sequence[tuple[bytes, Command]], deadline: float
+    ) -> list[Outcome]:
         encoded = [encode_request(*request) for request in requests]
+        is_retry = self._machine.has_result(requests[-1][0])
         try:
-            results = await self._propose_encoded(encoded, deadline)
+            results = (is_retry and self._machine.stored_results(encoded)) or await self._admit_and_propose(
+                who, encoded, deadline
+            )
         except RaftosError as error:
-            return [error] * len(requests)
+            return [self._admission.explain(error.with_traceback(None))] * len(requests)
         return [result if is_ok(result) else error_of_result(result) for result in results]
+
+    async def _admit_and_propose(self, who: Identity, encoded: list[bytes], deadline: float) -> list[bytes]:
+        admission, cost = self._admission, len(encoded) + sum(map(len, encoded)) // WRITE_BYTES
+        admission.count(who, len(encoded))
+        if are_renewals(encoded):
+            async with admission.admitted(admission.renewals, who, cost, deadline):
+                return await self._renewal_batcher.call(encoded, deadline)
+        async with admission.admitted(admission.writes, who, cost, deadline):
+            return await self._propose_encoded(encoded, deadline)
 
     async def _propose_encoded(self, encoded: list[bytes], deadline: float) -> list[bytes]:
         if self._lone_write_in_flight:

@@ -9,7 +9,7 @@ import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RateLimited
 from raftos.member.policy.rate import RateLimiter
-from raftos.member.requests.admission import SIMPLE
+from raftos.member.requests.checked_writes import SIMPLE
 from raftos.rpc import roles
 from raftos.rpc.base import Identity
 from raftos.state.command import tag_of

@@ -107,7 +107,7 @@ async def test_queued_calls_time_out() -> None:
         assert time.monotonic() - began < 9
         codes = [outcome.code for outcome in outcomes if isinstance(outcome, RaftosError)]
         assert codes[0] == "outcome_unknown"
-        assert codes[-1] == "unreachable"
+        assert codes[-1] == "no_quorum"
         assert len(codes) == len(calls)
 
 

@@ -316,6 +316,13 @@ async def test_acquire_with_lost_response_adopts_its_lock(memory_cluster: Memory
         await held.release()
 
 
+@pytest.fixture
+def lagging_members(monkeypatch):
+    """No member can confirm a retry from its own state."""
+    monkeypatch.setattr("raftos.state.machine.Machine.has_result", lambda *_: False)
+
+
+@pytest.mark.usefixtures("lagging_members")
 async def test_unconfirmed_acquire_raises_and_is_withdrawn(memory_cluster: MemoryCluster) -> None:
     memory_cluster.outcome_unknown = True
     async with AsyncClient(timeout_s=0.3) as client:
@@ -350,6 +357,7 @@ async def test_acquire_cancelled_in_flight_is_withdrawn(memory_cluster: MemoryCl
         assert (await client.kv.put("b", "2")).revision == revision + 3, "put and deleted"
 
 
+@pytest.mark.usefixtures("lagging_members")
 async def test_close_waits_briefly_for_a_withdrawal(memory_cluster: MemoryCluster) -> None:
     for delay_s, is_withdrawn in ((0.2, True), (1_000, False)):
         memory_cluster.outcome_unknown = True
@@ -365,6 +373,7 @@ async def test_close_waits_briefly_for_a_withdrawal(memory_cluster: MemoryCluste
             assert await is_free(other) is is_withdrawn
 
 
+@pytest.mark.usefixtures("lagging_members")
 async def test_withdrawal_does_not_release_another_holder(memory_cluster: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client, AsyncClient() as elsewhere:
         memory_cluster.outcome_unknown = True

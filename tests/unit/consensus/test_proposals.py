@@ -11,7 +11,9 @@ from raftos.consensus.raft.proposals import (
     MAX_PENDING_BYTES,
     MIN_PIPELINED_REQUESTS,
 )
-from raftos.errors import NoQuorum, OutcomeUnknown
+from raftos.errors import NoQuorum, OutcomeUnknown, Overloaded
+from raftos.state.command import encode_request
+from raftos.state.domains import kv
 from tests.unit.consensus.wire import Frame, Wire, request, requests_of
 
 
@@ -88,14 +90,14 @@ def test_small_batch_is_proposed_when_the_entry_in_flight_commits() -> None:
     assert entry_sizes(wire, "a") == [10, 1]
 
 
-def test_full_proposal_queue_rejects_with_no_quorum() -> None:
+def test_full_proposal_queue_rejects_as_overloaded() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
     tokens = [
         wire.propose("a", "x" * MAX_BATCH_BYTES) for _ in range(MAX_PENDING_BYTES // MAX_BATCH_BYTES + 4)
     ]
-    refused = [token for token in tokens if isinstance(wire.ended.get(token), NoQuorum)]
+    refused = [token for token in tokens if isinstance(wire.ended.get(token), Overloaded)]
     assert 1 <= len(refused) <= 4
     assert set(wire.ended) == set(refused)
 
@@ -285,3 +287,15 @@ def test_each_forwarded_call_expires_at_its_own_deadline() -> None:
     tokens = [wire.propose("b", text, within_s=within_s) for text, within_s in (("x", 0.1), ("y", 0.2))]
     wire.pass_time(0.3)
     assert all(isinstance(wire.ended[token], OutcomeUnknown) for token in tokens)
+
+
+@pytest.mark.parametrize("name", ["a", "b"], ids=["leader", "follower"])
+def test_renewal_overtakes_queued_writes(name) -> None:
+    wire, renewal = Wire(), encode_request(bytes(16), kv.Renew("lock", 1, 1000))
+    wire.elect("a")
+    writes = [wire.propose(member, *["x"] * 500) for member in "a" * 8 + "b" * 2]
+    wire[name].propose(wire.now, "renewal", [renewal], wire.now + 5)
+    wire.step(name)
+    wire.deliver()
+    assert entry_sizes(wire, "a") == [500, 500, 501, *[500] * 7]
+    assert list(wire.ended).index("renewal") < list(wire.ended).index(writes[7])

@@ -9,8 +9,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Protocol
 
+from raftos.api.http.buffered_body import RECEIVE_S, SMALL_BYTES
+from raftos.common.fair_queue import Ticket
 from raftos.gateways.etcd.errors import EXHAUSTED, INTERNAL, UNIMPLEMENTED
 
 WINDOW_BYTES = 65_535
@@ -63,13 +66,17 @@ class Call:
         self._withheld_bytes: int | None = 0
         """Input that counts against the connection's window until the handler reads; then None."""
         self._holds_large_slot = False
+        self._reservation: Ticket | None = None
         self._readable = asyncio.Event()
         self._written = asyncio.Event()
 
     # The handler's side
 
-    async def receive(self, max_bytes: int) -> bytes | None:
-        """Return the next message, or None after the last. Raises StatusError."""
+    async def receive(self, max_bytes: int, reserve: Callable[[int], Ticket] | None = None) -> bytes | None:
+        """Return the next message, or None after the last. Raises StatusError, or a rejection.
+
+        `reserve(size)` claims the memory for a large message, until the call ends.
+        """
         self.release_input()
         if not await self._fill(_PREFIX_BYTES):
             return None
@@ -79,6 +86,12 @@ class Call:
             raise StatusError(EXHAUSTED, f"grpc: received message larger than max ({size} vs. {max_bytes})")
         if (end := _PREFIX_BYTES + size) > WINDOW_BYTES:
             await self.reserve_large_slot()
+        if reserve is not None and end > SMALL_BYTES:
+            self._reservation = reserve(end)
+            await self._reservation.wait()
+            too_slow = asyncio.get_running_loop().call_later(RECEIVE_S, self._reservation.release)
+            await self._fill(end)
+            too_slow.cancel()
         await self._fill(end)
         message = bytes(self.input[_PREFIX_BYTES:end])
         del self.input[:end]
@@ -138,6 +151,8 @@ class Call:
             self.connection.flush_soon(self)
             if self.task is not asyncio.current_task():
                 self.task.cancel()
+            if self._reservation is not None:
+                self._reservation.release()
 
     # The connection's side
 
@@ -176,6 +191,8 @@ class Call:
         self.release_input()
         self.output.clear()
         self.input.clear()
+        if self._reservation is not None:
+            self._reservation.release()
         if self._holds_large_slot:
             self._holds_large_slot = False
             self.connection.large_slots.release()

@@ -9,8 +9,10 @@ from contextlib import closing
 from functools import partial
 from typing import Any, NamedTuple
 
+import msgspec
 from google.protobuf.message import DecodeError
 
+from raftos.common.fair_queue import Ticket
 from raftos.errors import Denied, InvalidInput, RaftosError, TooLarge, Unauthorized
 from raftos.gateways.etcd import errors, wire
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, NoLeader
@@ -102,6 +104,7 @@ class GrpcGateway:
                 await self._serve_unary(call, self.methods[name], who, deadline, MAX_LOGIN_BYTES)
                 return
             who = await self._identify(call, deadline)
+            who = msgspec.structs.replace(who, connection=id(call.connection))
             self._member.rate_limiter.admit(who)
             if name in self._streams:
                 call.is_stream = True
@@ -118,6 +121,12 @@ class GrpcGateway:
             # clientv3 gives up a watch on "no leader", and resumes it elsewhere on any other such error.
             is_given_up = call.is_stream and _requires_leader(call)
             call.end(UNAVAILABLE, errors.NO_LEADER if is_given_up else errors.TIMED_OUT)
+
+    def _cannot_serve(self, request: object) -> bool:
+        """Whether the client should send this request to another member."""
+        if self._member.lost:
+            return not isinstance(request, wire.Nothing | wire.AlarmRequest)
+        return self._has_lost_leader() and _needs_quorum(request)
 
     def _has_lost_leader(self) -> bool:
         if (now_s := time.monotonic()) >= self._next_check_s:
@@ -140,9 +149,15 @@ class GrpcGateway:
     async def _serve_unary(
         self, call: Call, method: Method, who: Identity, deadline: float, max_bytes: int
     ) -> None:
+        admission = self._member.admission
+
+        def reserve(size_bytes: int) -> Ticket:
+            held_bytes = min(size_bytes, WINDOW_BYTES)
+            return admission.bodies.request(who.principal, who.connection, size_bytes, deadline, held_bytes)
+
         try:
             async with asyncio.timeout(RECEIVE_S):
-                data = await call.receive(max_bytes)
+                data = await call.receive(max_bytes, reserve)
         except TimeoutError:
             raise StatusError(UNAVAILABLE, errors.TIMED_OUT) from None
         if data is None:
@@ -151,7 +166,8 @@ class GrpcGateway:
         if _may_return_much(request):
             await call.reserve_large_slot()
         async with call.connection.running_slots:
-            if self._has_lost_leader() and _needs_quorum(request):
+            await admission.start_request(who, len(data), deadline)
+            if self._cannot_serve(request):
                 raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
             result = await method.handler(request, who, deadline)
             if isinstance(result, Paged):

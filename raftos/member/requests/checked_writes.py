@@ -18,7 +18,7 @@ SIMPLE = frozenset({kv.Put, kv.Delete, kv.Touch, kv.Txn})
 Value = TypeVar("Value")
 
 
-class Admission:
+class CheckedWrites:
     def __init__(self) -> None:
         self.admitted: dict[int, Write] = {}
         self.refused: dict[int, RaftosError] = {}

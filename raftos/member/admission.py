@@ -1,0 +1,128 @@
+"""Admission control: bounds the work that clients of any protocol have in flight on one member.
+
+| queue      | bounds                                                | so that                               |
+|------------|-------------------------------------------------------|---------------------------------------|
+| `bodies`   | the bytes of large request bodies                     | memory is bounded                     |
+| `requests` | the requests that start in one event loop iteration   | Raft and heartbeats are served soon   |
+| `writes`   | the commands on their way through the log             | an admitted write meets its deadline  |
+| `renewals` | the same, for renewals of locks and leases            | these do not wait behind other writes |
+| `scans`    | the queries on the reader thread                      | the member's own scans wait little    |
+
+Raft, heartbeats, probes and the member's own requests pass through none of them. A forwarded write counts on
+the member that received it, which bounds the leader's queue too. See docs/decisions/admission-control.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter, deque
+from contextlib import AbstractAsyncContextManager, nullcontext
+
+from raftos.common.fair_queue import WAIT_BUCKETS_S, FairQueue
+from raftos.common.histogram import Histogram
+from raftos.consensus.base import Consensus
+from raftos.errors import NoQuorum, Overloaded, RaftosError
+from raftos.rpc.base import MEMBER, Identity
+
+BODY_BYTES, WAITING_BODY_BYTES = 16 * 2**20, 48 * 2**20
+ITERATION_BYTES, REQUEST_BYTES = 256 * 1024, 1024
+"""The request bodies that start in one loop iteration, and what a request counts besides its body."""
+MIN_WRITES, MAX_WRITES, WRITE_BYTES = 640, 4_096, 8_192
+"""The range of the limit on commands in flight. Each `WRITE_BYTES` count as one more command."""
+RENEWALS = 1_024
+SCANS = 2
+LAG_TARGET_S = 0.02
+"""While the event loop lags less, writes wait for disks or the network, and more of them may be in flight."""
+BUSY_PROBE_S, IDLE_PROBE_S = 0.05, 1.0
+LONG_DELAY_S = 0.5
+WINDOW_S, OVERLOADED_S = 10, 3
+"""A member is overloaded if, in that many of the last seconds, it rejected requests or delayed them long."""
+
+_UNLIMITED = nullcontext()
+
+
+class AdmissionControl:
+    """Deadlines are `time.monotonic()` seconds. A rejection is Overloaded, or NoQuorum without a leader."""
+
+    def __init__(self, consensus: Consensus) -> None:
+        self._consensus = consensus
+        self.bodies = FairQueue(BODY_BYTES, self._rejection, WAITING_BODY_BYTES)
+        self.requests = FairQueue(ITERATION_BYTES, self._rejection)
+        self.writes = FairQueue(MIN_WRITES, self._rejection)
+        self.renewals = FairQueue(RENEWALS, self._rejection)
+        self.scans = FairQueue(SCANS, self._rejection)
+        self.queues = {name: each for name, each in vars(self).items() if isinstance(each, FairQueue)}
+        self.loop_lag = Histogram(WAIT_BUCKETS_S)
+        self._operations: deque[Counter[str]] = deque([Counter()], maxlen=WINDOW_S + 1)
+        """For each of the last seconds: the commands and queries of each principal."""
+        self._overloaded_seconds: deque[int] = deque(maxlen=OVERLOADED_S)
+
+    async def start_request(self, who: Identity, size_bytes: int, deadline: float) -> None:
+        """Wait for a loop iteration with room to decode and start a request."""
+        ticket = self.requests.request(who.principal, who.connection, REQUEST_BYTES + size_bytes, deadline)
+        had_to_wait = not ticket.is_admitted
+        await ticket.wait()
+        if had_to_wait:
+            ticket.release()  # Its successor runs in the next iteration.
+        else:
+            asyncio.get_running_loop().call_soon(ticket.release)
+
+    def admitted(
+        self, queue: FairQueue, who: Identity, cost: int, deadline: float
+    ) -> AbstractAsyncContextManager[object]:
+        return _UNLIMITED if who is MEMBER else queue.request(who.principal, who.connection, cost, deadline)
+
+    def count(self, who: Identity, operations: int) -> None:
+        if who is not MEMBER:
+            self._operations[-1][who.principal] += operations
+
+    def busiest(self, limit: int = 10) -> dict[str, float]:
+        """The principals with the most commands and queries per second, including rejected ones."""
+        total: Counter[str] = sum(self._operations, Counter())
+        return {principal: number / WINDOW_S for principal, number in total.most_common(limit)}
+
+    @property
+    def is_overloaded(self) -> bool:
+        seconds = self._overloaded_seconds
+        return len(seconds) == OVERLOADED_S and seconds[0] > time.monotonic() - WINDOW_S
+
+    def explain(self, error: RaftosError) -> RaftosError:
+        """Report a timeout as overload if this member has a leader, and requests are queueing."""
+        if isinstance(error, NoQuorum) and any(self.queues.values()) and self._consensus.status().has_quorum:
+            return self._rejection()
+        return error
+
+    def _rejection(self) -> RaftosError:
+        if not self._consensus.status().has_quorum:
+            return NoQuorum("no leader is known, so the request was not started; see `raftos status`")
+        self._note_overload()
+        return Overloaded("the member is overloaded, and did not start the request; retry with a backoff")
+
+    def _note_overload(self) -> None:
+        if (second := int(time.monotonic())) not in self._overloaded_seconds:
+            self._overloaded_seconds.append(second)
+
+    async def run(self) -> None:
+        """Measure the event loop's lag, and adapt the limit on writes to it, until cancelled."""
+        counted_s = time.monotonic()
+        while True:
+            interval_s = BUSY_PROBE_S if any(self._operations) else IDLE_PROBE_S
+            due_s = time.monotonic() + interval_s
+            await asyncio.sleep(interval_s)
+            now_s = time.monotonic()
+            self._adapt(max(0.0, now_s - due_s))
+            if now_s >= counted_s + 1:
+                counted_s = max(counted_s + 1, now_s - 1)
+                self._operations.append(Counter())
+
+    def _adapt(self, lag_s: float) -> None:
+        self.loop_lag.observe(lag_s)
+        limit = self.writes.capacity
+        if lag_s > LAG_TARGET_S or not self.writes.in_use:
+            self.writes.resize(max(MIN_WRITES, limit // 2))
+        elif self.writes:
+            self.writes.resize(min(MAX_WRITES, limit + MIN_WRITES // 10))
+        is_delaying = any(queue.delay_s > LONG_DELAY_S for queue in self.queues.values())
+        if is_delaying and self._consensus.status().has_quorum:
+            self._note_overload()

@@ -1,0 +1,195 @@
+"""Admission control, as the clients of each protocol see it."""
+
+import asyncio
+import json
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from raftos.api.http.buffered_body import RECEIVE_S
+from raftos.gateways.etcd import errors
+from raftos.rpc.base import MEMBER
+from raftos.state import dedup
+from raftos.state.command import encode_request, new_request_id
+from raftos.state.domains import kv
+from tests.unit.api.harness import TOKEN, run
+from tests.unit.gateways.grpc_client import framed, listening
+
+LARGE = "x" * 900_000
+
+
+@contextmanager
+def exhausted(*queues):
+    """Occupy all of some resources, as other clients would."""
+    tickets = []
+    for queue in queues:
+        while queue.in_use < queue.capacity:
+            tickets.append(queue.request("other", None, queue.capacity - queue.in_use, time.monotonic()))
+    yield
+    for ticket in tickets:
+        ticket.release()
+
+
+def large_put(api):
+    body = json.dumps({"key": "a", "value": LARGE})
+    return (
+        f"POST /v1/kv/put HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nAuthorization: Bearer {TOKEN}\r\n"
+        f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+    ).encode()
+
+
+def assert_overloaded(response):
+    error = response.json["error"]
+    assert (response.status, response.headers["retry-after"]) == (429, "1")
+    assert (error["code"], error["retryable"], error["overloaded"]) == ("limit_reached", True, True)
+
+
+@pytest.mark.parametrize(
+    ("queue", "size"), [("bodies", 30_000), ("bodies", len(LARGE)), ("requests", 1), ("writes", 1)]
+)
+def test_http_write_is_rejected_before_the_log_and_the_connection_stays_usable(tmp_path, queue, size):
+    async def scenario(api):
+        put, index = {"key": "a", "value": "x" * size}, api.machine.applied_index
+        with exhausted(api.member.admission.queues[queue]):
+            assert_overloaded(await api.post("/v1/kv/put", put))
+        assert api.machine.applied_index == index
+        assert (await api.post("/v1/kv/put", put)).json["version"] == 1
+        metrics = (await api.get("/metrics")).body.decode()
+        assert f'raftos_admission_rejected_total{{queue="{queue}"}} 1.0' in metrics
+        assert not any(each.in_use for each in api.member.admission.queues.values())
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("queue", ["bodies", "requests", "writes"])
+def test_grpc_write_is_rejected_as_etcd_does(tmp_path, queue):
+    async def scenario(api):
+        async with listening(api) as listener:
+            client, put = await listener.connect(), {"key": b"a", "value": bytes(200_000)}
+            with exhausted(api.member.admission.queues[queue]):
+                stream = client.start("KV/Put")
+                await client.send(stream, framed("PutRequest", **put), end=True)
+                assert await client.ended(stream) == (errors.EXHAUSTED, "etcdserver: too many requests")
+            assert (await client.call("Put", **put)).header.revision == 2
+            assert not any(each.in_use for each in api.member.admission.queues.values())
+
+    run(tmp_path, scenario)
+
+
+def test_corrupt_member_sends_grpc_writes_to_the_next_endpoint(tmp_path):
+    async def scenario(api):
+        async with listening(api) as listener:
+            client = await listener.connect()
+            api.member.distrust("its state is damaged")
+            stream = client.start("KV/Put")
+            await client.send(stream, framed("PutRequest", key=b"a"), end=True)
+            assert await client.ended(stream) == (errors.UNAVAILABLE, errors.NOT_STARTED)
+
+    run(tmp_path, scenario, names=["n1", "n2", "n3"])
+
+
+def test_renewals_probes_and_own_writes_do_not_queue(tmp_path):
+    async def scenario(api):
+        admission, lock = api.member.admission, {"name": "a", "ttl_ms": 60_000}
+        [taken] = await api.batch([{"command": kv.Lock("a", b"me", 60_000)}])
+        renewal = {**lock, "token": taken["ok"]["token"]}
+        with exhausted(admission.bodies, admission.requests, admission.writes, admission.scans):
+            assert (await api.post("/v1/kv/renew", renewal)).status == 200
+            assert "ok" in (await api.batch([{"command": {"type": "kv.renew", **renewal}}]))[0]
+            for path in ("/livez", "/readyz", "/metrics"):
+                assert (await api.get(path)).status == 200
+            assert (await api.post("/v1/agents/sync", {"unknown": LARGE})).status == 400
+            await api.member.submit_own(kv.Put("own", b""), time.monotonic() + 1)
+            [page] = await api.member.query(MEMBER, [kv.List("own")], "stale", time.monotonic() + 1)
+            assert len(page.items) == 1
+
+    run(tmp_path, scenario)
+
+
+def test_point_read_does_not_wait_for_scans(tmp_path):
+    async def scenario(api):
+        with exhausted(api.member.admission.scans):
+            assert_overloaded(await api.get("/v1/kv/list"))
+            assert (await api.get("/v1/kv/get?key=a")).status == 404
+
+    run(tmp_path, scenario)
+
+
+def test_large_body_is_read_only_once_it_has_memory(tmp_path):
+    async def scenario(api):
+        peer = await api.connect()
+        with exhausted(api.member.admission.bodies):
+            peer.send(large_put(api) * 2)
+            await asyncio.sleep(2)
+            assert 0 < sum(each.held_bytes for each in api.connections) < len(LARGE) / 2
+        assert [(await peer.response()).json["version"] for _ in range(2)] == [1, 2]
+        peer.writer.close()
+
+    run(tmp_path, scenario)
+
+
+def test_slow_or_disconnected_sender_holds_no_reservation(tmp_path):
+    async def scenario(api):
+        bodies, request = api.member.admission.bodies, large_put(api)
+        slow, gone = await api.connect(), await api.connect()
+        for peer in (slow, gone):
+            peer.send(request[:50_000])
+        await asyncio.sleep(0.1)
+        assert bodies.in_use // len(LARGE) == 2
+        gone.writer.close()
+        await asyncio.sleep(0.1)
+        assert bodies.in_use // len(LARGE) == 1
+        await asyncio.sleep(RECEIVE_S)
+        assert bodies.in_use == 0
+        slow.send(request[50_000:])
+        assert (await slow.response()).status == 200
+        slow.writer.close()
+
+    run(tmp_path, scenario)
+
+
+def test_retry_of_an_applied_batch_needs_no_log_entry(tmp_path):
+    async def scenario(api):
+        ids = [new_request_id(api.consensus.cluster_time_ms()) for _ in range(3)]
+        items = [{"request_id": each, "command": kv.Put("a", b"1")} for each in ids]
+        first = await api.batch(items[1:])
+        with exhausted(api.member.admission.writes):
+            assert await api.batch(items[1:]) == first
+        assert [each["ok"]["version"] for each in await api.batch(items)] == [3, 1, 2]
+        [other] = await api.batch([{"request_id": ids[0], "command": kv.Put("a", b"2")}])
+        assert other["error"]["code"] == "conflict"
+
+    run(tmp_path, scenario)
+
+
+def test_retried_entry_decodes_its_stored_results_once(tmp_path, monkeypatch):
+    decoded, decode = [], dedup._decode_results
+    monkeypatch.setattr(dedup, "_decode_results", lambda row: decoded.append(row) or decode(row))
+
+    async def scenario(api):
+        now_ms, deadline = api.consensus.cluster_time_ms(), time.monotonic() + 1
+        requests = [encode_request(new_request_id(now_ms), kv.Put("a", b"")) for _ in range(100)]
+        first = await api.consensus.propose(requests, deadline)
+        assert await api.consensus.propose(requests, deadline) == first
+        assert len(decoded) == 1
+
+    run(tmp_path, scenario)
+
+
+def test_lasting_overload_raises_an_alarm_and_names_the_principal(tmp_path):
+    async def scenario(api):
+        async def alarms():
+            return [each["alarm"] for each in (await api.get("/v1/status")).json["alarms"]]
+
+        with exhausted(api.member.admission.writes):
+            for _ in range(3):
+                assert await alarms() == []
+                await api.batch([{"command": kv.Put("a", b"")}] * 100)
+        assert await alarms() == ["OVERLOADED"]
+        busiest = (await api.get("/v1/cluster/busiest")).json
+        assert busiest == {"items": [{"principal": "cluster", "operations_per_s": 30}]}
+        await asyncio.sleep(10)
+        assert await alarms() == []
+
+    run(tmp_path, scenario)
