@@ -126,6 +126,7 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
         },
         [("COLD_TIER", "n3")],
     ),
+    ({"readings": m3_reports(is_overloaded=True)}, [("OVERLOADED", "n3")]),
     ({"readings": m3_reports(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
     (
         {"readings": m3_reports(machines=Machines(alarms=(Alarm("SUSPENDED", "its owner was removed"),)))},

@@ -8,6 +8,7 @@ queue only one check there, so an attacker at one address cannot delay logins fr
 from __future__ import annotations
 
 import asyncio
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from weakref import WeakValueDictionary
@@ -103,11 +104,12 @@ class AccessService:
 
         Raises Unauthorized, Unavailable.
         """
+        left_s = deadline - time.monotonic()  # Not counting the check's queue, which a retry would lengthen.
         if not await self._is_password(request.user, request.password, address):
             raise Unauthorized("invalid user name or password")
         token = keys.mint(self._pin)
         login = CreateToken(token.id, keys.hashed(token), request.user, user=request.user, ttl_ms=ttl_ms)
-        await self._member.submit_own(login, deadline)
+        await self._member.submit_own(login, time.monotonic() + left_s)
         return token
 
     async def shared_token_for(self, request: LogIn, address: str, deadline: float) -> keys.Credential:

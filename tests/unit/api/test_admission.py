@@ -9,10 +9,13 @@ import pytest
 
 from raftos.api.http.buffered_body import RECEIVE_S
 from raftos.gateways.etcd import errors
+from raftos.member.auth.access import AccessService
+from raftos.rpc.access import LogIn
 from raftos.rpc.base import MEMBER
+from raftos.security import passwords
 from raftos.state import dedup
 from raftos.state.command import encode_request, new_request_id
-from raftos.state.domains import kv
+from raftos.state.domains import access, kv
 from tests.unit.api.harness import TOKEN, run
 from tests.unit.gateways.grpc_client import framed, listening
 
@@ -191,5 +194,19 @@ def test_lasting_overload_raises_an_alarm_and_names_the_principal(tmp_path):
         assert busiest == {"items": [{"principal": "cluster", "operations_per_s": 30}]}
         await asyncio.sleep(10)
         assert await alarms() == []
+
+    run(tmp_path, scenario)
+
+
+def test_login_that_waited_for_other_password_checks_succeeds(tmp_path):
+    async def scenario(api):
+        user = access.PutUser("ann", password=passwords.hashed("a long password"), role="user")
+        await api.member.submit_own(user, time.monotonic() + 1)
+        service, api.cluster.delay_s = AccessService(api.member, ""), 0.1
+        async with service._address_locks.setdefault("host", asyncio.Lock()):
+            call = service.token_for(LogIn("ann", "a long password"), None, "host", time.monotonic() + 2)
+            login = asyncio.create_task(call)
+            await asyncio.sleep(3)
+        assert api.member.credentials.identify(str(await login)).name == "ann"
 
     run(tmp_path, scenario)
