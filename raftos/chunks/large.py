@@ -86,7 +86,7 @@ class Large:
         draft = self._drafts / str(next(self._numbers))
         try:
             write(draft, buffer, size_bytes, self._writing)
-            if not path.parent.exists():
+            if name[0] not in self._synced_parts or not path.parent.exists():
                 _make_folders(self._folder, path.parent)
             with self._naming:
                 self._unsynced.add(name)

@@ -54,6 +54,13 @@ def test_second_chunk_of_a_directory_is_synced_too(tmp_path, synced):
         assert [unsynced_entries(synced, file, tmp_path) for file in tmp_path.glob("chunks/*/*")] == [[], []]
 
 
+def test_directory_that_another_write_has_just_created_is_synced(tmp_path, synced):
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        (tmp_path / "chunks" / name_of(bytes(ODD)).hex()[:2]).mkdir()
+        keep(disk, bytes(ODD))
+        assert [unsynced_entries(synced, file, tmp_path) for file in tmp_path.glob("chunks/*/*")] == [[]]
+
+
 def test_path_of_a_small_chunk_is_synced(tmp_path, synced):
     with closing(Disk(tmp_path / "store", BUFFERS, floor_bytes=0)) as disk:
         keep(disk, random_bytes(SHORT))
