@@ -177,7 +177,7 @@ def test_table_covers_every_alarm() -> None:
     """`NAMES` must be complete, so that the metrics also show inactive alarms."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
-    assert len(RULES) == 12
+    assert len(RULES) == 13
 
 
 def test_corrupt_alarm_names_all_suspects() -> None:

@@ -36,6 +36,8 @@ def test_lagging_member_and_deposed_leader_serve_no_old_value():
                 await new.kv.put("a", "2")
                 with pytest.raises(Unavailable):
                     await old.kv.get("a")
+                with pytest.raises(Unavailable):
+                    await old.kv.page("a")
                 assert (await old.kv.get("a", stale=True)).version == 1
 
     simulate(scenario)

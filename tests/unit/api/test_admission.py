@@ -12,11 +12,12 @@ from raftos.gateways.etcd import errors
 from raftos.member.auth.access import AccessService
 from raftos.rpc.access import LogIn
 from raftos.rpc.base import MEMBER
-from raftos.security import passwords
+from raftos.security import keys, passwords
 from raftos.state import dedup
 from raftos.state.command import encode_request, new_request_id
 from raftos.state.domains import access, kv
 from tests.unit.api.harness import TOKEN, run
+from tests.unit.api.restricted import s3_request
 from tests.unit.gateways.grpc_client import framed, listening
 
 LARGE = "x" * 900_000
@@ -76,6 +77,17 @@ def test_grpc_write_is_rejected_as_etcd_does(tmp_path, queue):
                 assert await client.ended(stream) == (errors.EXHAUSTED, "etcdserver: too many requests")
             assert (await client.call("Put", **put)).header.revision == 2
             assert not any(each.in_use for each in api.member.admission.queues.values())
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("queue", ["bodies", "requests"])
+def test_s3_request_is_rejected_with_slow_down(tmp_path, queue):
+    async def scenario(api):
+        with exhausted(api.member.admission.queues[queue]):
+            response = await s3_request(api, TOKEN, "POST", "/bucket?delete", bytes(100_000))
+        assert response.status == 503
+        assert b"<Code>SlowDown</Code>" in response.body
 
     run(tmp_path, scenario)
 
@@ -202,7 +214,7 @@ def test_login_that_waited_for_other_password_checks_succeeds(tmp_path):
     async def scenario(api):
         user = access.PutUser("ann", password=passwords.hashed("a long password"), role="user")
         await api.member.submit_own(user, time.monotonic() + 1)
-        service, api.cluster.delay_s = AccessService(api.member, ""), 0.1
+        service, api.cluster.delay_s = AccessService(api.member, keys.PLAIN), 0.1
         async with service._address_locks.setdefault("host", asyncio.Lock()):
             call = service.token_for(LogIn("ann", "a long password"), None, "host", time.monotonic() + 2)
             login = asyncio.create_task(call)
