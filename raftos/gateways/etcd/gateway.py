@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Any
 
 import msgspec
 import structlog
@@ -21,7 +20,7 @@ from raftos.api.http.responses import Outlet, Response, StreamResponse
 from raftos.errors import Denied, Fault, InvalidInput, NotFound, RaftosError, Unauthorized, Unavailable
 from raftos.gateways.etcd import wire
 from raftos.gateways.etcd.errors import refusal
-from raftos.gateways.etcd.responses import Message, Paged
+from raftos.gateways.etcd.responses import Message, Paged, encoded
 from raftos.gateways.etcd.service import VERSION, EtcdService, Handler
 from raftos.gateways.etcd.watch import RANGE
 from raftos.member.auth.access import AccessService
@@ -117,7 +116,7 @@ class Gateway:
         return (
             StreamResponse(200, b"", run=partial(_stream, result))
             if isinstance(result, Paged)
-            else _json(result)
+            else Response(200, await encoded(wire.encode, result))
         )
 
     async def _identify(self, request: Request, name: str, deadline: float) -> Identity:
@@ -167,15 +166,23 @@ class _Sink:
         self.drained = outlet.drained
 
     @staticmethod
-    def encode_event(event: Message) -> Any:
-        return msgspec.Raw(wire.encode(event))
+    def encode_event(event: Message) -> bytes:
+        return b"," + wire.encode(event)
 
     @property
     def is_full(self) -> bool:
         return self._outlet.backlog_bytes > FULL_BYTES
 
-    def send(self, response: Message) -> None:
-        self._outlet.write(chunk(_line(response)))
+    def send(self, response: Message, blocks: Sequence[bytes]) -> None:
+        parts = [_line(response)]
+        if blocks:
+            parts = [parts[0].removesuffix(b"}}\n") + b',"events":[' + blocks[0][1:], *blocks[1:]]
+            parts[-1] += b"]}}\n"
+        # Some clients expect exactly one message in each chunk.
+        parts[0] = b"%x\r\n%b" % (sum(map(len, parts)), parts[0])
+        parts[-1] += b"\r\n"
+        for part in parts:
+            self._outlet.write(part)
 
     def check(self) -> None:
         if self._member.reads.age_ms() > LOST_S * 1000:
@@ -184,11 +191,11 @@ class _Sink:
 
 async def _stream(response: Paged, outlet: Outlet) -> None:
     """Write a range page by page. After an error, such as a compaction, its JSON is incomplete."""
-    outlet.write(chunk(wire.encode(response.first).removesuffix(b"]}")))
+    outlet.write(chunk((await encoded(wire.encode, response.first)).removesuffix(b"]}")))
     try:
         await outlet.drained()
         async for part in response.rest:
-            text = wire.encode(part)
+            text = await encoded(wire.encode, part)
             keys = text.removeprefix(b'{"kvs":[').removesuffix(b"]}")
             outlet.write(chunk(b"," + keys if "kvs" in part else b"]," + text[1:]))
             await outlet.drained()

@@ -6,6 +6,7 @@ lengths that are in use.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Iterator
 from typing import Generic, TypeVar
@@ -19,6 +20,7 @@ class RangeIndex(Generic[Item]):
     def __init__(self) -> None:
         self._by_prefix: dict[bytes, dict[Item, tuple[bytes, bytes]]] = {}
         self._lengths: Counter[int] = Counter()
+        self._bounds: list[bytes] = []
 
     def __bool__(self) -> bool:
         return bool(self._by_prefix)
@@ -31,12 +33,22 @@ class RangeIndex(Generic[Item]):
             self._by_prefix[prefix] = {}
             self._lengths[len(prefix)] += 1
         self._by_prefix[prefix][item] = key, range_end
+        for bound in (key, range_end or key + b"\0"):
+            insort(self._bounds, bound)
 
     def discard(self, item: Item, key: bytes, range_end: bytes) -> None:
         items = self._by_prefix.get(prefix := _shared_prefix(key, range_end), {})
-        if items.pop(item, None) and not items:
+        if not items.pop(item, None):
+            return
+        for bound in (key, range_end or key + b"\0"):
+            del self._bounds[bisect_left(self._bounds, bound)]
+        if not items:
             del self._by_prefix[prefix]
             self._lengths -= Counter([len(prefix)])
+
+    def segment_of(self, key: bytes) -> int:
+        """Keys of one segment match the same items. The numbers change with `add` and `discard`."""
+        return bisect_right(self._bounds, key)
 
     def matching(self, key: bytes) -> list[Item]:
         return [

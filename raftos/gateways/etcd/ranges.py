@@ -12,7 +12,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from raftos.gateways.etcd import responses
-from raftos.gateways.etcd.responses import Message, Paged
+from raftos.gateways.etcd.responses import Message, Paged, Repeated
 from raftos.member.member import Member
 from raftos.state.domains import etcd
 from raftos.state.domains.etcd.queries import with_values
@@ -36,7 +36,7 @@ async def _sorted_pages(keys: etcd.Found, member: Member) -> AsyncIterator[Messa
     while left:
         _, page = await member.read_at_once(partial(with_values, pairs=left, page_bytes=PAGE_BYTES))
         left = left[len(page) :]
-        yield {"kvs": list(map(responses.pair, page))}
+        yield {"kvs": Repeated(responses.pair, page)}
     yield {"more": keys.more, "count": keys.count}
 
 
@@ -53,7 +53,7 @@ async def response(
     if not _is_cut_short(query, found):
         return responses.outcome(found, header)[1]
     query = replace(query, revision=query.revision or found.revision)
-    return Paged({"header": header, "kvs": list(map(responses.pair, found.pairs))}, _rest(query, found, read))
+    return Paged({"header": header, "kvs": Repeated(responses.pair, found.pairs)}, _rest(query, found, read))
 
 
 def _is_cut_short(query: etcd.Range, found: etcd.Found) -> bool:
@@ -66,5 +66,5 @@ async def _rest(query: etcd.Range, found: etcd.Found, read: Read) -> AsyncIterat
         limit = query.limit and query.limit - len(found.pairs)
         query = replace(query, key=found.pairs[-1].key + b"\0", limit=limit)
         found = await read(query)
-        yield {"kvs": list(map(responses.pair, found.pairs))}
+        yield {"kvs": Repeated(responses.pair, found.pairs)}
     yield {"more": found.more, "count": count}

@@ -5,12 +5,41 @@ A message is a dictionary with the field names of etcd's proto files, and native
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from raftos.state.domains import etcd
 
 Message = dict[str, Any]
+
+MAX_LOOP_ITEMS = 2_000
+"""A response with more keys or leases is encoded on a thread."""
+
+
+@dataclass(slots=True)
+class Repeated:
+    """A repeated field that is built while it is encoded, so that protobuf's C code yields the GIL."""
+
+    build: Callable[[Any], Message]
+    items: Sequence[Any]
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def __iter__(self) -> Iterator[Message]:
+        return map(self.build, self.items)
+
+
+async def encoded(encode: Callable[[Message], bytes], message: Message) -> bytes:
+    is_large = _count_items(message) > MAX_LOOP_ITEMS
+    return await asyncio.to_thread(encode, message) if is_large else encode(message)
+
+
+def _count_items(message: Message) -> int:
+    nested = [_count_items(each) for step in message.get("responses", ()) for each in step.values()]
+    return sum(nested) + sum([len(each) for each in message.values() if type(each) is Repeated])
 
 
 class Paged(NamedTuple):
@@ -35,12 +64,12 @@ def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Message) -> t
     """Return an operation's field name in a transaction's response, and its own response."""
     match found:
         case etcd.Found():
-            kvs = list(map(pair, found.pairs))
+            kvs = Repeated(pair, found.pairs)
             return "response_range", {"header": header, "kvs": kvs, "more": found.more, "count": found.count}
         case etcd.Wrote():
             return "response_put", {"header": header, "prev_kv": found.prev and pair(found.prev)}
         case etcd.Removed():
-            kvs = list(map(pair, found.prev))
+            kvs = Repeated(pair, found.prev)
             return "response_delete_range", {"header": header, "deleted": found.count, "prev_kvs": kvs}
 
 

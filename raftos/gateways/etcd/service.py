@@ -68,6 +68,8 @@ Answer = TypeVar("Answer", bound=msgspec.Struct)
 Handler = Callable[[Any, Identity, float], Awaitable[Message | Paged]]
 """Takes the request, the client and a `time.monotonic()` deadline. Raises RaftosError."""
 
+_decode_fields = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+
 
 class EtcdService:
     """`url` is the address advertised to clients. With `is_open`, no login is required."""
@@ -117,7 +119,7 @@ class EtcdService:
         while True:
             [outcome] = await self.member.submit(who, [(request_id, command)], deadline)
             if not isinstance(outcome, RaftosError):
-                return msgspec.convert(msgspec.msgpack.decode(outcome)["ok"], kind)
+                return msgspec.msgpack.decode(_decode_fields(outcome)["ok"], type=kind)
             is_busy = isinstance(outcome, LimitReached) and outcome.message == etcd.BUSY
             if isinstance(outcome, Expired) and is_first:
                 # This member's replicated clock has been stale since startup. Wait until it has applied the
@@ -226,7 +228,8 @@ class EtcdService:
 
     async def leases(self, _: object, who: Identity, deadline: float) -> Message:
         found: etcd.Leases = await self._query(who, etcd.ListLeases(), deadline)
-        return {"header": self._header(found.revision), "leases": [{"ID": each} for each in found.ids]}
+        leases = responses.Repeated(lambda each: {"ID": each}, found.ids)
+        return {"header": self._header(found.revision), "leases": leases}
 
     # Maintenance and membership
 

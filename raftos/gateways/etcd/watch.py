@@ -12,7 +12,7 @@ import asyncio
 import sqlite3
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -47,14 +47,15 @@ class Sink(Protocol):
     """Where a codec receives the responses of one stream."""
 
     @property
-    def encode_event(self) -> Callable[[Message], Any]:
-        """Encodes an event for `send`. All sinks of a codec have the same function."""
+    def encode_event(self) -> Callable[[Message], bytes]:
+        """Encodes an event so that it can be concatenated. All sinks of a codec have the same function."""
 
     @property
     def is_full(self) -> bool:
         """Whether the client has too much to read."""
 
-    def send(self, response: Message) -> None: ...
+    def send(self, response: Message, blocks: Sequence[bytes]) -> None:
+        """Send one message, with the events in `blocks`."""
 
     async def drained(self) -> None:
         """Wait until the sink is not full. Raises ConnectionResetError."""
@@ -65,6 +66,20 @@ class Sink(Protocol):
 
 def _weight(request: wire.WatchCreate) -> int:
     return 1 + (len(request.key) + len(request.range_end)) // 1024
+
+
+def _blocks(events: Iterable[bytes]) -> Iterator[bytes]:
+    """Concatenate events into blocks that fit a fragment, and that one loop iteration can encode."""
+    block: list[bytes] = []
+    size_bytes = 0
+    for event in events:
+        if block and (size_bytes + len(event) > FRAGMENT_BYTES or len(block) == MAX_LOOP_CHANGES):
+            yield b"".join(block)
+            block, size_bytes = [], 0
+        block.append(event)
+        size_bytes += len(event)
+    if block:
+        yield b"".join(block)
 
 
 @dataclass(eq=False)
@@ -84,20 +99,18 @@ class _Watch:
     def accepts(self, change: etcd.Change) -> bool:
         return change.pair.mod >= self.since and int(change.pair.version == 0) not in self.request.filters
 
-    def encode(self, change: etcd.Change) -> Any:
+    def encode(self, change: etcd.Change) -> bytes:
         return self.stream.sink.encode_event(responses.event(change, with_previous=self.request.prev_kv))
 
-    def send(self, revision: int, events: Sequence[Any]) -> None:
+    def send(self, revision: int, blocks: Sequence[bytes]) -> None:
         """Send the events of whole revisions, in one message unless the client accepts fragments."""
         self.sent_s, first, size_bytes = time.monotonic(), 0, 0
-        for position, event in enumerate(events) if self.request.fragment else ():
-            if size_bytes and size_bytes + len(event) > FRAGMENT_BYTES:
-                self.stream.respond(
-                    self.request.watch_id, revision, events=events[first:position], fragment=True
-                )
+        for position, block in enumerate(blocks) if self.request.fragment else ():
+            if size_bytes and size_bytes + len(block) > FRAGMENT_BYTES:
+                self.stream.respond(self.request.watch_id, revision, blocks[first:position], fragment=True)
                 first, size_bytes = position, 0
-            size_bytes += len(event)
-        self.stream.respond(self.request.watch_id, revision, events=events[first:])
+            size_bytes += len(block)
+        self.stream.respond(self.request.watch_id, revision, blocks[first:])
 
 
 class WatchHub:
@@ -194,18 +207,19 @@ class WatchHub:
         self._schedule()
 
     def _serve_page(self, since: int) -> None:
-        matches: dict[bytes, list[_Watch]] = {}
+        matches: dict[int, list[_Watch]] = {}
+        amounts: dict[int, Wanted] = {}
 
         def wanted(key: bytes) -> Wanted:
-            if not (found := self._synced.matching(key)):
-                return Wanted.NOTHING
-            matches[key] = found
-            return Wanted.WITH_PREVIOUS if any(each.request.prev_kv for each in found) else Wanted.CHANGE
+            if (segment := self._synced.segment_of(key)) not in matches:
+                found = matches[segment] = self._synced.matching(key)
+                amounts[segment] = max((each.wanted(key) for each in found), default=Wanted.NOTHING)
+            return amounts[segment]
 
         try:
             page = self._read_small(since, wanted)
         except TooLarge:
-            page = self._read_small(since, lambda key: min(wanted(key), Wanted.NOTHING))
+            page = self._read_small(since, lambda key: wanted(key) and Wanted.NOTHING)
             behind = {watch for found in matches.values() for watch in found}
         else:
             behind = set(self._synced) if page.compacted else set(self._deliver(page, matches))
@@ -214,18 +228,31 @@ class WatchHub:
             watch.since = max(watch.since, since)
             self._unsync(watch)
 
-    def _deliver(self, page: etcd.Page, matches: dict[bytes, list[_Watch]]) -> Iterator[_Watch]:
+    def _deliver(self, page: etcd.Page, matches: dict[int, list[_Watch]]) -> Iterator[_Watch]:
         """Send a page to the watches that it concerns, and yield those whose client is too far behind."""
-        events: defaultdict[_Watch, list[Any]] = defaultdict(list)
-        for change in page.changes:
-            encoded: dict[object, Any] = {}
-            for watch in matches[change.pair.key]:
-                if watch.accepts(change):
-                    if (form := (watch.stream.sink.encode_event, watch.request.prev_kv)) not in encoded:
-                        encoded[form] = watch.encode(change)
-                    events[watch].append(encoded[form])
-        for watch, own in events.items():
-            if not watch.stream.guarded(watch.stream.check_login):
+        positions: defaultdict[int, list[int]] = defaultdict(list)
+        for position, change in enumerate(page.changes):
+            positions[self._synced.segment_of(change.pair.key)].append(position)
+        segments: defaultdict[_Watch, list[int]] = defaultdict(list)
+        for segment in positions:
+            for watch in matches[segment]:
+                segments[watch].append(segment)
+        encoded: defaultdict[object, dict[int, bytes]] = defaultdict(dict)
+        shared: dict[object, list[bytes]] = {}
+        for watch, its_segments in segments.items():
+            form = watch.stream.sink.encode_event, watch.request.prev_kv
+            selection = (
+                form,
+                max(watch.since, self._revision + 1),
+                tuple(watch.request.filters),
+                *its_segments,
+            )
+            if (own := shared.get(selection)) is None:
+                events, matched = encoded[form], sorted(at for each in its_segments for at in positions[each])
+                accepted = [at for at in matched if watch.accepts(page.changes[at])]
+                events.update((at, watch.encode(page.changes[at])) for at in accepted if at not in events)
+                own = shared[selection] = list(_blocks(events[at] for at in accepted))
+            if not own or not watch.stream.guarded(watch.stream.check_login):
                 continue
             if watch.stream.sink.is_full:
                 yield watch
@@ -270,14 +297,14 @@ class WatchHub:
         if page.compacted:
             watch.stream.cancel(watch.request.watch_id, compact_revision=page.compacted)
             return False
-        events = []
-        for change in filter(watch.accepts, page.changes):
-            events.append(watch.encode(change))
-            if not len(events) % MAX_LOOP_CHANGES:
+        blocks: list[bytes] = []
+        for block in _blocks(map(watch.encode, filter(watch.accepts, page.changes))):
+            if blocks:  # Never for a small page, so that the watch can sync before the next write.
                 await asyncio.sleep(0)
+            blocks.append(block)
         watch.stream.check_login()
-        if events:
-            watch.send(page.revision, events)
+        if blocks:
+            watch.send(page.revision, blocks)
         watch.since = max(watch.since, page.revision + 1)
         self._try_sync(watch)
         return True
@@ -357,8 +384,8 @@ class WatchStream:
             self.wants_progress = False
             self.respond(-1, hub.revision)
 
-    def respond(self, watch_id: int, revision: int, **fields: Any) -> None:
-        self.sink.send({"header": self._hub.header(revision), "watch_id": watch_id, **fields})
+    def respond(self, watch_id: int, revision: int, blocks: Sequence[bytes] = (), **fields: Any) -> None:
+        self.sink.send({"header": self._hub.header(revision), "watch_id": watch_id, **fields}, blocks)
 
     def close(self, error: RaftosError | None = None) -> None:
         self._hub.streams.discard(self)

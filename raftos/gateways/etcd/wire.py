@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftos.errors import UNDECODABLE, InvalidInput
+from raftos.gateways.etcd.responses import Repeated
 from raftos.state.domains import etcd
 
 Wanted = TypeVar("Wanted", bound=msgspec.Struct)
@@ -278,6 +279,6 @@ def encode(message: Json) -> bytes:
 def _as_json(value: Any) -> Any:
     if type(value) is dict:
         return {name: _as_json(each) for name, each in value.items() if each or each == {}}
-    if type(value) is list:
+    if type(value) is list or type(value) is Repeated:
         return list(map(_as_json, value))
     return str(value) if type(value) is int else value

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
 from typing import Any, NamedTuple
@@ -18,7 +19,7 @@ from raftos.gateways.etcd import errors, wire
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, NoLeader
 from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
 from raftos.gateways.etcd.grpc.messages import MESSAGES
-from raftos.gateways.etcd.responses import Message, Paged
+from raftos.gateways.etcd.responses import Message, Paged, encoded
 from raftos.gateways.etcd.service import EtcdService, Handler
 from raftos.gateways.etcd.watch import WatchStream
 from raftos.rpc.base import Identity
@@ -162,7 +163,7 @@ class GrpcGateway:
             raise StatusError(UNAVAILABLE, errors.TIMED_OUT) from None
         if data is None:
             raise StatusError(INTERNAL, "the request has no message")
-        request, response = _decode(method.request, data), MESSAGES[method.response]
+        request, encode = _decode(method.request, data), partial(_encode, method.response)
         if _may_return_much(request):
             await call.reserve_large_slot()
         async with call.connection.running_slots:
@@ -173,7 +174,7 @@ class GrpcGateway:
             if isinstance(result, Paged):
                 call.send(*await _encode_pages(result))
             else:
-                call.send(response(**result).SerializeToString())
+                call.send(await encoded(encode, result))
             del result
             await call.drained(WINDOW_BYTES)
 
@@ -212,7 +213,7 @@ class GrpcGateway:
             for renewed in await asyncio.gather(*renewals, return_exceptions=True):
                 if isinstance(renewed, BaseException):
                     raise renewed
-                call.send(MESSAGES["LeaseResponse"](**renewed).SerializeToString())
+                call.send(_encode("LeaseResponse", renewed))
             await call.drained()
 
 
@@ -221,15 +222,15 @@ class _Sink:
         self._call = call
 
     @staticmethod
-    def encode_event(event: Message) -> Any:
-        return MESSAGES["Event"](**event).SerializeToString()
+    def encode_event(event: Message) -> bytes:
+        return _encode("WatchResponse", {"events": [_encode("Event", event)]})
 
     @property
     def is_full(self) -> bool:
         return self._call.is_full
 
-    def send(self, response: Message) -> None:
-        self._call.send(MESSAGES["WatchResponse"](**response).SerializeToString())
+    def send(self, response: Message, blocks: Sequence[bytes]) -> None:
+        self._call.send(b"".join([_encode("WatchResponse", response), *blocks[:1]]), *blocks[1:])
 
     async def drained(self) -> None:
         await self._call.drained()
@@ -254,12 +255,18 @@ async def _receive_batch(call: Call) -> list[bytes]:
 
 async def _encode_pages(response: Paged) -> list[bytes]:
     """Protobuf merges concatenated messages, so the pages together are one response."""
-    parts = [MESSAGES["RangeResponse"](**response.first).SerializeToString()]
+    encode = partial(_encode, "RangeResponse")
+    parts = [await encoded(encode, response.first)]
     async for page in response.rest:
-        parts.append(MESSAGES["RangeResponse"](**page).SerializeToString())
+        parts.append(await encoded(encode, page))
         if sum(map(len, parts)) > MAX_RANGE_BYTES:
             raise TooLarge(f"etcdserver: the response would exceed {MAX_RANGE_BYTES >> 20} MiB; set a limit")
     return parts
+
+
+def _encode(name: str, message: Message) -> bytes:
+    data: bytes = MESSAGES[name](**message).SerializeToString()
+    return data
 
 
 def _decode(name: str, data: bytes) -> Any:

@@ -378,7 +378,7 @@ class ListLeases(Query, frozen=True, tag="etcd.leases"):
 # Response types of the etcd commands and queries
 
 
-class Pair(msgspec.Struct, frozen=True, omit_defaults=True):
+class Pair(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A key-value pair at some revision."""
 
     key: bytes
@@ -439,7 +439,7 @@ class Leases(msgspec.Struct, frozen=True):
     revision: int
 
 
-class Change(msgspec.Struct, frozen=True, omit_defaults=True):
+class Change(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A change of a key: the new pair, with version 0 for a deletion, and the previous pair."""
 
     pair: Pair
