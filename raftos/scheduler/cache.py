@@ -10,9 +10,10 @@ tasks wait. Nodes are in `ranking`, a heap with the least used first, whose outd
 
 from __future__ import annotations
 
+import asyncio
 import heapq
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -43,6 +44,8 @@ NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
 """Node load is rounded down to tenths, so that the order of nodes does not change with every heartbeat."""
+LOADED_SUBMISSIONS, LOADED_TASKS = 500, 10_000
+"""How many a new leader loads in one iteration of the event loop."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
@@ -168,7 +171,7 @@ class SchedulerCache:
         agents: Iterable[Agent],
         now_ms: int,
     ) -> None:
-        """Fill an empty cache."""
+        """Fill an empty cache. It may be filled in parts, in the order of the arguments."""
         self._now_ms = now_ms
         for each in submissions:
             self._queue(each.id, each.demand, each.created_ms, waits=each.waits).explained = each.explained
@@ -180,6 +183,22 @@ class SchedulerCache:
         for agent in agents:
             self.update_agent(agent)
         self._rank_used()
+
+    async def load_in_steps(
+        self,
+        submissions: Sequence[OpenSubmission],
+        tasks: Sequence[OpenTask],
+        agents: Iterable[Agent],
+        now_ms: int,
+    ) -> None:
+        """Like `load`, but lets the event loop run meanwhile."""
+        for at in range(0, len(submissions), LOADED_SUBMISSIONS):
+            self.load(submissions[at : at + LOADED_SUBMISSIONS], (), (), now_ms)
+            await asyncio.sleep(0)
+        for at in range(0, len(tasks), LOADED_TASKS):
+            self.load((), tasks[at : at + LOADED_TASKS], (), now_ms)
+            await asyncio.sleep(0)
+        self.load((), (), agents, now_ms)
 
     def update_agent(self, agent: Agent) -> None:
         """Add or update a node from its agent's record."""
@@ -306,15 +325,18 @@ class SchedulerCache:
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
         self.ended[event["state"]] += len(event["tasks"])
-        for task in map(task_of, event["tasks"]):
+        first = int(event["id"]) << NUMBER_BITS  # `task_of` validates each name, which is slow.
+        ended = [first | int(name.partition(".")[2] or 0) for name in event["tasks"]]
+        for task in ended:
             place = self._unplace(task)
             if place is None:
                 self._leave_queue(task)
-                self._sync_demand_queue(self.queues[task >> NUMBER_BITS])
             elif event["state"] == "succeeded":
                 self._note_start(place.node, now_ms, failed=False)
+        if ended:
+            self._sync_demand_queue(self.queues[first >> NUMBER_BITS])
         if event["state"] != "succeeded":
-            self._ended_now.update(map(task_of, event["tasks"]))
+            self._ended_now.update(ended)
         if event["state"] == "cancelled" and event["open"]:
             self.cancelled.add(int(event["id"]))
         if not event["open"]:

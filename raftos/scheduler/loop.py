@@ -148,7 +148,7 @@ class SchedulerTerm:
         revision, opened = await member.read_at_once(_read_all)
         cache, early = SchedulerCache(self._owner_of), self._buffered
         cache.shares.load_usage(usage, now_ms)
-        cache.load(*opened, member.consensus.cluster_time_ms())
+        await cache.load_in_steps(*opened, member.consensus.cluster_time_ms())
         self._cache, self._buffered = cache, None
         self._agents = HeartbeatTracker(
             cache,

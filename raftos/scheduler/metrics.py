@@ -109,11 +109,11 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
     # Only tasks that more capacity would start: not those held by dependencies, backoff or a limit.
     ready = Counter(task >> NUMBER_BITS for task in cache.ahead)
     held = {principal: share.held.copy() for principal, share in cache.shares.items()}
-    for number, queue in cache.queues.items():
-        principal = queue.line.principal
-        if (
-            count := min(queue.placeable(), cache.shares[principal].allowance(queue.demand, held[principal]))
-        ) > 0:
+    # The oldest submission stands for all that have the same owner and demand.
+    for equal in sorted(cache.demand_queues.values(), key=lambda each: each.order[0]):
+        queue, principal = cache.queues[number := equal.order[0]], equal.key.principal
+        placeable = sum([cache.queues[each].placeable() for each in equal.members])
+        if (count := min(placeable, cache.shares[principal].allowance(queue.demand, held[principal]))) > 0:
             ready[number] += count
             add_needs(held[principal], queue.demand, count)
     needed = dict.fromkeys(STANDARD_RESOURCES, 0)

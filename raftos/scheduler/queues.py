@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
@@ -20,12 +21,16 @@ class DemandKey(NamedTuple):
     shape: Shape
 
 
+_shared_key = lru_cache(maxsize=1_024)(DemandKey)
+"""A key for each submission would lengthen the pauses of Python's garbage collector."""
+
+
 def key_of(principal: str, demand: Demand) -> DemandKey:
     needs, where = frozenset(demand.needs.items()), frozenset(demand.where.items())
-    return DemandKey(principal, demand.priority, (needs, where, demand.together or 1, demand.level))
+    return _shared_key(principal, demand.priority, (needs, where, demand.together or 1, demand.level))
 
 
-class Queue(msgspec.Struct):
+class Queue(msgspec.Struct, gc=False):
     """The pending tasks of one submission, and the number of its assigned tasks."""
 
     number: int

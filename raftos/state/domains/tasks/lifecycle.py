@@ -345,7 +345,10 @@ def pause_ms(task: int, failures: int) -> int:
 
 _FIND = "SELECT open, growing, ending, failed + cancelled, ended_ms FROM submissions WHERE id = ?"
 _STATE = "SELECT state FROM tasks WHERE id = ?"
-_TO_END = f"SELECT id, state, node FROM tasks WHERE id BETWEEN ? AND ? AND state < {STOPPING} LIMIT ?"
+_TO_END = f"""
+SELECT id, state, node FROM tasks INDEXED BY tasks_open
+WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} AND state < {STOPPING} ORDER BY id LIMIT ?
+"""
 _STOP = f"UPDATE tasks SET state = {STOPPING}, since_ms = ? WHERE id = ?"
 _END = "UPDATE tasks SET state = ?, since_ms = ?, reason = ?, node = NULL WHERE id = ?"
 _ENDING = """

@@ -28,6 +28,7 @@ from raftos.state.domains.tasks.spec import (
     KEEP_TASKS,
     LEAST_MS,
     MAX_ARRAY,
+    MAX_BULK,
     MAX_KEPT,
     NUMBER_BITS,
     PENDING,
@@ -274,8 +275,8 @@ def _listed(submission: Candidate, rows: Iterable[tuple[Any, ...]]) -> Iterator[
 # Maintenance commands that the leader proposes
 
 _TO_SETTLE = """
-SELECT id FROM submissions WHERE ending IN (1, 2) UNION
-SELECT waits_for FROM task_after JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL LIMIT ?
+SELECT id, open FROM submissions WHERE ending IN (1, 2) UNION
+SELECT waits_for, 0 FROM task_after JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL LIMIT ?
 """
 _OLD = "SELECT id, ended_ms FROM submissions WHERE ended_ms <= ? ORDER BY ended_ms LIMIT ?"
 _OLDEST = """
@@ -283,6 +284,8 @@ SELECT id, ended_ms, count FROM submissions WHERE ended_ms <= ? AND key IS NULL 
 """
 _TALLY = "SELECT value FROM tallies WHERE name = ?"
 SETTLED_AT_ONCE = 100
+ENDED_AT_ONCE = 10 * MAX_BULK
+"""Bounds the events of one round, which the scheduler and watchers process on the event loop."""
 TRIMMED_AT_ONCE = 4_000
 TRIMMED_TOGETHER = 400
 
@@ -293,7 +296,7 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     The commands continue unfinished cancellations, unblock submissions whose dependencies have finished, and
     delete old submissions.
     """
-    settle: list[Command] = [Settle(number) for (number,) in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,))]
+    settle: list[Command] = [*_settlements(db)]
     if enabled_level(db) >= PRINCIPALS_SINCE:
         settle += owners.due(db) + groups.due(db)
     old = db.execute(_OLD, (now_ms - KEEP_MS, TRIMMED_AT_ONCE)).fetchall()
@@ -303,6 +306,14 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
         old = list(_oldest(db, now_ms - least_ms, kept - KEEP_TASKS))
     parts = [old[at : at + TRIMMED_TOGETHER] for at in range(0, len(old), TRIMMED_TOGETHER)]
     return [*settle, *(Trim(tuple(part)) for part in parts)]
+
+
+def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
+    """The smallest first, so that large cancellations delay nothing else."""
+    left = ENDED_AT_ONCE
+    for number, open_tasks in sorted(db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,)), key=lambda row: row[1]):
+        if (left := left - min(open_tasks, MAX_BULK)) >= 0:
+            yield Settle(number)
 
 
 def _oldest(db: sqlite3.Connection, until_ms: int, excess: int) -> Iterator[tuple[int, int]]:

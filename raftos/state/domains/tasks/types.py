@@ -470,7 +470,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
 # assignments, starts and stops, and the submission id for all other events.
 
 
-class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
+class Demand(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """What a submission's tasks require of a node; the scheduler uses this to choose nodes."""
 
     priority: int = 50

@@ -1,0 +1,43 @@
+"""Many pending tasks cause no long step of the event loop, or of the garbage collector."""
+
+import asyncio
+import gc
+
+from raftos.scheduler import cache
+from raftos.scheduler.cache import SchedulerCache
+from raftos.state.domains import tasks
+from raftos.state.domains.tasks.queries import OpenSubmission
+from tests.unit.api.harness import run
+from tests.unit.scheduler.test_loop import fake_agents, state_of, submitted, until
+
+
+def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
+    turn, sizes, wait = [], [], SchedulerCache._wait
+
+    def end_turn():
+        sizes.append(len(turn))
+        turn.clear()
+
+    def counted(*given):
+        if not turn:
+            asyncio.get_running_loop().call_soon(end_turn)
+        turn.append(wait(*given))
+
+    monkeypatch.setattr(cache, "LOADED_TASKS", 10)
+    monkeypatch.setattr(SchedulerCache, "_wait", counted)
+
+    async def scenario(api):
+        name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=25)))["id"]
+        async with fake_agents(api, "a1"):
+            await until(lambda: state_of(api, name).state == "succeeded")
+        assert sizes[:3] == [10, 10, 5]
+
+    run(tmp_path, scenario)
+
+
+def test_pending_submissions_add_no_work_for_the_garbage_collector():
+    loaded = SchedulerCache()
+    loaded.load([OpenSubmission(n, False, 0, "", tasks.Demand(needs={"cpu": 1})) for n in (1, 2)], (), (), 0)
+    first, second = loaded.queues.values()
+    assert first.line is second.line
+    assert not any(map(gc.is_tracked, (first, first.demand)))
