@@ -13,7 +13,7 @@ from raftos.consensus.snapshots import Stored
 from raftos.consensus.snapshots.manager import extract
 from raftos.consensus.startup import Opened
 from raftos.state import db_files
-from raftos.state.machine import Machine
+from raftos.state.machine import Machine, Migrating
 from raftos.state.space import require_room
 from raftos.state.view import StateView, Viewed
 
@@ -21,6 +21,7 @@ BATCH_ENTRIES, BATCH_BYTES = 256, 64 * 1024
 REST_SHARE = 9
 """The replay competes for the interpreter's lock, so it rests nine times as long as it works."""
 CHECKPOINT_BATCHES = 64
+POLL_S = 0.02
 
 
 def scratch_folder(opened: Opened) -> Path:
@@ -60,17 +61,26 @@ def _open(opened: Opened, base: Stored | None, cluster_id: str) -> Machine:
 
 async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
     loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
+    machine.migrates_in_background = True
     while (start := machine.applied_index + 1) <= index:
         if start < journal.first_index:
             return False
         started_s, batches = loop.time(), batches + 1
         require_room(machine.folder, 0)
         entries = journal.entries(start, min(index + 1, start + BATCH_ENTRIES), BATCH_BYTES)
-        machine.apply([(at, entry_payload(payload)) for payload, at, _ in entries])
+        await _apply(machine, [(at, entry_payload(payload)) for payload, at, _ in entries])
         await asyncio.sleep(REST_SHARE * (loop.time() - started_s))
         if batches % CHECKPOINT_BATCHES == 0:
             await asyncio.to_thread(machine.checkpoint)
     return True
+
+
+async def _apply(machine: Machine, entries: list[tuple[int, bytes]]) -> list[list[bytes]]:
+    while True:
+        try:
+            return machine.apply(entries)
+        except Migrating:
+            await asyncio.sleep(POLL_S)
 
 
 def _digest(machine: Machine, stopped: threading.Event) -> bytes:

@@ -136,7 +136,7 @@ class ApplyBatch:
         context.time_ms, context.revision = start.time_ms, start.revision + 1
         context.events, context.contents = [], [] if with_contents else None
         context.noted.clear()
-        context.may_migrate = may_migrate
+        context.may_migrate, context.bulk_rows = may_migrate, 0
         self._index = start.applied_index
         self._hash = start.state_hash
         self.event_batches: list[EventBatch] = []
@@ -264,6 +264,7 @@ class ApplyBatch:
         changes = db.total_changes
         result = apply(db, command, context)
         if type(result) is Ok:
+            context.count_rows(db.total_changes - changes)
             answer = _OK_PREFIX + _encode(result.value)
             context.revision += 1
             return answer

@@ -1,4 +1,4 @@
-"""Applies the log entries that enable a feature level on a thread, so that the event loop keeps running.
+"""Applies log entries that migrate or touch many rows on a thread, so that the event loop keeps running.
 
 The thread has its own connection and writer, and commits the entries as one transaction. Until the machine
 switches to that writer, its own connection stays in a read transaction on the previous state.
@@ -37,13 +37,16 @@ class BackgroundMigration:
     def __init__(
         self,
         path: Path,
-        new_writer: Callable[[sqlite3.Connection], StateWriter],
+        new_writer: Callable[[sqlite3.Connection, StateWriter], StateWriter],
+        previous: StateWriter,
         entries: Entries,
         level: int,
         long_reads: LongReads,
     ) -> None:
         self._path, self._new_writer, self._entries = path, new_writer, list(entries)
-        self._level, self._long_reads = level, long_reads
+        self._previous, self._long_reads = previous, long_reads
+        self.level = level
+        """The feature level that the entries enable; 0 if they are only large."""
         self._is_cancelled = False
         self._writer: StateWriter | None = None
         thread = ThreadPoolExecutor(1, "migration")
@@ -53,18 +56,19 @@ class BackgroundMigration:
 
     @property
     def is_committing(self) -> bool:
-        """Whether other connections may see the migrated state already."""
+        """Whether other connections may see the new state already."""
         return self._writer is not None and self._writer.has_begun_commit
 
     def _run(self) -> Migrated:
-        _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self._level)
+        if self.level:
+            _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self.level)
         with self._long_reads.running(), ExitStack() as on_failure:
             try:
                 db = storage.connect(self._path)
                 on_failure.callback(db.close)
-                writer = self._writer = self._new_writer(db)
+                writer = self._writer = self._new_writer(db, self._previous)
             except (sqlite3.Error, OSError) as error:
-                raise storage.CannotApply(f"cannot open the state to migrate it: {error}") from error
+                raise storage.CannotApply(f"cannot open the state to apply entries: {error}") from error
             db.set_progress_handler(lambda: self._is_cancelled, storage.PACE_STEPS)
             apply = partial(writer.apply, self._entries, with_contents=True, may_defer=True, may_migrate=True)
             try:  # A savepoint would copy every changed page to a temporary file.
@@ -76,12 +80,12 @@ class BackgroundMigration:
             db.set_progress_handler(None, 0)
             writer.save()
             on_failure.pop_all()
-        if not batch.faults:  # A fault has logged itself.
-            _log.info("migrated the state", feature_level=self._level)
+        if self.level and not batch.faults:  # A fault has logged itself.
+            _log.info("migrated the state", feature_level=self.level)
         return Migrated(db, writer, batch, results)
 
     def cancel(self) -> None:
-        """Interrupt the thread and wait for it. The file is left migrated whole, or not at all."""
+        """Interrupt the thread and wait for it. The file has all of the entries, or none."""
         self._is_cancelled = True
         if self.outcome.exception() is None:
             self.outcome.result().db.close()

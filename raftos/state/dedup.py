@@ -90,12 +90,19 @@ def join_results(results: Sequence[bytes]) -> bytes:
 class DedupTable:
     """The state machine's recent request ids and results. Not thread-safe: use on the apply thread."""
 
-    def __init__(self, db: sqlite3.Connection, rows: RowBuffer, horizon_ms: int, max_requests: int) -> None:
+    def __init__(
+        self,
+        db: sqlite3.Connection,
+        rows: RowBuffer,
+        horizon_ms: int,
+        max_requests: int,
+        known: dict[bytes, int] | None = None,
+    ) -> None:
         self._db = db
         self._rows = rows
         self._max_requests = max_requests
         self.horizon_ms = horizon_ms
-        self.known: dict[bytes, int] = {}
+        self.known = known or {}
         """Maps a request id to the range of 16 log indexes that contains its row. Evicted ids stay until the
         transaction commits.
         """
@@ -103,7 +110,8 @@ class DedupTable:
         self._evicted: list[bytes] = []
         self._last_row: tuple[bytes, list[msgspec.Raw]] = b"", []
         """The ids and results of the row that was read last. A client retries a whole batch."""
-        for index, ids in db.execute("SELECT log_index, ids FROM requests ORDER BY log_index"):
+        stored = () if known else db.execute("SELECT log_index, ids FROM requests ORDER BY log_index")
+        for index, ids in stored:
             self.known.update(dict.fromkeys(split_ids(ids), index - index % _ANCHOR_INDEXES))
         self._count = len(self.known)
         self._reset_pending()

@@ -8,7 +8,8 @@ Rules for an apply function:
 * It is deterministic and total: it uses no clock, randomness, environment or set order. The time is
   `context.time_ms`, and ids come in the command. It returns `Ok` or `Rejected`.
 * It validates everything before it writes: a `Rejected` must leave no write and no event behind.
-* It touches at most 1 000 rows; `due` or the client splits larger work into several commands.
+* It touches at most 1 000 rows; `due` or the client splits larger work into several commands. If it
+  must be atomic, it calls `context.expect_rows` first.
 * Every table has an explicit primary key, so that a restored copy is identical.
 
 The `validate` method of each command and query checks its limits, once in the API before a command is
@@ -36,6 +37,11 @@ from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply, Migrating
 from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies, Tally
 
+BULK_ROWS = 32
+"""A command that touches more rows is a bulk command. The size of a log entry bounds the cost of the rest."""
+MAX_LOOP_ROWS = 3_000
+"""How many rows the bulk commands of one apply batch may touch on the event loop: about 40 ms."""
+
 
 class Context:
     """What a command's apply function can use: cluster time, revision, counters and emitted events."""
@@ -43,6 +49,7 @@ class Context:
     __slots__ = (
         "_db",
         "bulk_deleted",
+        "bulk_rows",
         "contents",
         "counts",
         "events",
@@ -82,7 +89,8 @@ class Context:
         self.most = tallies.most
         """The limit (quota) of each replicated counter; only the quota commands change it."""
         self.may_migrate = True
-        """False on a member's event loop, which a migration would block."""
+        """False on a member's event loop, which a migration or too many `bulk_rows` would block."""
+        self.bulk_rows = 0
         self.result_bytes = 0
         """The size of the current log entry's results, as far as commands with large results count it."""
         self.bulk_deleted = 0
@@ -109,6 +117,17 @@ class Context:
         self.counts[CLUSTER_LEVEL] = level
         # Tallies are written only before a read or commit, but `enabled_level` must not depend on when.
         self._db.execute("UPDATE tallies SET value = ? WHERE name = ?", (level, CLUSTER_LEVEL))
+
+    def expect_rows(self, rows: int) -> None:
+        """Move the batch to a thread if the event loop has no time for `rows` more. Changes no result."""
+        if rows > BULK_ROWS and self.bulk_rows + rows > MAX_LOOP_ROWS and not self.may_migrate:
+            raise Migrating(0)
+
+    def count_rows(self, rows: int) -> None:
+        """Like `expect_rows`, and add them to the batch. The machine does this for the rows that changed."""
+        if rows > BULK_ROWS:
+            self.expect_rows(rows)
+            self.bulk_rows += rows
 
     def wall_of(self, time_ms: int) -> int:
         """Convert a present or future cluster time to wall-clock time, for display (`state/clock.py`)."""

@@ -136,9 +136,9 @@ class Machine:
             self._writer = self._new_writer(self._db)
             self._stamps = deque([(self.applied_index, self.state_hash)], STAMPS)
 
-    def _new_writer(self, db: sqlite3.Connection) -> StateWriter:
+    def _new_writer(self, db: sqlite3.Connection, previous: StateWriter | None = None) -> StateWriter:
         declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
-        return StateWriter(db, self._commands, declared, self._max_requests, self._note_error)
+        return StateWriter(db, self._commands, declared, self._max_requests, self._note_error, previous)
 
     @property
     def is_migrating(self) -> bool:
@@ -337,7 +337,7 @@ class Machine:
         except Migrating as due:
             self._writer.begin_read()
             self._migration = BackgroundMigration(
-                self._place.path, self._new_writer, entries, due.args[0], self._long_reads
+                self._place.path, self._new_writer, self._writer, entries, due.args[0], self._long_reads
             )
             raise
 

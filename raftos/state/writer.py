@@ -21,6 +21,8 @@ from raftos.state.tally import Tallies, Tally
 
 MAX_UNSAVED_BYTES = 4 << 20
 """Bounds the entries in memory, and the time to commit or replay them."""
+MAX_UNSAVED_ROWS = 6_000
+"""Bounds that time for small entries that change many rows."""
 MAX_REPLAY_PAGES = 16_000
 """How many changed pages (63 MiB) a replay keeps in memory, so that reads work with a full disk."""
 
@@ -40,14 +42,17 @@ class StateWriter:
         declared: Mapping[str, Tally],
         max_requests: int,
         on_error: Callable[[BaseException], None],
+        previous: StateWriter | None = None,
     ) -> None:
+        """`previous` is an idle writer of the same saved state, whose request ids need not be read again."""
         self._db = db
         self._on_error = on_error
         noted: list[int] = []
         db.create_function("noted", 1, noted.append)
         self.applied = self.saved = Position(*db.execute(_LOAD).fetchone())
         self._rows = RowBuffer()
-        self.requests = DedupTable(db, self._rows, self.saved.horizon_ms, max_requests)
+        known = previous.requests.known.copy() if previous else None
+        self.requests: DedupTable = DedupTable(db, self._rows, self.saved.horizon_ms, max_requests, known)
         self.tallies = Tallies(db, declared)
         self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
         self.has_failed = False
@@ -56,7 +61,7 @@ class StateWriter:
         """Whether other connections may see any of this writer's changes."""
         self._applied_tallies = self.tallies.written
         self._unsaved: list[tuple[int, bytes]] = []
-        self._unsaved_bytes = 0
+        self._unsaved_bytes = self._changes_at_begin = 0
         self._is_flushed = True
         self._needs_rollback = False
         self._read_error = ""
@@ -73,6 +78,7 @@ class StateWriter:
                 self.applied, entries, guarded=guarded, with_contents=with_contents, may_migrate=may_migrate
             )
             position = batch.position()
+            may_defer &= self._db.total_changes - self._changes_at_begin < MAX_UNSAVED_ROWS
             if may_defer and not self.has_failed and size_bytes < MAX_UNSAVED_BYTES:
                 self._unsaved += entries
                 self._unsaved_bytes = size_bytes
@@ -142,6 +148,7 @@ class StateWriter:
         if self._unsaved or self._needs_rollback:
             self._end_transaction()
         self._db.execute("BEGIN IMMEDIATE")
+        self._changes_at_begin = self._db.total_changes
         if self._unsaved:
             self.has_failed = True
             self._db.execute(f"PRAGMA cache_spill = {MAX_REPLAY_PAGES}")

@@ -61,10 +61,12 @@ def _parts(command: etcd.Txn) -> Iterator[etcd.Compare | etcd.Step]:
         yield from (*branch.compare, *branch.success, *branch.failure)
 
 
-def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int) -> list[bytes]:
-    """The keys of a lease. Raises Denied, without naming the key that is not granted."""
-    prefixes = tuple(each.encode("latin-1") for each in who.grants.prefixes(mode, "etcd"))
-    keys = queries.show_lease(db, etcd.ShowLease(lease)).keys
-    if not all(key.startswith(prefixes) for key in keys):
-        raise Denied(f"missing grant: {mode} access to every etcd key of lease {lease}")
-    return keys
+def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int) -> bool:
+    """Whether a lease has keys, reading one per grant. Raises Denied, without naming the key."""
+    prefixes = [each.encode("latin-1") for each in who.grants.prefixes(mode, "etcd")]
+    key = first = queries.next_leased_key(db, lease, b"")
+    while key is not None and b"" not in prefixes:
+        if (prefix := next(filter(key.startswith, prefixes), None)) is None:
+            raise Denied(f"missing grant: {mode} access to every etcd key of lease {lease}")
+        key = queries.next_leased_key(db, lease, prefix[:-1] + bytes([prefix[-1] + 1]))  # UTF-8 has no 0xFF.
+    return first is not None

@@ -3,7 +3,7 @@
 `rows.py` describes the rows. Only `Trim` removes rows, and only compacted ones.
 
 A delete of more than `MAX_DELETED` keys is a **bulk delete**. Those of one log entry share
-`MAX_BULK_DELETED`, so that applying the entry takes much less than an election timeout.
+`MAX_BULK_DELETED`, which bounds how long later writes wait. Large ranges are applied on a thread.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from raftos.levels import ETCD_VALUES_SINCE, RESPONSE_LIMIT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
-from raftos.state.domain import Context
+from raftos.state.domain import MAX_LOOP_ROWS, Context
 from raftos.state.domains.etcd.rows import (
     CURRENT,
     INLINE,
@@ -46,6 +46,7 @@ from raftos.state.domains.etcd.types import (
     PAIR_BYTES,
     REVISION,
     Compact,
+    Compare,
     Done,
     Expire,
     Find,
@@ -70,7 +71,10 @@ from raftos.state.domains.etcd.types import (
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 SMALL_RESULT_BYTES = 16 * 1024
+RESULT_BYTES_PER_ROW = 2_048
+"""Returning this much takes about as long as changing a row."""
 
+_RANGED = (Compare, Find, Remove)
 _SUPERSEDE = f"UPDATE etcd_rows SET until = ? WHERE key = ? AND until = {NEWEST}"  # noqa: S608 - constants, here and below
 _INSERT = "INSERT INTO etcd_rows (mod, sub, key, created, version, lease, until, value"
 _WRITE = f"{_INSERT}) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, ?)"
@@ -82,8 +86,9 @@ _WRITE_DELETIONS = f"""
 _LEASE = "SELECT ttl_ms, expires_ms FROM etcd_leases WHERE id = ?"
 _LEASED = f"etcd_rows WHERE lease = :lease AND lease != 0 AND until = {NEWEST}"
 _BOUND = f"SELECT key FROM {_LEASED} ORDER BY key LIMIT :limit"  # noqa: S608
+# SQLite ends an index search at the first upper bound that it is given.
 _PAST = f"""
-    SELECT mod, sub, length(key) + {{size}} FROM etcd_rows WHERE until < {NEWEST} AND until <= ?1
+    SELECT mod, sub, length(key) + {{size}} FROM etcd_rows WHERE until <= ?1 AND until < {NEWEST}
     UNION ALL
     SELECT mod, sub, length(key) FROM etcd_rows WHERE version = 0 AND until = {NEWEST} AND mod < ?1
     LIMIT ?2
@@ -120,6 +125,19 @@ class _Writer:
             return MAX_DELETED
         return max(MAX_DELETED, MAX_BULK_DELETED - self.context.bulk_deleted)
 
+    def count_keys(self, rows: str, values: Mapping[str, object]) -> None:
+        """Count the rows of `TABLE WHERE CONDITION` against the event loop's limit, before reading them."""
+        select = f"SELECT count(*) FROM (SELECT 1 FROM {rows} LIMIT {MAX_LOOP_ROWS + 1})"  # noqa: S608
+        self.context.count_rows(self.db.execute(select, values).fetchone()[0])
+
+    def count_ranges(self, parts: Sequence[Compare | Step]) -> None:
+        for part in parts:
+            if isinstance(part, _RANGED) and part.range_end:
+                where, values = within(part.key, part.range_end)
+                self.count_keys(f"{self.layout.current} WHERE {where} AND {CURRENT}", values)
+            if isinstance(part, Find) and part.revision > 0:
+                self.count_keys(f"etcd_rows WHERE until > :at AND until < {NEWEST}", {"at": part.revision})
+
     def current(self, key: bytes, *, with_value: bool = False) -> Pair | None:
         value = self.layout.value if with_value else "x''"
         row = self.db.execute(
@@ -130,6 +148,7 @@ class _Writer:
 
     def delete(self, keys: Sequence[bytes], rows: str, values: Mapping[str, object]) -> None:
         """Delete sorted keys. `rows` is `TABLE WHERE CONDITION` for their current rows."""
+        self.context.expect_rows(2 * len(keys))
         mod = self.before + 1
         table, _, where = rows.partition(" WHERE ")
         self.context.run(f"UPDATE {table} SET until = {mod} WHERE {where}", values)  # noqa: S608
@@ -238,8 +257,11 @@ def _response_bytes(writer: _Writer, steps: Sequence[Step]) -> int:
 
 def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
     writer = _Writer(db, context)
+    for branch in command.branches:
+        writer.count_ranges(branch.compare)
     taken = choose_branches(db, writer.layout, command)
     steps = [step for place in taken for step in chosen_steps(command, taken, place)]
+    writer.count_ranges(steps)
     if rejected := _check_steps(writer, command, steps):
         return rejected
     if context.level >= RESPONSE_LIMIT_SINCE:
@@ -250,6 +272,7 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
         if size_bytes > max(SMALL_RESULT_BYTES, MAX_RESPONSE_BYTES - context.result_bytes):
             return Rejected("limit_reached", BUSY)
         context.result_bytes += size_bytes
+        context.count_rows(size_bytes // RESULT_BYTES_PER_ROW)
     outcomes: dict[int, Taken] = {}
 
     def take(place: int) -> None:
@@ -316,6 +339,7 @@ def _revoke_lease(writer: _Writer, lease: int) -> None:
 
     If keys remain, mark the lease as expired instead, so that later `Expire` commands delete them.
     """
+    writer.count_keys(_LEASED, {"lease": lease})
     limit = writer.delete_limit
     keys = [key for [key] in writer.db.execute(_BOUND, {"lease": lease, "limit": limit + 1})]
     # After another bulk delete, a later entry may be able to delete all of them in one revision.

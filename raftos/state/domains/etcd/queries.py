@@ -77,6 +77,10 @@ _LEASE = f"""
     LEFT JOIN etcd_leases ON etcd_leases.id = ?1
     LEFT JOIN etcd_rows ON lease = ?1 AND lease != 0 AND until = {NEWEST} ORDER BY key
 """  # noqa: S608
+_NEXT_LEASED = f"""
+    SELECT key FROM etcd_rows INDEXED BY etcd_bound WHERE lease = ?1 AND lease != 0 AND until = {NEWEST}
+    AND key >= ?2 ORDER BY key LIMIT (SELECT count(*) FROM etcd_leases WHERE id = ?1 AND ttl_ms > 0)
+"""  # noqa: S608
 _LEASES = f"WITH now AS ({_NOW}) SELECT now.revision, id FROM now LEFT JOIN etcd_leases ON 1 ORDER BY id"  # noqa: S608
 
 
@@ -234,6 +238,12 @@ def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
             if (size_bytes := size_bytes + len(key)) > MAX_RESPONSE_BYTES:
                 raise TooLarge(f"etcdserver: the lease's keys exceed {MAX_RESPONSE_BYTES >> 20} MiB")
     return Lease(query.id, max(0, expires_ms - now_ms) // 1000, revision, ttl_ms // 1000, keys)
+
+
+def next_leased_key(db: sqlite3.Connection, lease: int, start: bytes) -> bytes | None:
+    """The first key of a lease that is not below `start`. A lease that is being revoked has none."""
+    row = db.execute(_NEXT_LEASED, (lease, start)).fetchone()
+    return row[0] if row else None
 
 
 def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:

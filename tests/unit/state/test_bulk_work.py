@@ -1,0 +1,196 @@
+"""Entries that touch many rows leave the event loop, with the results that they would have on it."""
+
+import threading
+import time
+from concurrent.futures import wait
+from contextlib import closing, contextmanager
+
+import pytest
+
+from raftos.consensus.driver import Driver
+from raftos.consensus.replay import replayed_digest
+from raftos.errors import Denied
+from raftos.levels import LEVEL
+from raftos.member.member import Member
+from raftos.member.policy.etcd import check_lease
+from raftos.rpc.base import Identity
+from raftos.state import dedup
+from raftos.state.digest import digest_of
+from raftos.state.domain import MAX_LOOP_ROWS
+from raftos.state.domains import etcd, kv, members, tasks
+from raftos.state.domains.access.grants import Grants
+from raftos.state.domains.tasks import queries
+from raftos.state.machine import Migrating
+from raftos.state.writer import MAX_UNSAVED_ROWS
+from tests.unit.consensus.test_driver import config, leading
+from tests.unit.enabling import enabled
+
+KEYS = MAX_LOOP_ROWS + 200
+ARRAY = tasks.Submit(tasks.Spec(("true",)), count=1_000)
+
+
+def txn(*steps, compare=()):
+    return etcd.Txn((etcd.Branch(compare=compare, success=steps),))
+
+
+def fill(feeder, keys=KEYS):
+    enabled(feeder.machine)
+    feeder.ok(etcd.Grant(7, 10))
+    puts = [etcd.Put(b"k%05d" % number, b"value", 7) for number in range(keys)]
+    feeder.do(*(txn(*puts[at : at + 100]) for at in range(0, keys, 100)))
+
+
+def as_member(feeder):
+    feeder.machine.write_behind = feeder.machine.migrates_in_background = True
+
+
+def entry(feeder, *commands):
+    return feeder.entry(*((feeder.new_id(), command) for command in commands))
+
+
+def apply_on_thread(feeder, *entries):
+    """Returns the results, and how many rows were changed on the calling thread first."""
+    db = feeder.machine._db
+    before = db.total_changes
+    with pytest.raises(Migrating):
+        feeder.apply(*entries)
+    changed = db.total_changes - before
+    wait([feeder.machine._migration.outcome], 30)
+    return feeder.apply(*entries), changed
+
+
+@contextmanager
+def sqlite_steps(feeder):
+    hundreds = []
+    feeder.machine._db.set_progress_handler(lambda: hundreds.append(1), 100)
+    yield hundreds
+    feeder.machine._db.set_progress_handler(None, 0)
+
+
+BULK = {
+    "delete": ([txn(etcd.Remove(b"k", b"l", prev=True))], 100),
+    "smaller delete": ([txn(etcd.Remove(b"k", b"k02000"))], 100),
+    "revoke": ([etcd.Revoke(7)], 100),
+    "range": ([txn(etcd.Find(b"k", b"l"), etcd.Put(b"a"))], 100),
+    "comparison": ([txn(etcd.Put(b"a"), compare=(etcd.Compare(b"k", range_end=b"l"),))], 100),
+    "large result": ([txn(etcd.Put(b"a", bytes(2**20))), txn(*[etcd.Find(b"a")] * 8)], 100),
+    "arrays": ([ARRAY] * 8, MAX_LOOP_ROWS + 1_000),
+}
+
+
+@pytest.mark.parametrize("name", BULK)
+def test_bulk_work_is_applied_on_a_thread_with_the_same_result(feeders, name):
+    commands, max_changed = BULK[name]
+    direct, member = feeders(), feeders()
+    fill(direct)
+    fill(member)
+    as_member(member)
+    for each in (direct, member):
+        each.ok(kv.Put("unsaved", b""))
+    commands = [kv.Put("before", b""), *commands, kv.Put("after", b"")]
+    results, changed = apply_on_thread(member, entry(member, *commands))
+    assert changed < max_changed
+    assert results == direct.apply(entry(direct, *commands))
+    assert member.machine.state_hash == direct.machine.state_hash
+    assert digest_of(member.machine._db) == digest_of(direct.machine._db)
+
+
+def test_delete_is_invisible_until_it_is_applied(feeder):
+    def count():
+        return feeder.machine.local_reader().query(etcd.Range(b"k", b"l", count_only=True)).count
+
+    fill(feeder)
+    as_member(feeder)
+    delete = entry(feeder, txn(etcd.Remove(b"k", b"l")))
+    with pytest.raises(Migrating):
+        feeder.apply(delete)
+    wait([feeder.machine._migration.outcome], 30)
+    assert count() == KEYS
+    feeder.apply(delete)
+    assert count() == 0
+
+
+def test_requests_are_remembered_across_the_thread_without_reading_them_again(feeder, monkeypatch):
+    enabled(feeder.machine)
+    as_member(feeder)
+    earlier, bulk = entry(feeder, ARRAY), entry(feeder, *[ARRAY] * 4)
+    first = feeder.apply(earlier)
+    with monkeypatch.context() as patch:
+        patch.delattr(dedup, "split_ids")
+        second, _ = apply_on_thread(feeder, bulk)
+    assert feeder.apply(earlier, bulk) == first + second
+    feeder.machine.check()
+
+
+def test_ordinary_entries_stay_on_the_loop_and_leave_few_rows_unsaved(feeder):
+    enabled(machine := feeder.machine)
+    as_member(feeder)
+    feeder.do(*(txn(etcd.Put(b"%d" % number, b"value")) for number in range(2_000)))
+    for _ in range(10):
+        feeder.ok(ARRAY)
+        assert (machine.applied_index - machine.saved_index) * 1_000 <= MAX_UNSAVED_ROWS
+
+
+def test_cancelling_does_not_scan_the_cancelled_tasks(feeder):
+    enabled(feeder.machine)
+    array = feeder.ok(tasks.Submit(ARRAY.spec, count=1_000, more=True))["id"]
+    feeder.do(*[tasks.Extend(array, count=1_000, more=True)] * 7, tasks.Cancel(array))
+    costs = []
+    for _ in range(6):
+        with sqlite_steps(feeder) as steps:
+            feeder.ok(tasks.Settle(int(array)))
+        costs.append(len(steps))
+    assert costs[-1] < 1.05 * costs[0]
+
+
+def test_round_of_cancellations_is_bounded_and_starts_with_the_smallest(feeder, monkeypatch):
+    monkeypatch.setattr(queries, "ENDED_AT_ONCE", 1_500)
+    enabled(feeder.machine)
+    arrays = []
+    for count in (1_000, 1_000, 1):
+        arrays.append(array := feeder.ok(tasks.Submit(ARRAY.spec, count=1_000, more=True))["id"])
+        feeder.do(tasks.Extend(array, count=count), tasks.Cancel(array))
+    assert feeder.due() == [tasks.Settle(int(arrays[2])), tasks.Settle(int(arrays[0]))]
+
+
+def test_compaction_does_not_scan_later_history(feeder):
+    fill(feeder)
+    feeder.do(etcd.Compact(2), etcd.Revoke(7))
+    with sqlite_steps(feeder) as steps:
+        feeder.ok(etcd.Trim())
+    assert 100 * len(steps) < KEYS
+
+
+@pytest.mark.parametrize("foreign", [b"a", b"l", b"n"])
+def test_access_to_a_lease_is_checked_without_reading_each_key(feeder, foreign):
+    fill(feeder, 500)
+    feeder.ok(txn(etcd.Put(b"m", lease=7)))
+    who = Identity("ann", grants=Grants(restricted=True, write=("etcd:k", "etcd:m")))
+    with sqlite_steps(feeder) as steps:
+        check_lease(feeder.machine._db, who, etcd.Renew(7))
+    assert 100 * len(steps) < 500
+    feeder.ok(txn(etcd.Put(foreign, lease=7)))
+    with pytest.raises(Denied):
+        check_lease(feeder.machine._db, who, etcd.Renew(7))
+
+
+async def test_member_and_its_replay_delete_on_a_thread(tmp_path, monkeypatch):
+    def new_driver(*given):
+        opened.append(given[-1])
+        return Driver(*given)
+
+    opened, threads, delete = [], [], etcd.apply._Writer.delete
+    monkeypatch.setattr("raftos.state.domain.MAX_LOOP_ROWS", 50)
+    monkeypatch.setattr(
+        etcd.apply._Writer, "delete", lambda *given: threads.append(threading.get_ident()) or delete(*given)
+    )
+    commands = [members.Register("m1", "n1", "", "", "", LEVEL)]
+    commands += [txn(*(etcd.Put(b"k%d" % n) for n in range(60))), txn(etcd.Remove(b"k", b"l"))]
+    async with leading(tmp_path, new_driver) as (driver, machine):
+        with closing(Member(config(tmp_path), driver, machine)) as member:
+            for command in commands:
+                await member.submit_own(command, time.monotonic() + 30)
+            digest = await replayed_digest(opened[0], member.config.cluster_id, machine.applied_index)
+            assert digest == digest_of(machine._db)
+    assert len(threads) == 2
+    assert threading.get_ident() not in threads
