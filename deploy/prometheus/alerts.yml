@@ -41,6 +41,14 @@ groups:
         annotations:
           summary: "A member's disk is nearly full"
           runbook: docs/operations/alarms.md#disk_low
+      - alert: RaftosSlowDisk
+        expr: max by (job) (raftos_alarm{alarm="SLOW_DISK"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member's disk is slow"
+          runbook: docs/operations/alarms.md#slow_disk
       - alert: RaftosTrouble
         expr: max by (job) (raftos_alarm{alarm="TROUBLE"}) == 1
         for: 1m

@@ -8,3 +8,5 @@ LEASE_SHARE = 0.8
 """A task's lease as a fraction of the time after which its attempt is lost: the cluster's `down_after_ms`, or
 its own `lost_after_ms`. The rest allows for clock drift.
 """
+SLOW_SYNC_S = 0.1
+"""A journal sync this long counts towards the SLOW_DISK alarm and the replacement of a leader."""

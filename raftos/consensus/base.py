@@ -17,6 +17,7 @@ from typing import Protocol, Self
 import msgspec
 
 from raftos.consensus.configuration import Change
+from raftos.consensus.sync_times import SyncTimes
 from raftos.errors import StartupError
 
 
@@ -152,6 +153,9 @@ class Consensus(Protocol):
 
     def status(self) -> Status:
         """Return this member's current status, without blocking."""
+
+    def sync_times(self) -> SyncTimes:
+        """Return the durations of this member's journal syncs."""
 
     async def start(self) -> None:
         """Open the journal and connect to the peers. Raises StartupError."""

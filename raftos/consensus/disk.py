@@ -1,11 +1,10 @@
-"""Runs journal writes inline if they are small and the disk is fast, and otherwise on a thread.
+"""Runs journal writes on a thread. The event loop waits briefly for a small write to a fast disk.
 
-A round trip to a thread costs two context switches, which on a host with few cores takes longer than a fast
-`fdatasync`. So a small write runs on the event loop while the moving average of sync times is low.
+Waiting is quicker than a callback through the event loop, and sends acknowledgements before entries are
+applied. It ends after `WAIT_S`, so a disk that stalls without warning delays no heartbeat.
 
 A measured sync time includes waiting for a CPU, which dominates on a busy host. Syncs of a few milliseconds
-are therefore capped in the average, or most writes would go to the thread. A sync of 50 ms or more switches
-to the thread immediately, so a stalled disk blocks the event loop for one sync only.
+are therefore capped in the moving average that says whether the disk is fast.
 """
 
 from __future__ import annotations
@@ -15,10 +14,13 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
+from raftos.consensus.sync_times import SyncTimes
+
+WAIT_S = 0.005
 SMALL_BYTES = 32 * 1024
 QUICK_S = 0.001
 STALL_S = 0.05
-"""A sync at least this slow is a disk stall: later writes move from the event loop to the disk thread.
+"""A sync at least this slow is a disk stall: the event loop does not wait for later writes.
 
 Its duration replaces the moving average of sync times.
 """
@@ -40,6 +42,7 @@ class Disk:
     ) -> None:
         self._call_soon = call_soon
         self._clock = clock
+        self.times = SyncTimes()
         self._typical_s = 0.0
         """The exponential moving average of the durations of journal writes, including their fdatasync."""
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
@@ -49,18 +52,35 @@ class Disk:
     def run(
         self, write: Callable[[], None], size_bytes: int, done: Callable[[Exception | None], None]
     ) -> None:
-        """Run `write` and then call `done`, either inline or later from the event loop."""
-        if size_bytes <= SMALL_BYTES and self._typical_s < QUICK_S:
-            done(self._run_timed(write))
-        else:
-            self._jobs.put(lambda: self._on_thread(lambda: self._run_timed(write), done))
+        """Run `write` and then call `done`, either before returning or later from the event loop."""
+        self.times.begin()
+        if size_bytes > SMALL_BYTES or self._typical_s >= QUICK_S:
+            self._jobs.put(lambda: self._report(done, self._run_timed(write)))
+            return
+        # The first to take `decided` wins: the thread with its result, or the caller by giving up.
+        decided, running = threading.Lock(), threading.Lock()
+        failure: Exception | None = None
+
+        def job() -> None:
+            nonlocal failure
+            failure = self._run_timed(write)
+            if decided.acquire(blocking=False):
+                running.release()
+            else:
+                self._report(done, failure)
+
+        running.acquire()
+        self._jobs.put(job)
+        _wait_for(running, WAIT_S)
+        if not decided.acquire(blocking=False):
+            done(failure)
 
     def run_in_background(self, job: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
         """Run a slow job, such as deleting files, on the disk thread after the queued writes.
 
         Its duration does not count towards the average sync time.
         """
-        self._jobs.put(lambda: self._on_thread(lambda: self._run_catching(job), done))
+        self._jobs.put(lambda: self._report(done, self._run_catching(job)))
 
     def stop(self) -> None:
         """Finish the queued jobs, then stop the thread."""
@@ -70,6 +90,7 @@ class Disk:
     def _run_timed(self, write: Callable[[], None]) -> Exception | None:
         started = self._clock()
         failure = self._run_catching(write)
+        self.times.end()
         if failure is not None:
             return failure
         took_s = self._clock() - started
@@ -85,10 +106,7 @@ class Disk:
             return failure
         return None
 
-    def _on_thread(
-        self, job: Callable[[], Exception | None], done: Callable[[Exception | None], None]
-    ) -> None:
-        failure = job()
+    def _report(self, done: Callable[[Exception | None], None], failure: Exception | None) -> None:
         try:
             self._call_soon(done, failure)
         except RuntimeError:
@@ -97,6 +115,10 @@ class Disk:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             job()
+
+
+def _wait_for(lock: threading.Lock, timeout_s: float) -> None:
+    lock.acquire(timeout=timeout_s)
 
 
 class Removals:
@@ -126,7 +148,7 @@ class Removals:
 
         A deletion error pauses the queue, so the owner calls this once after each error reported to it.
         """
-        names = tuple(self._names)
+        names = tuple(self._names[:1])  # Each takes a sync, so writes get a turn in between.
         if names:
             self._disk.run_in_background(
                 lambda: self._remove(names), lambda failure: self._on_done(names, failure)

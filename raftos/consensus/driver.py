@@ -41,6 +41,7 @@ from raftos.consensus.snapshots import Stored
 from raftos.consensus.snapshots.manager import HeldSnapshot, Policy, SnapshotManager
 from raftos.consensus.snapshots.worker import Worker
 from raftos.consensus.startup import Opened, first_configuration
+from raftos.consensus.sync_times import SyncTimes
 from raftos.errors import (
     NotReady,
     RaftosError,
@@ -49,6 +50,7 @@ from raftos.errors import (
 from raftos.levels import FIRST_LEVEL
 from raftos.security.tls import Links
 from raftos.state.machine import CannotApply, Migrating
+from raftos.state.storage import Checkpointing
 
 _LEADERLESS_TICK_S = 0.01
 """The tick interval while no leader is known. With a leader, the driver ticks twice per heartbeat."""
@@ -161,6 +163,7 @@ class Driver:
             first=None if config.joined else encode(first_configuration(config)),
             version=self._version,
         )
+        self._machine.extend_wal()
         await self._transport.start()
         self._started = self._machine.write_behind = self._machine.migrates_in_background = True
         self._tick()
@@ -258,6 +261,9 @@ class Driver:
 
     def cluster_time_ms(self) -> int:
         return self._replica.cluster_time_ms(time.monotonic())
+
+    def sync_times(self) -> SyncTimes:
+        return self._disk.times
 
     def status(self) -> Status:
         status = self._replica.status()
@@ -469,7 +475,7 @@ class Driver:
             self._transport.send(peer, generation, encoded)
 
     def _write_and_acknowledge(self) -> None:
-        """Start the next journal write and, if it finished inline, send the messages that awaited its sync.
+        """Start the next journal write and, if it finished already, send the messages that awaited its sync.
 
         Called before applying entries, because peers are waiting for those acknowledgements.
         """
@@ -509,6 +515,9 @@ class Driver:
         try:
             results = self._machine.apply(entries)
         except Migrating:  # Each tick tries again.
+            return
+        except Checkpointing:
+            self._machine.on_resumed = self._retry_apply
             return
         except CannotApply as error:
             self._set_trouble("apply", str(error))

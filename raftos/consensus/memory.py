@@ -25,6 +25,7 @@ from typing import Self
 from raftos.consensus.base import Handler, Role, Status
 from raftos.consensus.configuration import Add, Change, Configuration, Peer, Remove, Standing, apply_change
 from raftos.consensus.snapshots.format import Header, encoded
+from raftos.consensus.sync_times import SyncTimes
 from raftos.errors import Busy, Conflict, InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unreachable
 from raftos.state.command import encode_entry
 from raftos.state.machine import Machine
@@ -150,7 +151,7 @@ class MemoryConsensus:
             raise OutcomeUnknown("the response was lost; retry with the same request_id")
         return results
 
-    async def read_barrier(self, deadline: float) -> int:
+    async def read_barrier(self, deadline: float, *, applied: bool = True) -> int:
         self.barriers += 1
         self._require_quorum()
         await self._delay(deadline)
@@ -211,6 +212,9 @@ class MemoryConsensus:
 
     def cluster_time_ms(self) -> int:
         return self._stamp_ms() - self.behind_ms
+
+    def sync_times(self) -> SyncTimes:
+        return SyncTimes()
 
     def status(self) -> Status:
         applied = self.machine.applied_index

@@ -41,12 +41,14 @@ async def replayed_digest(opened: Opened, cluster_id: str, index: int) -> bytes 
     stopped = threading.Event()
     try:
         machine = await asyncio.to_thread(_open, opened, bases[-1] if first_index > 1 else None, cluster_id)
-        with closing(machine):
+        try:
             if not await _replay(opened, machine, index):
                 return None
             return await asyncio.to_thread(_digest, machine, stopped)
+        finally:
+            stopped.set()
+            await asyncio.to_thread(machine.close)  # Closing syncs the file.
     finally:
-        stopped.set()
         shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -56,7 +58,9 @@ def _open(opened: Opened, base: Stored | None, cluster_id: str) -> Machine:
     if base is not None:
         require_room(folder.parent, base.header.raw_bytes)
         db_files.put_in_place(folder, extract(opened.snapshots, base, folder))
-    return Machine(folder, cluster_id=cluster_id)
+    machine = Machine(folder, cluster_id=cluster_id)
+    machine.extend_wal()
+    return machine
 
 
 async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
@@ -71,7 +75,7 @@ async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
         await _apply(machine, [(at, entry_payload(payload)) for payload, at, _ in entries])
         await asyncio.sleep(REST_SHARE * (loop.time() - started_s))
         if batches % CHECKPOINT_BATCHES == 0:
-            await asyncio.to_thread(machine.checkpoint)
+            await asyncio.to_thread(machine.checkpoint, restart=True)
     return True
 
 

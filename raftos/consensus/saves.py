@@ -19,7 +19,7 @@ class SaveSchedule:
         """Call it on each tick, and save if it returns True."""
         machine = self._machine
         is_idle, self._seen_index = machine.applied_index == self._seen_index, machine.applied_index
-        if now_s >= self._due_s or ((is_idle or machine.is_save_urgent) and not machine.is_save_failing):
+        if now_s >= self._due_s or (is_idle and not machine.is_save_failing):
             self._due_s = now_s + SAVE_INTERVAL_S
             return True
         return False

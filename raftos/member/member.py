@@ -230,6 +230,7 @@ class Member:
             stamps=list(self.machine.stamps),
             lagging=dict(self.monitor.lag_tracker.lagging),
             store=self.report_store(),
+            slow_sync_ms=self.consensus.sync_times().slow_ms(),
             restore_problem=self.restore_problem(),
             machines=self._machines(is_leader=status.role == Role.LEADER),
             secret_key=self._secret_key_problem(),

@@ -2,7 +2,7 @@
 
     register      register this member's name, address and feature level, until that succeeds
     sample        sample the host's load
-    checkpoint    checkpoint SQLite's write-ahead log, on a thread
+    checkpoint    checkpoint SQLite's write-ahead log (`checkpoints.py`)
     beat          send peers the beacons that they are missing, and expire old ones
     history       record the load of every node, for the dashboard
     hear          on the leader: poll every member for liveness, and compare state hashes
@@ -24,6 +24,7 @@ fails is logged and retried; no job may crash the member.
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -43,6 +44,7 @@ from raftos.member.auth.audit import Audit
 from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.member import Member
+from raftos.node.checkpoints import checkpoint
 from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
@@ -159,8 +161,8 @@ class Background:
         if not is_due and not (machine.space.should_reclaim and machine.is_wal_oversized):
             return
         try:
-            await asyncio.to_thread(machine.checkpoint)
-        except CannotApply as error:
+            await checkpoint(machine)
+        except (CannotApply, sqlite3.Error) as error:
             _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
         else:
             self._checkpointed_index = index

@@ -5,7 +5,7 @@
 | claim   | commit `agents.lead` for this term, which fences off earlier leaders                    |
 | load    | load the cache from one read of the tables, then apply the events buffered meanwhile    |
 | round   | on each change or tick: plan, submit the commands and wait for their results            |
-| respond | record heartbeats, commit their commands, confirm leadership, and respond               |
+| respond | record heartbeats, submit their commands, confirm leadership, and respond (`commits.py`)|
 | notify  | push updates to the agents that are long-polling at a member                            |
 
 All of this state ends with the term; the next leader needs none of it. `scheduler/heartbeats.py` explains why
@@ -37,6 +37,7 @@ from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
 from raftos.scheduler import metrics, placement, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.commits import HeartbeatCommits
 from raftos.scheduler.environment import with_environment
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.secrets import SecretGate
@@ -86,6 +87,7 @@ class SchedulerTerm:
         """Events buffered while the cache is loading; None once it is loaded."""
         self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
+        self._commits: HeartbeatCommits | None = None
         self._secrets = SecretGate(member)
         self._triggers: TriggerController | None = None
         self._services: ServiceController | None = None
@@ -115,10 +117,9 @@ class SchedulerTerm:
                         await self._wakeup.wait()
                 self._wakeup.clear()
         finally:
-            if self._services is not None:
-                self._services.close()
-            if self._triggers is not None:
-                self._triggers.close()
+            for part in (self._services, self._triggers, self._commits):
+                if part is not None:
+                    part.close()
             for task in self._placing:
                 task.cancel()
 
@@ -157,6 +158,7 @@ class SchedulerTerm:
             down_after_ms=member.config.down_after_ms,
             work_of=self._work_of,
         )
+        self._commits = HeartbeatCommits(self._agents, self._submit, self._confirm_leadership)
         for batch in early:
             if batch.last_revision > revision:
                 self._follow_one(batch)
@@ -285,53 +287,16 @@ class SchedulerTerm:
 
     async def answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
         """Process heartbeats and return their responses. Raises Unavailable unless the leader is ready."""
-        tracker = self._agents
-        if tracker is None:
+        if self._commits is None:
             raise NotReady("this member has just become the leader")
         level = self._member.machine.level
         # Leave out heartbeats with fields above the cluster's feature level. Reports are batched, so one such
         # field would make the state machine reject other agents' reports too.
         too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
-        commands = tracker.receive(
-            [sync for sync in syncs if sync.agent not in too_new], via, time.monotonic()
-        )
-        if await self._unless_migrating(partial(self._commit_heartbeats, tracker, commands)):
-            respond = tracker.answer
-        else:
-            respond = tracker.renew
-            await asyncio.sleep(RETRY_S)  # An agent whose registration waits repeats it without a pause.
-            await self._member.consensus.read_barrier(self._deadline(), applied=False)
-            self._require_leadership()
+        respond = await self._commits.receive([sync for sync in syncs if sync.agent not in too_new], via)
+        self._require_leadership()
         answers = (Told(introduce=True) if sync.agent in too_new else respond(sync) for sync in syncs)
         return [msgspec.structs.replace(response, level=level) for response in answers]
-
-    async def _commit_heartbeats(self, tracker: HeartbeatTracker, commands: Sequence[Command]) -> None:
-        if commands:
-            errors, _ = await asyncio.gather(self._submit(commands), self._confirm_leadership())
-        else:
-            errors = []
-            await self._confirm_leadership()
-        for command, error in zip(commands, errors, strict=True):
-            if isinstance(command, agents.Register) and error:
-                tracker.refuse(command.id, error.message)
-
-    async def _unless_migrating(self, step: Callable[[], Awaitable[None]]) -> bool:
-        """Run a step that waits for the state machine. Abandon it and return False if that migrates."""
-        machine = self._member.machine
-        if machine.level == LEVEL:
-            await step()
-            return True
-        if machine.is_migrating:
-            return False
-        running = asyncio.ensure_future(step())
-        try:
-            while not (await asyncio.wait([running], timeout=RETRY_S))[0]:
-                if self._member.machine.is_migrating:
-                    return False
-        finally:
-            running.cancel()
-        running.result()
-        return True
 
     def machines(self) -> Machines:
         """The node status that only the leader has: loads, start failures, alarms and forecasts."""
@@ -370,7 +335,7 @@ class SchedulerTerm:
     async def _confirm_leadership(self) -> None:
         """Wait until a quorum confirms that this member still leads in this term. Raises Conflict."""
         consensus = self._member.consensus
-        await consensus.read_barrier(self._deadline())
+        await consensus.read_barrier(self._deadline(), applied=False)
         self._require_leadership()
 
     def _require_leadership(self) -> None:

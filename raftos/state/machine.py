@@ -26,8 +26,8 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -67,6 +67,9 @@ class Machine:
     be equal on all members; tests make it small.
     """
 
+    is_save_urgent = False
+    """Whether a WAL checkpoint needs the write lock, so that no entry may be left unsaved."""
+
     def __init__(
         self,
         path: Path,
@@ -98,7 +101,7 @@ class Machine:
         """
         self.pause_reason: str | None = None
         """If set, `Machine.apply` applies no log entries and raises CannotApply with this message."""
-        self._lock_wanted = threading.Event()
+        self.on_resumed: Callable[[], None] = lambda: None
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
         self._disk_lock = threading.Lock()
@@ -164,11 +167,6 @@ class Machine:
     def saved_index(self) -> int:
         """The log index of the last entry that is committed to the SQLite database."""
         return self._writer.saved.applied_index
-
-    @property
-    def is_save_urgent(self) -> bool:
-        """Whether a WAL checkpoint is waiting for the write lock of the open SQLite transaction."""
-        return self._lock_wanted.is_set()
 
     @property
     def is_save_failing(self) -> bool:
@@ -270,6 +268,8 @@ class Machine:
         """
         if self.pause_reason:
             raise CannotApply(self.pause_reason)
+        if self.is_save_urgent:
+            raise storage.Checkpointing
         if self._migration is not None:
             self._held_results += self._finish_migration(self._migration)
         if self._view_request is None and not self._held_results:
@@ -325,13 +325,12 @@ class Machine:
     def _apply_batch(
         self, entries: Sequence[tuple[int, bytes]], *, guarded: bool
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
-        may_defer = self.write_behind and not self.is_save_urgent
         try:
             return self._writer.apply(
                 entries,
                 guarded=guarded,
                 with_contents=self.tells_contents,
-                may_defer=may_defer,
+                may_defer=self.write_behind,
                 may_migrate=not self.migrates_in_background,
             )
         except Migrating as due:
@@ -393,25 +392,50 @@ class Machine:
     def _connection(self) -> sqlite3.Connection:
         return self._writer.connection()
 
-    def checkpoint(self) -> None:
-        """Move the write-ahead log into the database file; call it on a thread. Raises CannotApply."""
+    def extend_wal(self) -> None:
+        """Commit now, so that the next commit need not start the WAL, which takes a sync."""
+        if not self.is_migrating and not self.try_save():
+            try:
+                storage.commit_nothing(self._db)
+            except sqlite3.Error as error:  # A lasting error fails the next save, which reports it.
+                self._note_error(error)
+
+    @contextmanager
+    def wal_pinned(self) -> Iterator[None]:
+        """Keep `apply` from restarting the WAL after a checkpoint in this block. Raises sqlite3.Error."""
+        with closing(StateView(self._place.path, LongReads())):
+            yield
+            self.extend_wal()
+
+    def can_restart_wal(self) -> bool:
+        return not (self._long_reads.count or self.is_migrating)
+
+    @contextmanager
+    def writer_paused(self) -> Iterator[None]:
+        """Release the write lock: `apply` raises Checkpointing, and its caller may then set `on_resumed`."""
+        self.try_save()  # A failed save releases it too, and the checkpoint may free the space for a retry.
+        self.is_save_urgent, self.on_resumed = True, lambda: None
+        try:
+            yield
+        finally:
+            self.is_save_urgent = False
+            self.on_resumed()
+
+    def checkpoint(self, *, restart: bool = False) -> int:
+        """Run `storage.checkpoint`; call it on a thread. Raises CannotApply."""
         with self._disk_lock:
             path = self._place.path
             # After a failed fsync the WAL may be incomplete on disk, so a power failure during a checkpoint
             # could corrupt the database.
             self._raise_if_sync_failed()
             try:
-                storage.checkpoint(
-                    path, in_full=not self._long_reads.count, before_locking=self._lock_wanted.set
-                )
+                return storage.checkpoint(path, restart=restart)
             except (sqlite3.Error, OSError) as error:
                 if path != self._place.path:
                     # The database file was replaced during the checkpoint, so the error no longer matters.
-                    return
+                    return 0
                 self._note_error(error)
                 raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
-            finally:
-                self._lock_wanted.clear()
 
     def copy_to(self, path: Path) -> Copied:
         """Write a consistent copy of the state to `path`. Call it on a thread; `apply` may run meanwhile.

@@ -43,8 +43,6 @@ SCAN_CACHE_KIB = 256
 """The size in KiB of SQLite's page cache for an integrity scan, which reads each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
-CHECKPOINT_ROUNDS = 8
-SHORT_REST_FRAMES = 500
 READER_WAITS, READER_WAIT_S = 100, 0.005
 """The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
 read transactions to end.
@@ -94,6 +92,10 @@ class CannotApply(Exception):
 
 class Migrating(CannotApply):
     """An entry migrates the state, which happens on a thread. The member is healthy, and retries later."""
+
+
+class Checkpointing(CannotApply):
+    """A thread is restarting the WAL. The member is healthy, and retries when that ends."""
 
 
 def is_local_error(error: BaseException) -> bool:
@@ -328,18 +330,12 @@ def sync_log(path: Path) -> None:
         os.close(descriptor)
 
 
-def checkpoint(
-    path: Path, *, in_full: bool = True, before_locking: Callable[[], None] = lambda: None
-) -> None:
-    """Move the WAL into the database file, on a separate connection.
+def checkpoint(path: Path, *, restart: bool = False) -> int:
+    """Move the WAL into the database file, on a separate connection. Returns the size of its pages in bytes.
 
     A passive checkpoint does not block the writer, but SQLite restarts the WAL only when *all* of it has been
-    moved. Under steady writes that never happens, and the WAL would grow without bound. Above
-    `WAL_KEEP_BYTES`, passive checkpoints are therefore repeated, each shorter than the last, and the small
-    remainder is moved while the writer is blocked.
-
-    During a long read the remainder cannot be moved, and the writer would be blocked until a lock times out.
-    Pass `in_full=False` then, and let the WAL grow. `before_locking` asks the writer to end its transaction.
+    moved. Under steady writes that never happens, and the WAL would grow without bound. `restart` therefore
+    takes the write lock. If the WAL is above its size limit, it also waits briefly for older reads to end.
 
     SQLite before 3.51.3 can lose committed pages if the writer restarts the WAL just as a checkpoint begins
     (the WAL-reset bug). So a second connection holds a transaction during each checkpoint. If the WAL has
@@ -348,24 +344,18 @@ def checkpoint(
     limit_bytes = wal_limit_bytes(path)
     with closing(_connect_existing(path)) as db, closing(_connect_existing(path)) as guard:
         (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
-        frames = _move_guarded(db, guard)
-        is_oversized = db_files.beside(path, "-wal").stat().st_size > limit_bytes
-        if not in_full or (frames * page_bytes < limit_bytes and not is_oversized):
-            return
-        before_locking()
-        for _ in range(CHECKPOINT_ROUNDS):
-            before, frames = frames, _move_guarded(db, guard)
-            if frames - before < SHORT_REST_FRAMES:
-                break
-        try:
-            if _move_rest(db, guard):
-                # The next SQLite commit restarts and truncates the WAL. Force a commit, because the member
-                # may be idle.
-                guard.execute(f"PRAGMA journal_size_limit = {limit_bytes}")
-                guard.execute("PRAGMA user_version = 0")
-        except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
-                raise
+        size_bytes: int = _move_guarded(db, guard) * page_bytes
+        if restart:
+            if db_files.beside(path, "-wal").stat().st_size > limit_bytes:
+                _move_rest(db, guard)
+            guard.execute(f"PRAGMA journal_size_limit = {limit_bytes}")
+            commit_nothing(guard)
+        return size_bytes
+
+
+def commit_nothing(db: sqlite3.Connection) -> None:
+    """Write an unchanged page to the WAL. That restarts it, if all of it was moved and no reader uses it."""
+    db.execute("PRAGMA user_version = 0")
 
 
 def _connect_existing(path: Path) -> sqlite3.Connection:
@@ -390,16 +380,15 @@ def _move_guarded(db: sqlite3.Connection, guard: sqlite3.Connection) -> int:
         return frames
 
 
-def _move_rest(db: sqlite3.Connection, guard: sqlite3.Connection) -> bool:
-    """Checkpoint the WAL while `guard` blocks writers; return whether every frame was checkpointed."""
+def _move_rest(db: sqlite3.Connection, guard: sqlite3.Connection) -> None:
+    """Checkpoint the WAL while `guard` blocks writers, as far as readers allow."""
     with guard:
         guard.execute("BEGIN IMMEDIATE")
         for _ in range(READER_WAITS):
             frames, moved = _move(db)
             if frames == moved:
-                return True
+                return
             threading.Event().wait(READER_WAIT_S)
-    return False
 
 
 def close_unmoved(db: sqlite3.Connection) -> None:

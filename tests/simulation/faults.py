@@ -268,10 +268,14 @@ class DiskFaults(Faults):
         }
 
     def _slow(self) -> bool:
-        name, slow = self._member(), self.world.disks.slow
-        slow[name] = self.random.choice((0.05, 0.3, 0.9, 2.5))
-        self._later(1.5, lambda: slow.pop(name, None))
-        return self._is_up(name)
+        """Slow down one member's disk, the leader's, or all of them equally."""
+        world, one = self.world, self._member()
+        names = self.random.choice(([one], [world.leader() or one], world.names))
+        world.disks.slow.update(dict.fromkeys(names, self.random.choice((0.05, 0.3, 0.9, 2.5))))
+        self._later(
+            self.random.choice((1.5, 6.0)), lambda: [world.disks.slow.pop(name, None) for name in names]
+        )
+        return any(map(self._is_up, names))
 
     def _full(self, full: set[str]) -> bool:
         name = self._member()

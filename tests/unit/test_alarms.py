@@ -83,6 +83,7 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"readings": m3_reports(trouble="cannot apply: database or disk is full")}, [("DISK_FULL", "n3")]),
     ({"readings": m3_reports(trouble="cannot apply: disk I/O error")}, [("TROUBLE", "n3")]),
     ({"lagging": {"m3": 101}}, [("LAGGING", "n3")]),
+    ({"readings": m3_reports(slow_sync_ms=700)}, [("SLOW_DISK", "n3")]),
     ({"readings": clock_readings(1_020)}, []),
     ({"readings": clock_readings(1_021)}, [("CLOCK_SKEW", "n3")]),
     ({"readings": clock_readings(-1_021)}, [("CLOCK_SKEW", "n3")]),
@@ -177,7 +178,7 @@ def test_table_covers_every_alarm() -> None:
     """`NAMES` must be complete, so that the metrics also show inactive alarms."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
-    assert len(RULES) == 13
+    assert len(RULES) == 14
 
 
 def test_corrupt_alarm_names_all_suspects() -> None:

@@ -9,7 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+    SummaryMetricFamily,
+)
 from prometheus_client.registry import Collector
 
 from raftos.api.http.connection import Request
@@ -163,6 +169,10 @@ class Metrics(Collector):
         yield from (tally, limit)
 
     def _consensus_metrics(self) -> Iterator[Metric]:
+        syncs = self._member.consensus.sync_times()
+        yield SummaryMetricFamily(
+            "raftos_journal_sync_seconds", "Time to write and sync the journal.", syncs.count, syncs.total_s
+        )
         status = self._member.consensus.status()
         gauges = {
             "raftos_is_leader": ("1 on the leader.", status.role == Role.LEADER),

@@ -4,8 +4,8 @@
 
 2. The leader records its commit index as the read index, and only then sends `Confirm` to the voters.
 
-3. A voter responds with `Confirmed` if its durable term is the leader's. A quorum of responses proves that no
-   newer leader had been elected when the round started.
+3. A voter responds with `Confirmed` if its term is the leader's. A quorum of responses proves that no newer
+   leader had been elected when the round started.
 
 4. The read completes once the local state machine has applied the read index.
 
@@ -150,18 +150,15 @@ class Barriers:
             self.handle_confirmed(core.member_id, Confirmed(newest.term, newest.id))
 
     def handle_confirm(self, peer: str, message: Confirm) -> None:
-        """Confirm to the leader that its term is still current, once the journal is durable.
+        """Confirm to the leader that its term is still current.
 
-        While the disk is stalled no response is queued, since the leader resends the request on every
-        heartbeat.
+        This needs no sync: a vote is durable before it is sent, so this member has sent none in a later term.
         """
         core = self._core
-        if core.slow_disk:
-            return
         # Confirm only a leader of this member's current term. Simulation tests turn `read_match_term` off to
         # show that a deposed leader would otherwise be confirmed.
         if message.term == core.term or not core.rules.read_match_term:
-            core.send_after_sync(peer, Confirmed(message.term, message.round))
+            core.send(peer, Confirmed(message.term, message.round))
 
     def handle_confirmed(self, peer: str, message: Confirmed) -> None:
         """Count a response for its round, and for the earlier ones: it was sent after they started, too."""

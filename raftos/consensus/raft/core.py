@@ -1,7 +1,7 @@
 """The state shared by a replica's components: engine, journal, configuration, links and output.
 
-Invariant: a vote, acknowledgement or read confirmation is sent only after everything written to the journal
-before it is durable (`Core.send_after_sync`).
+Invariant: a vote or acknowledgement is sent only after everything written to the journal before it is durable
+(`Core.send_after_sync`). Heartbeats and their confirmations wait for no sync.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ class ReplicaLog(EngineLog, Protocol):
     def synced_index(self) -> int: ...
     @property
     def synced_term(self) -> int: ...
+    @property
+    def synced_vote(self) -> str | None: ...
 
 
 @dataclass(frozen=True)
@@ -137,8 +139,8 @@ class Core:
         """The currently reachable leader: this member, or a connected peer with a recent heartbeat."""
         self.trouble: str | None = None
         """Why this member cannot persist or apply entries (such as a full disk), or None."""
-        self.slow_disk = False
-        """Whether the journal write in progress has taken longer than an election timeout."""
+        self.unsynced_since: float | None = None
+        self.last_sync_s = 0.0
         self._held: deque[tuple[int, str, int, Message]] = deque()
 
     # Methods for cluster membership. The log's latest configuration applies even before it is committed.
@@ -178,7 +180,17 @@ class Core:
         return self.journal.term
 
     @property
+    def unsynced_s(self) -> float:
+        """How long the journal write in progress has taken so far."""
+        return 0.0 if self.unsynced_since is None else self.now - self.unsynced_since
+
+    @property
+    def slow_disk(self) -> bool:
+        return self.unsynced_s > self.timings.election_s
+
+    @property
     def fit_to_lead(self) -> bool:
+        """Whether to campaign. Vote requests that wait for a stalled sync would depose the next leader."""
         return self.trouble is None and not self.slow_disk
 
     @property

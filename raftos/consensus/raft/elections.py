@@ -13,6 +13,9 @@ been promoted by an entry that it has not received yet.
 A member grants a pre-vote if it has no live leader (or the request is marked as a transfer), the sender's log
 is at least as up to date as its own, and the requested term is higher than its own. To avoid a split vote
 between simultaneous pre-candidates, the one with the lower id withdraws.
+
+While a member syncs its vote, it neither starts nor grants a pre-vote, and it then allows for equally slow
+voters. So no pre-vote interrupts an election that only waits for disks.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ _LOST_LEADER_S = 0.02
 """The maximum random delay between losing the link to the leader and the first pre-vote."""
 _RETRIES_S = (0.03, 0.06, 0.12, 0.25)
 """Backoff between the first pre-votes after losing the leader. Later ones use the election timeout."""
+VOTE_SYNCS, MAX_VOTE_WAIT_S = 3, 10.0
+"""After syncing its vote, a member allows the other voters this multiple of that time, up to the limit."""
 
 
 class Elections:
@@ -65,12 +70,20 @@ class Elections:
 
     def tick(self) -> None:
         core = self._core
-        if core.is_leader or not core.fit_to_lead or not core.is_voter:
+        if self._is_syncing_vote:
+            wait_s = min(VOTE_SYNCS * core.unsynced_s, MAX_VOTE_WAIT_S)
+            self._election_deadline = max(self._election_deadline, core.now + wait_s)
+        elif core.is_leader or not core.fit_to_lead or not core.is_voter:
             self._reset_timer()
         elif core.term == 0 and not self._is_quorum_linked:
             self.lost_leader()  # A new cluster has no leader to wait for: elect one once a quorum is linked.
         elif core.now >= self._election_deadline:
             self._start_pre_vote(transfer=False)
+
+    @property
+    def _is_syncing_vote(self) -> bool:
+        log = self._core.journal
+        return log.vote is not None and (log.term, log.vote) != (log.synced_term, log.synced_vote)
 
     @property
     def _is_quorum_linked(self) -> bool:
@@ -132,7 +145,11 @@ class Elections:
 
     def _would_vote(self, request: PreVote) -> bool:
         core = self._core
-        if request.term <= core.term or (self.has_live_leader and not request.transfer):
+        if (
+            request.term <= core.term
+            or self._is_syncing_vote
+            or (self.has_live_leader and not request.transfer)
+        ):
             return False
         return (request.last_term, request.last_index) >= (core.journal.last_term, core.journal.last_index)
 

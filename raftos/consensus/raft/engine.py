@@ -393,6 +393,10 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         if rules.keep_next_index and message.success and not message.reset and node in positions:
             positions[node] = max(before, positions[node])
 
+    def record_contact(self, peer: str, at: float) -> None:
+        """Set the time of a follower's last response, which check-quorum uses."""
+        self._SyncObj__lastResponseTime[self._node(peer)] = at
+
     def vote_requested(self, now: float, peer: str, message: VoteRequest) -> None:
         self._deliver(
             now,

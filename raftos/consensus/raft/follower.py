@@ -15,7 +15,14 @@ from raftos.common.pipeline import MAX_DEPTH
 from raftos.consensus.raft import guard
 from raftos.consensus.raft.core import Core, Offer
 from raftos.consensus.raft.elections import Elections
-from raftos.consensus.raft.messages import Acknowledged, Append, Message, SnapshotOffered, StaleTerm
+from raftos.consensus.raft.messages import (
+    Acknowledged,
+    Append,
+    Confirmed,
+    Message,
+    SnapshotOffered,
+    StaleTerm,
+)
 
 
 class FollowerRole:
@@ -26,7 +33,7 @@ class FollowerRole:
         self._elections = elections
         self._acknowledge_to: int | None = None
         self._last_acknowledged: tuple[str, int | None, Acknowledged] | None = None
-        self._acknowledged_at = core.now
+        self._acknowledged_at = self._confirmed_at = core.now
         self.watching = False
         """Whether clients watch for changes on this member. Acknowledgements report this to the leader."""
 
@@ -87,13 +94,21 @@ class FollowerRole:
         core.engine.append(core.now, peer, admitted.append)
         self._acknowledge_to = None
         core.adopt_configuration()
+        self._record_heartbeat(peer)
+
+    def _record_heartbeat(self, leader: str) -> None:
+        """Reset the election timer, and show that this member is alive if a sync delays its response."""
+        core = self._core
         self._elections.record_leader_contact()
+        if min(core.unsynced_s, core.now - self._confirmed_at) >= core.timings.heartbeat_s / 2:
+            self._confirmed_at = core.now
+            core.send(leader, Confirmed(core.term, 0))
 
     def receiving(self, peer: str) -> None:
         """Treat a partly received large message from the leader as a heartbeat."""
         core = self._core
         if peer == core.engine.leader and not core.is_leader:
-            self._elections.record_leader_contact()
+            self._record_heartbeat(peer)
             self._repeat_acknowledgement(peer)
 
     def _repeat_acknowledgement(self, peer: str) -> None:

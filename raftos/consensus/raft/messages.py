@@ -101,6 +101,7 @@ class Confirm(Message, frozen=True, tag=8):
 class Confirmed(Message, frozen=True, tag=9):
     term: Number
     round: Number
+    """0 confirms no read: it responds to a heartbeat while the acknowledgement waits for a sync."""
 
 
 class BarrierAsked(Message, frozen=True, tag=10):

@@ -21,6 +21,8 @@ from dataclasses import dataclass, field
 from raftos.consensus.raft.guard import FIRST_INDEX
 from raftos.consensus.raft.messages import Acknowledged, Append
 
+LATENCY_HALF_LIFE_S = 3.0
+
 
 @dataclass
 class FollowerProgress:
@@ -33,13 +35,21 @@ class FollowerProgress:
     """The commit index last sent to the follower. Reset to 0 when that message may have been lost."""
     sent_at: float = 0.0
     responded_at: float = -math.inf
-    """The time of the follower's last response in this term."""
+    """The time of the follower's last acknowledgement in this term."""
+    contact_at: float = -math.inf
+    """The time of its last response of any kind, which shows that it is alive but not that it can write."""
     offered_at: float = -math.inf
     """The time at which the follower was last offered a snapshot."""
     _probing: bool = True
-    _in_flight: deque[tuple[int, int]] = field(default_factory=deque)
-    """(last index, size in bytes) of each unacknowledged append."""
+    _in_flight: deque[tuple[int, int, float]] = field(default_factory=deque)
+    """(last index, size in bytes, time sent) of each unacknowledged append."""
     _in_flight_bytes: int = 0
+    _peak_latency_s: float = 0.0
+    _measured_at: float = -math.inf
+
+    def latency_s(self, now: float) -> float:
+        """The longest recent wait for an acknowledgement, including the current one. Older waits decay."""
+        return max(self._peak_latency_s, now - self._in_flight[0][2] if self._in_flight else 0.0)
 
     @property
     def full(self) -> bool:
@@ -57,7 +67,7 @@ class FollowerProgress:
     def sent(self, now: float, append: Append, size_bytes: int) -> None:
         """Record that `append`, with `size_bytes` of commands, was sent to the follower."""
         if append.entries or self._probing:
-            self._in_flight.append((append.prev_index + len(append.entries), size_bytes))
+            self._in_flight.append((append.prev_index + len(append.entries), size_bytes, now))
             self._in_flight_bytes += size_bytes
         self.sent_commit, self.sent_at = append.commit_index, now
 
@@ -69,9 +79,14 @@ class FollowerProgress:
         index = message.next_index - 1
         self.matched = max(self.matched, index)
         while self._in_flight and self._in_flight[0][0] <= index:
-            _, size_bytes = self._in_flight.popleft()
+            _, size_bytes, sent_at = self._in_flight.popleft()
+            self._record_latency(sent_at, max(sent_at, self.responded_at))
             self._in_flight_bytes -= size_bytes
             self._probing = False
+
+    def _record_latency(self, sent_at: float, now: float) -> None:
+        decay = 0.5 ** ((now - self._measured_at) / LATENCY_HALF_LIFE_S)
+        self._peak_latency_s, self._measured_at = max(now - sent_at, decay * self._peak_latency_s), now
 
 
 class ProgressTracker:

@@ -4,10 +4,10 @@ The replica does no I/O, starts no tasks and reads no clock. As with etcd's `Raw
 inputs, each with the current time, calls `step` to process them, and calls `take` to get the work to be done.
 The same code runs in the daemon (`driver.py`) and, on virtual time, in the simulation.
 
-PySyncObj (`engine.py`) is wrapped by the safety checks in `guard.py` and by seven components that share a
+PySyncObj (`engine.py`) is wrapped by the safety checks in `guard.py` and by eight components that share a
 `Core`: `Elections` (timer and pre-vote), `FollowerRole` (accepting appends and snapshots), `Replication`
-(sending to followers), `Proposals` (writes), `Barriers` (read index), `Transfer` (leadership transfer) and
-`Changes` (membership changes).
+(sending to followers), `Proposals` (writes), `Barriers` (read index), `Transfer` (leadership transfer),
+`SlowLeader` (transfer to a faster disk) and `Changes` (membership changes).
 
     input ──> guard ──> engine (PySyncObj) ──> journal (buffered) ──> disk ──> synced ──> votes and acks
                                          └──> committed and locally durable ──> apply ──> results
@@ -50,6 +50,7 @@ from raftos.consensus.raft.messages import (
 )
 from raftos.consensus.raft.proposals import Proposals, entry_payload
 from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S, Replication
+from raftos.consensus.raft.slow_leader import SlowLeader
 from raftos.consensus.raft.transfer import Transfer
 
 RESPONSES = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
@@ -108,6 +109,7 @@ class Replica:
         self.proposals = Proposals(core)
         self.barriers = Barriers(core)
         self.handover = Transfer(core, self.replication, self.proposals)
+        self._slow_leader = SlowLeader(core, self.replication, self.handover)
         self.changes = Changes(core, self.replication)
         self.barriers.applied_index = applied_index
         self._queued_index, self._queued_at = applied_index, -math.inf
@@ -116,7 +118,6 @@ class Replica:
         self._stamp_ms = time_ms
         self._time_ms, self._time_at = time_ms or wall_ms, now
         self._wall_ms, self._wall_at = wall_ms, now
-        self._unsynced_since: float | None = None
         self._tick_needed = True
         self._handlers: dict[type[Message], Callable[..., None]] = self._message_handlers()
 
@@ -130,7 +131,7 @@ class Replica:
             VoteGranted: self.elections.handle_vote,
             StaleTerm: self._handle_stale_term,
             Confirm: self._handle_confirm,
-            Confirmed: self.barriers.handle_confirmed,
+            Confirmed: self._handle_confirmed,
             BarrierAsked: self.barriers.handle_index_request,
             BarrierAnswered: self._handle_read_index_response,
             Forwarded: self.proposals.handle_forwarded,
@@ -209,7 +210,7 @@ class Replica:
         """Start a leadership transfer; leader only. `take` later returns `token` with the outcome.
 
         The outcome is the new leader's id or an error. Proposals are paused meanwhile, so the transfer is
-        aborted after at most `Timings.fallback_s`.
+        aborted after at most `Timings.fallback_s` and the time of its syncs.
         """
         self.core.now = now
         self.handover.request(token, target, deadline)
@@ -263,7 +264,7 @@ class Replica:
         """Send the messages that waited for a journal sync. Returns whether `step` has more work to do."""
         core = self.core
         core.now = now
-        self._unsynced_since = None
+        core.last_sync_s, core.unsynced_since = core.unsynced_s, None
         core.release()
         if not core.others:
             self._tick_needed = True
@@ -314,7 +315,7 @@ class Replica:
         core = self.core
         core.now = now
         self._tick_needed = True
-        self._check_slow_disk()
+        self._slow_leader.tick()
         self.elections.tick()
         self.proposals.expire()
         self.barriers.expire()
@@ -344,8 +345,8 @@ class Replica:
         self.changes.advance()
         self._queue_committed()
         self.replication.flush()
-        if self._unsynced_since is None and self._journal.position > self._journal.synced_position:
-            self._unsynced_since = now
+        if core.unsynced_since is None and self._journal.position > self._journal.synced_position:
+            core.unsynced_since = now
 
     def take(self) -> Output:
         """Return and clear the output accumulated since the last call."""
@@ -414,6 +415,11 @@ class Replica:
             self.core.send_after_sync(peer, StaleTerm(self.core.term))
         self.barriers.handle_confirm(peer, message)
 
+    def _handle_confirmed(self, peer: str, message: Confirmed) -> None:
+        if self.core.is_leader and message.term == self.core.term:
+            self.replication.record_contact(peer)
+        self.barriers.handle_confirmed(peer, message)
+
     def _handle_read_index_response(self, peer: str, message: BarrierAnswered) -> None:
         if message.index == 0:
             self._forget_leader(peer)
@@ -451,19 +457,6 @@ class Replica:
         """Forget `peer` as leader after it denied leading, so that requests stop going to it immediately."""
         if self.core.leader == peer:
             self.elections.lost_leader()
-
-    # Detecting a stalled journal sync.
-
-    def _check_slow_disk(self) -> None:
-        """Detect a sync that takes longer than an election timeout, and step down if this member leads.
-
-        A member with a slow disk also does not campaign: its vote requests would be sent only after the sync,
-        and would depose the leader elected in the meantime.
-        """
-        core, since = self.core, self._unsynced_since
-        core.slow_disk = since is not None and core.now - since > core.timings.election_s
-        if core.slow_disk and core.is_leader and core.others:
-            core.engine.observe_term(core.now, core.term + 1)
 
     # Read-only methods that report this member's estimate of the cluster clock, its role and its status.
 

@@ -11,6 +11,7 @@ follower has watchers (`Acknowledged.watching`).
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from raftos.consensus.raft import guard
@@ -48,6 +49,17 @@ class Replication:
     def matched(self, peer: str) -> int:
         """The last index that `peer` acknowledged in this term."""
         return self._follower(peer).matched
+
+    def latency_s(self, peer: str) -> float:
+        """How long `peer` takes to make entries durable; infinite if it is offline or behind this disk."""
+        follower = self._follower(peer)
+        is_current = peer in self._core.links and follower.matched >= self._log.synced_index
+        return follower.latency_s(self._core.now) if is_current else math.inf
+
+    def record_contact(self, peer: str) -> None:
+        """Count a response other than an acknowledgement for check-quorum."""
+        self._follower(peer).contact_at = self._core.now
+        self._core.engine.record_contact(peer, self._core.now)
 
     def linked(self, peer: str) -> None:
         """Forget the appends in flight to a reconnected follower; the next heartbeat finds its match
@@ -144,7 +156,7 @@ class Replication:
         if not self._counts(message):
             return False
         follower = self._follower(peer)
-        follower.responded_at = self._core.now
+        follower.responded_at = follower.contact_at = self._core.now
         was_full = follower.full
         follower.acknowledged(message)
         may_send = was_full or not message.success
@@ -203,6 +215,8 @@ class Replication:
             for peer in waiting
             if peer in self._core.followers
         ]
+        for peer in waiting:  # PySyncObj took these for new responses.
+            self._core.engine.record_contact(peer, self._follower(peer).contact_at)
         return any(counted)
 
     # Methods that send entries and commit notices to followers, once per batch of handled events.

@@ -19,6 +19,9 @@ from raftos.consensus.raft.proposals import Proposals
 from raftos.consensus.raft.replication import Replication
 from raftos.errors import Busy, Conflict, InvalidInput, NoQuorum, OutcomeUnknown, RaftosError
 
+TRANSFER_SYNCS = 4
+"""The target needs up to two syncs to catch up, and an election needs two."""
+
 
 @dataclass
 class _Transfer:
@@ -44,7 +47,7 @@ class Transfer:
     def request(self, token: Hashable, target: str | None, deadline: float) -> None:
         """Start a leadership transfer. Its outcome is output later, paired with the caller's `token`.
 
-        The outcome is the new leader's id, or an error.
+        The outcome is the new leader's id, or an error. A transfer that starts without a token has none.
         """
         core = self._core
         if target == core.member_id and core.is_leader:
@@ -52,7 +55,7 @@ class Transfer:
         elif (error := self._validate(target)) is not None:
             core.finish(token, error)
         else:
-            until = min(deadline, core.now + core.timings.fallback_s)
+            until = min(deadline, core.now + core.timings.fallback_s + TRANSFER_SYNCS * core.last_sync_s)
             self._current = _Transfer(token, target or self._best_target(), until)
             self._proposals.paused = True
 
@@ -102,4 +105,5 @@ class Transfer:
     def _end(self, transfer: _Transfer, value: object) -> None:
         self._current = None
         self._proposals.paused = False
-        self._core.finish(transfer.token, value)
+        if transfer.token is not None:
+            self._core.finish(transfer.token, value)

@@ -157,7 +157,8 @@ class AgentRelay:
             if pending.answered.cancelled() and self._waiting.get(sync.agent) is pending:
                 del self._waiting[sync.agent]
         queue = self._queues.get(sync.agent)
-        if sync.wait_ms and not response.brings_news() and not (queue and queue.calls):
+        # No update confirms an end whose commit is still in flight, so the agent must ask again.
+        if sync.wait_ms and not sync.ends and not response.brings_news() and not (queue and queue.calls):
             await asyncio.wait([pending.news], timeout=max(0.0, answer_at - loop.time()))
         if self._waiting.get(sync.agent) is pending:
             del self._waiting[sync.agent]

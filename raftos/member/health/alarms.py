@@ -7,6 +7,7 @@
 | `CORRUPT`    | a member's state is corrupt, or states differ and none has a majority                |
 | `DISK_FULL`  | a member's disk has only its reserve left, or cannot be written because it is full   |
 | `DISK_LOW`   | a member's disk is close to its reserve                                              |
+| `SLOW_DISK`  | a member's journal syncs of 100 ms or more took 3 s of the last 30 s                 |
 | `TROUBLE`    | a member reports any other problem                                                   |
 | `LAGGING`    | a member has been `lagging_entries` behind for `lagging_after_ms`                    |
 | `OVERLOADED` | a member keeps rejecting requests, or delaying them by more than half a second       |
@@ -49,6 +50,7 @@ SPACE_LOW = "SPACE_LOW"
 CORRUPT = "CORRUPT"
 DISK_FULL = "DISK_FULL"
 DISK_LOW = "DISK_LOW"
+SLOW_DISK = "SLOW_DISK"
 TROUBLE = "TROUBLE"
 LAGGING = "LAGGING"
 OVERLOADED = "OVERLOADED"
@@ -69,7 +71,7 @@ SHARED_UID = "SHARED_UID"
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
-    SHARED_UID, TRIGGER_FAILED, OVERLOADED,
+    SHARED_UID, TRIGGER_FAILED, OVERLOADED, SLOW_DISK,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.
@@ -169,6 +171,13 @@ def _disks(inputs: AlarmInputs) -> Iterable[Alarm]:
             yield Alarm(
                 DISK_LOW, f"it has room for {store.free_bytes >> 20} MiB more of files; {remedy}", name
             )
+
+
+def _slow_disks(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
+        if report.slow_sync_ms:
+            remedy = "move other work off that disk, or give the data directory a faster one"
+            yield Alarm(SLOW_DISK, f"its disk takes up to {report.slow_sync_ms} ms to sync; {remedy}", name)
 
 
 def _space(inputs: AlarmInputs) -> Iterable[Alarm]:
@@ -300,6 +309,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _disks,
     _down,
     _starts,
+    _slow_disks,
     _lagging,
     _overload,
     _clocks,

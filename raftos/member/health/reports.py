@@ -78,6 +78,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     is_overloaded: bool = False
     busiest: dict[str, float] = {}
     """The commands and queries per second of the member's busiest principals."""
+    slow_sync_ms: int = 0
+    """The longest recent journal sync if the disk is slow, otherwise 0."""
 
 
 encode_report = msgspec.msgpack.Encoder().encode

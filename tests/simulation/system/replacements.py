@@ -103,9 +103,10 @@ def _threads(runtime):
     yield threading.Thread, "start", forbid
     yield subprocess, "Popen", forbid
     # The journal has a thread and a queue of its own.
-    thread = SimpleNamespace(start=lambda: None, join=finish_jobs)
-    jobs = SimpleNamespace(put=lambda job: job and submit(job))
-    yield disk, "threading", SimpleNamespace(Thread=lambda **_: thread)
+    thread = SimpleNamespace(start=lambda: None, join=lambda: runtime.current.run_journal_jobs())  # noqa: PLW0108
+    jobs = SimpleNamespace(put=lambda job: job and runtime.current.submit_journal_job(job))
+    yield disk, "threading", SimpleNamespace(Thread=lambda **_: thread, Lock=threading.Lock)
+    yield disk, "_wait_for", lambda _lock, timeout_s: runtime.current.wait_for_journal(timeout_s)
     yield disk, "queue", SimpleNamespace(SimpleQueue=lambda: jobs)
     yield driver, "Disk", partial(disk.Disk, clock=lambda: runtime.current.sync_wait_s)
 

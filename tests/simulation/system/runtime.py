@@ -98,6 +98,7 @@ class Process(asyncio.BaseEventLoop):
         self.sync_wait_s = 0.0
         """How long all threads have waited for the disk."""
         self._jobs, self._is_in_job = deque(), False
+        self._journal_jobs = deque()
         self._tasks = {}
         self._selector = SimpleNamespace(select=lambda _timeout: ())
         self.set_task_factory(Process._new_task)
@@ -182,6 +183,24 @@ class Process(asyncio.BaseEventLoop):
                 future.set_exception(error)
         self._is_in_job = was_in_job
         return True
+
+    def submit_journal_job(self, job):
+        """The journal has a thread of its own, so a wait for another job does not end its sync early."""
+        delay_s = self.runtime.random.expovariate(2000) + self.host.sync_s
+        self._journal_jobs.append((job, self.call_later(delay_s, self.run_journal_jobs)))
+
+    def run_journal_jobs(self):
+        was_in_job, self._is_in_job = self._is_in_job, True
+        while self._journal_jobs:
+            job, timer = self._journal_jobs.popleft()
+            timer.cancel()
+            job()
+        self._is_in_job = was_in_job
+
+    def wait_for_journal(self, timeout_s):
+        self.stalled_s += min(self.host.sync_s, timeout_s)
+        if self.host.sync_s <= timeout_s:
+            self.run_journal_jobs()
 
     def wait_for_sync(self):
         """A sync blocks the loop, unless it is part of a job, which was delayed instead."""

@@ -110,7 +110,7 @@ def test_read_on_isolated_leader_fails_with_no_quorum() -> None:
     assert isinstance(wire.ended[read], NoQuorum)
 
 
-def test_confirmation_waits_until_the_term_is_durable() -> None:
+def test_confirmation_waits_for_no_sync() -> None:
     wire = Wire()
     for name in "bc":
         wire.members[name].disk_stuck = True
@@ -119,8 +119,6 @@ def test_confirmation_waits_until_the_term_is_durable() -> None:
     wire["b"].received(wire.now, "a", core.links["a"], Confirm(1, 1))
     wire.step("b")
     assert core.term == 1
-    assert not wire.waiting(Confirmed)
-    wire.repair_disk("b")
     assert wire.waiting(Confirmed)
 
 

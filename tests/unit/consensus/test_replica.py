@@ -98,12 +98,12 @@ def test_unhealthy_leader_steps_down() -> None:
     assert wire["a"].status().trouble == "disk full"
 
 
-def test_leader_with_a_stalled_disk_steps_down_after_an_election_timeout() -> None:
+def test_leader_with_a_stalled_disk_is_replaced_after_two_election_timeouts() -> None:
     wire = Wire()
     wire.elect("a")
     wire.members["a"].disk_stuck = True
     write = wire.propose("a", "x")
-    assert wire.until(lambda: "a" not in wire.leaders()) <= wire.timings.election_s + 0.1
+    assert wire.until(lambda: wire.leaders() in (["b"], ["c"])) <= wire.timings.fallback_s + 0.1
     wire.pass_time(2)
     assert wire.ended[write] == [request("x")]
 

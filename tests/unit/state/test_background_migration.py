@@ -146,6 +146,7 @@ async def test_leases_are_renewed_during_a_migration(tmp_path, monkeypatch):
             await heartbeat(held=(running, ending), starts=tuple(Wanted(each.task, 1) for each in given))
             enabling = asyncio.create_task(submit(ENABLE))
             report = {"held": (running, Attempt("99", 1)), "ends": (Ended(ending.task, 1, 0),)}
+            report["about"] = About("a", capacity={"cpu": 3000})
             for _ in range(2):  # The first is in flight when the migration starts.
                 response = await heartbeat(**report)
                 assert machine.is_migrating

@@ -271,7 +271,7 @@ def test_checkpoints_run_concurrently_with_writes(
     def checkpoints() -> None:
         while not stop.is_set():
             try:
-                feeder.machine.checkpoint()
+                feeder.machine.checkpoint(restart=feeder.machine.is_wal_oversized)
             except CannotApply as error:
                 failures.append(error)
             ended.set()

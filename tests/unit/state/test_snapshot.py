@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import sqlite3
@@ -14,6 +15,7 @@ import pytest
 
 from raftos.errors import StartupError
 from raftos.levels import BASE_FORMAT, LEVEL
+from raftos.node.checkpoints import checkpoint
 from raftos.state import db_files, storage
 from raftos.state.adoption import adopt
 from raftos.state.domains import chat, etcd, kv, members
@@ -109,7 +111,7 @@ def test_checkpoint_during_a_copy_does_not_block_the_writer(
     feeder.do(kv.Put("b", bytes(50_000)))
     monkeypatch.setattr(storage, "READER_WAIT_S", 3600)  # Any wait makes the test time out.
     with feeder.machine._long_reads.running():
-        feeder.machine.checkpoint()
+        asyncio.run(checkpoint(feeder.machine))
     reading.close()
     feeder.machine.checkpoint()
 

@@ -1,0 +1,44 @@
+"""The durations of a member's journal syncs, for metrics and the SLOW_DISK alarm."""
+
+from __future__ import annotations
+
+import time
+
+from raftos.common.limits import SLOW_SYNC_S
+
+WINDOW_S = 30.0
+SLOW_TOTAL_S = 3.0
+"""A disk is slow once its slow syncs within `WINDOW_S` add up to this, so that one outlier is ignored."""
+
+
+class SyncTimes:
+    """The disk thread calls `end`, so the durations do not include the lag of the event loop."""
+
+    def __init__(self) -> None:
+        self.count, self.total_s = 0, 0.0
+        self._began_at: float | None = None
+        self._slow: list[tuple[float, float]] = []
+        """(end, duration) of recent slow syncs. It is replaced, not changed, as another thread reads it."""
+
+    def begin(self) -> None:
+        self._began_at = time.monotonic()
+
+    def end(self) -> None:
+        took_s, self._began_at = self._running_s(), None
+        self.count += 1
+        self.total_s += took_s
+        if took_s >= SLOW_SYNC_S:
+            self._slow = [*self._recent(), (time.monotonic(), took_s)]
+
+    def slow_ms(self) -> int:
+        """The longest recent sync, including one in progress, if the disk is slow; otherwise 0."""
+        durations_s = [*(took_s for _, took_s in self._recent()), self._running_s()]
+        return round(1000 * max(durations_s)) if sum(durations_s) >= SLOW_TOTAL_S else 0
+
+    def _running_s(self) -> float:
+        began_at = self._began_at
+        return 0.0 if began_at is None else time.monotonic() - began_at
+
+    def _recent(self) -> list[tuple[float, float]]:
+        since = time.monotonic() - WINDOW_S
+        return [each for each in self._slow if each[0] > since]

@@ -1,0 +1,77 @@
+"""Real daemons whose syncs strace delays: no election, no lost task, and no sync on the event loop."""
+
+import os
+import shutil
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness.daemons import running_cluster, wait_until
+
+pytestmark = [pytest.mark.skipif(not shutil.which("strace"), reason="needs strace"), pytest.mark.timeout(240)]
+
+
+@pytest.fixture
+def fresh(tmp_path):
+    with running_cluster(tmp_path, 3) as cluster:
+        cluster.start()
+        cluster.wait_registered()
+        yield cluster
+
+
+@contextmanager
+def delayed_syncs(cluster, members, delay_ms, trace):
+    """Delay the members' syncs during the block, and assert that their main threads make none."""
+    pids = [str(cluster.dev.process(member).pid) for member in members]
+    calls = "fsync,fdatasync"
+    options = ["-fqqy", f"-o{trace}", f"-etrace={calls}", f"-einject={calls}:delay_exit={delay_ms * 1000}"]
+    with subprocess.Popen(["strace", *options, *(f"-p{pid}" for pid in pids)]) as tracer:
+        try:
+            statuses = [Path(f"/proc/{pid}/status") for pid in pids]
+            wait_until("strace", lambda: all("TracerPid:\t0" not in each.read_text() for each in statuses))
+            yield
+        finally:
+            tracer.terminate()
+    syncs = [line for line in trace.read_text().splitlines() if "sync(" in line]
+    assert syncs
+    assert [line for line in syncs if line.split()[0] in pids] == []
+
+
+@pytest.mark.parametrize("delay_ms", [700, 2000])
+def test_equally_slow_disks_keep_the_leader_and_the_tasks(fresh, tmp_path, delay_ms):
+    starts = tmp_path / "starts"
+    starts.touch()
+    with fresh.client(timeout_s=60) as client:
+        client.tasks.submit(["sh", "-c", f"echo $$ >> {starts}; exec sleep 600"], count=3, needs={"cpu": 10})
+        wait_until("the tasks run", lambda: len(starts.read_text().split()) == 3)
+        term = client.status().term
+        with delayed_syncs(fresh, fresh.members, delay_ms, tmp_path / "trace"):
+            for _ in range(2):
+                client.kv.put("a", "1")
+                result = fresh.cli("task", "submit", "--wait", "--cpu", "0.01", "--", "true")
+                assert result.exit_code == 0, result.output
+            assert "SLOW_DISK" in fresh.cli("doctor").output
+        assert client.status().term == term
+        assert [Path(f"/proc/{pid}").exists() for pid in starts.read_text().split()] == [True] * 3
+
+
+def test_slow_leader_is_replaced(fresh, tmp_path):
+    old = fresh.leader()
+    with fresh.client() as client, delayed_syncs(fresh, [old], 300, tmp_path / "trace"):
+        term = client.status().term
+        wait_until("the transfer", lambda: client.kv.put("a", "1") and not fresh.leads(old))
+        client.kv.put("a", "2")
+        status = client.status()
+        assert status.term == term + 1
+        assert ("SLOW_DISK", old.name) in [(alarm.alarm, alarm.node) for alarm in status.alarms]
+
+
+def test_checkpoints_snapshots_and_files_sync_only_on_threads(fresh, tmp_path):
+    with fresh.client(timeout_s=60) as client, delayed_syncs(fresh, fresh.members, 1, tmp_path / "trace"):
+        for number in range(150):
+            client.kv.put(f"k{number % 20}", os.urandom(1_000_000))
+        for size_bytes in (100, 5_000_000):
+            client.files.put(f"/{size_bytes}", os.urandom(size_bytes))
+        wait_until("log compaction", lambda: "trimmed the log" in fresh.log(fresh.leader()))

@@ -1,0 +1,79 @@
+"""Only a thread restarts the write-ahead log, and the event loop never waits for it."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+
+from raftos.node import checkpoints
+from raftos.state import storage
+from raftos.state.command import encode_request, is_ok, new_request_id
+from raftos.state.domains import kv
+from tests.unit.consensus.test_driver import leading
+
+pytestmark = pytest.mark.real_time
+
+
+async def put(driver):
+    request = encode_request(new_request_id(driver.cluster_time_ms()), kv.Put("a", bytes(100_000)))
+    [result] = await driver.propose([request], time.monotonic() + 10)
+    assert is_ok(result)
+
+
+def wal_header(machine):
+    """Each restart writes a new header, and syncs it."""
+    return (machine.folder / f"{storage.FILE_NAME}-wal").read_bytes()[:32]
+
+
+@pytest.mark.parametrize("is_due", [False, True])
+async def test_commit_after_a_checkpoint_does_not_restart_the_wal(tmp_path, monkeypatch, is_due):
+    monkeypatch.setattr(checkpoints, "RESTART_BYTES", 0)
+    monkeypatch.setattr(checkpoints, "QUICK_S", 3600 if is_due else 0)
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        machine.save()
+        before = wal_header(machine)
+        await checkpoints.checkpoint(machine)
+        after = wal_header(machine)
+        await put(driver)
+        machine.save()
+        assert (after != before, wal_header(machine)) == (is_due, after)
+
+
+async def test_write_waits_for_a_slow_restart_and_the_member_stays_healthy(tmp_path, monkeypatch):
+    def hold_the_lock(_db, guard):
+        with guard:
+            guard.execute("BEGIN IMMEDIATE")
+            locked.set()
+            may_end.wait(30)
+
+    locked, may_end = threading.Event(), threading.Event()
+    monkeypatch.setattr(storage, "WAL_KEEP_BYTES", 50_000)
+    monkeypatch.setattr(storage, "_move_rest", hold_the_lock)
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        running = asyncio.create_task(checkpoints.checkpoint(machine))
+        try:
+            assert await asyncio.to_thread(locked.wait, 30)
+            writing = asyncio.create_task(put(driver))
+            while driver.status().commit_index == machine.applied_index:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            assert driver.status().trouble is None
+        finally:
+            may_end.set()
+        await asyncio.gather(running, writing)
+
+
+async def test_wal_is_bounded_although_writes_never_stop(tmp_path, monkeypatch):
+    async def write_forever():
+        while True:
+            await put(driver)
+
+    monkeypatch.setattr(storage, "WAL_KEEP_BYTES", 50_000)
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        writing, before = asyncio.create_task(write_forever()), wal_header(machine)
+        await checkpoints.checkpoint(machine)
+        assert writing.cancel()
+        assert wal_header(machine) != before
