@@ -339,7 +339,10 @@ class Dialer:
                 raise Unreachable(f"{address.url} accepted no connection within {limit_s:.3g} s")
             finished = next((each for each in done if not _has_failed(each)), None) or next(iter(done))
             dialled.remove(finished)
-            return cast("Made", finished.result()[1])
+            transport, connection = finished.result()
+            if transport.is_closing():  # As by a proxy whose member is down. uvloop would reject a write.
+                raise Unreachable(f"{address.url} closed the connection")
+            return cast("Made", connection)
         finally:
             for each in dialled:
                 _cancel_dial(each)

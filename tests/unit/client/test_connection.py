@@ -174,3 +174,12 @@ async def test_request_is_not_sent_if_connecting_used_up_its_time(monkeypatch: p
             await connections.exchange(address, REQUEST, 0.01)
         assert (await connections.exchange(address, REQUEST, 10)).status == 200
         assert script.accepted == 1
+
+
+async def test_connection_that_closes_before_its_first_use_is_unreachable() -> None:
+    class Closing(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(Unreachable, match="closed"):
+        await Dialer().connect(Address("http://n1", "n1", *server.getsockname()), 5, Closing)
