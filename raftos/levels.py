@@ -29,6 +29,7 @@ never falls.
 |       |         | S3 object tags, CORS and lifecycle rules                                          |
 | 6     | 0.5.0   | views for backup clients, the event history across a restore                      |
 |       |         | the `Host` of a health check, S3 bucket tags                                      |
+|       |         | `on_disconnect` of tasks, and its cluster-wide default                            |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -229,6 +230,9 @@ CHECK_HOST_SINCE = 6
 
 BUCKET_TAGS_SINCE = 6
 """The feature level from which an S3 bucket can have tags."""
+
+PAUSE_SINCE = 6
+"""The feature level from which an attempt can be frozen, instead of stopped, when its lease ends."""
 
 
 def unknown(level: int) -> str:

@@ -103,6 +103,7 @@ class Agent:
             self._due.set,
             self._certificates,
             self._preparations,
+            lambda run: self._attempts.may_be_paused(run, boot_s()),
         )
         self.heartbeats: Heartbeats = Heartbeats(
             settings,
@@ -149,18 +150,20 @@ class Agent:
             self.locks.acquire()
             # Adopt or end the attempts of the previous daemon before sending the first heartbeat.
             await first_of(supervisor, self.supervisor.caught_up.wait())
+            spawn(self.heartbeats.follow_address(), self._background)
+            spawn(
+                self.heartbeats.renew_overdue_leases(), self._background
+            )  # These must not wait for the disk.
             await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
             await asyncio.to_thread(
                 self.output_store.scan, lambda name: self._attempts.is_running(run_in(name))
             )
-            spawn(self.heartbeats.renew_overdue_leases(), self._background)
             spawn(self._gpus.run(), self._background)
             spawn(self.sessions.run(), self._background)
             if self._settings.containers:
                 spawn(self._settings.containers.sweep(self._attempts.is_running), self._background)
             spawn(self._instances.sample_cpu(), self._background)
             spawn(self._certificates.keep_renewing(), self._background)
-            spawn(self.heartbeats.follow_address(), self._background)
             await self.heartbeats.run(supervisor)
         finally:
             self._instances.close()

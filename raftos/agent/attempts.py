@@ -8,8 +8,8 @@
 | dropped | being killed; its outcome is discarded   |                             | ended              |
 
 An attempt runs only under a lease. A response renews the leases of the attempts that its heartbeat listed,
-counted from when the heartbeat was sent. The supervisor kills a command when its lease expires. The leader
-declares the attempt lost only later (`scheduler/heartbeats.py`), so two attempts never overlap.
+counted from when the heartbeat was sent. The supervisor kills or freezes a command when its lease expires.
+The leader declares the attempt lost only later (`scheduler/heartbeats.py`), so two attempts never overlap.
 
 The leader grants more short tasks than fit, so that one starts as soon as another ends, without a round trip.
 A granted task that still waits after a second, behind a long one, is returned to the cluster.
@@ -26,15 +26,13 @@ from typing import Literal, Protocol
 import msgspec
 
 from raftos.agent.accounts import Account
-from raftos.common.limits import LEASE_SHARE
+from raftos.common.limits import LEASE_GRACE_S, LEASE_SHARE, MIN_LEASE_S
 from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
 from raftos.state.domains.tasks.instance import ImageDigests, InstanceOptions, SessionOptions
 
 GRACE_S = 10.0
 """The default time from the stop signal to SIGKILL for a cancelled task."""
-MIN_LEASE_S = 0.3
-"""The remaining lease needed to start an attempt. With less, it would be killed before doing any work."""
 MAX_QUEUED_S = 1.0
 """An attempt that may start but waits this long for capacity is handed back, to run on another node."""
 MAX_RESULT_CHARACTERS = 256 * 1024
@@ -62,6 +60,7 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     image: ImageDigests | None = None
     start_marker: str = ""
     """The file that the job launcher creates when it starts an instance's program."""
+    pauses: bool = False
 
     @property
     def volumes(self) -> set[str]:
@@ -98,6 +97,8 @@ class Held(msgspec.Struct):
     since_s: float = 0.0
     """When the leader granted permission to start."""
     until_s: float = 0.0
+    pause_s: float = 0.0
+    """From when the supervisor may have frozen it."""
     end: Ended | None = None
 
 
@@ -154,6 +155,9 @@ class Attempts:
     def holds(self, run: str) -> bool:
         """Whether the attempt is assigned to this node and has not ended."""
         return run in self._held and self._held[run].state != "ended"
+
+    def may_be_paused(self, run: str, now_s: float) -> bool:
+        return (held := self._held.get(run)) is not None and held.taken.pauses and now_s >= held.pause_s
 
     # Building heartbeats.
 
@@ -221,22 +225,22 @@ class Attempts:
         """Apply the response to the heartbeat sent at `sent_s`. Leases count from that time."""
         # A cancelled attempt keeps its lease, which would otherwise end before its grace period.
         revoked = {run_of(each.task, each.attempt) for each in response.stop if not each.cancelled}
-        for stop in response.stop:
-            self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled)
         for assigned in response.assigned:
             self._accept(assigned, now_s)
         for granted in response.granted:
             held = self._held.get(run_of(granted.task, granted.attempt))
             if held is not None and not held.granted:
                 held.granted, held.since_s = True, now_s
-        for noted in response.noted:
-            run = run_of(noted.task, noted.attempt)
-            if (held := self._held.get(run)) is not None and held.state == "ended":
-                self._forget(run)
         if response.lease_ms:
             covered = {run_of(each.task, each.attempt) for each in sync.held}
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
             self._renew_leases(covered - revoked, sent_s, response.lease_ms / 1000)
+        for stop in response.stop:  # After the renewal, which lets a frozen attempt handle its stop signal.
+            self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled)
+        for noted in response.noted:
+            run = run_of(noted.task, noted.attempt)
+            if (held := self._held.get(run)) is not None and held.state == "ended":
+                self._forget(run)
         self.start_ready(now_s)
         self._return_overdue(now_s)
 
@@ -255,6 +259,7 @@ class Attempts:
                 session=assigned.session,
                 is_container=spec.image is not None,
                 grace_s=spec.stop_timeout_ms / 1000,
+                pauses=spec.on_disconnect == "pause",
             )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(
@@ -281,6 +286,7 @@ class Attempts:
         for run in runs & self._held.keys():
             held = self._held[run]
             held.until_s = max(held.until_s, sent_s + max(lease_s, held.taken.lease_s))
+            held.pause_s = held.until_s - min(LEASE_GRACE_S, (held.until_s - sent_s) / 4)
             if held.state == "running":
                 leases[run] = held.until_s
         if leases:

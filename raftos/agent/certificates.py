@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -62,8 +61,6 @@ class InstanceCertificates:
 
     def forget(self, run: str) -> None:
         self._running.pop(run, None)
-        if os.access(f"{self._work}/{run}{TLS_SUFFIX}", os.F_OK):
-            shutil.rmtree(self.folder(run), ignore_errors=True)
 
     async def keep_renewing(self) -> None:
         """Run until cancelled."""
@@ -94,23 +91,26 @@ class InstanceCertificates:
     async def provide(self, order: Order) -> None:
         """Write the first certificate of an instance. Raises CannotPrepare."""
         try:
-            issued, folder = await self._first_identity(order.run), self.folder(order.run)
-            make_scratch(str(folder), user(None))
-            _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
-            os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
-            _install(folder, issued)
-            self._work.chmod(0o711)  # The daemon's umask may have removed bits.
-            folder.chmod(0o755)
+            await asyncio.to_thread(self._create, order, await self._first_identity(order.run))
         except (RaftosError, OSError) as error:
             raise CannotPrepare(f"cannot provide its certificate: {error}") from error
+
+    def _create(self, order: Order, issued: TlsIdentity) -> None:
+        folder = self.folder(order.run)
+        make_scratch(str(folder), user(None))
+        _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
+        os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
+        _install(folder, issued)
+        self._work.chmod(0o711)  # The daemon's umask may have removed bits.
+        folder.chmod(0o755)
 
     async def _renew(self, run: str) -> None:
         current = self.identity_of(run)
         issued = await self._request(run, current)
         if issued is current or run not in self._running:
             return
-        _install(self.folder(run), issued)
         (pid, options), supervisor = self._running[run], self._supervisor.here
+        await asyncio.to_thread(_install, self.folder(run), issued)
         with suppress(psutil.Error):
             process = psutil.Process(pid)
             if options.reload_signal and supervisor and process.ppid() == supervisor.pid:

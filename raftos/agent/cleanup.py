@@ -18,8 +18,9 @@ _log = structlog.get_logger(__name__)
 
 def remove_finished(work: Path, runs: Iterable[str]) -> None:
     for run in runs:
-        if os.access(left := f"{work}/{run}", os.F_OK):
-            _remove_tree(left)
+        for left in (f"{work}/{run}{TLS_SUFFIX}", f"{work}/{run}"):
+            if os.access(left, os.F_OK):
+                _remove_tree(left)
 
 
 def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:

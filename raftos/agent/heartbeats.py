@@ -210,7 +210,7 @@ class Heartbeats:
         try:
             response = await self._cluster.ask(verb, heartbeat)
             if number > self._applied and self._output_names.switch_to(response.cluster_id):
-                await asyncio.to_thread(self._output_names.save)
+                spawn(asyncio.to_thread(self._output_names.save), self._in_flight)
             self._rejected_s = None
             self._log_connectivity(response.refused or None)
             if response.errands and self.on_calls is not None:

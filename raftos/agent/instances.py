@@ -45,7 +45,9 @@ class InstanceMonitor:
         on_change: Callable[[], None],
         certificates: InstanceCertificates,
         preparations: Preparations,
+        is_paused: Callable[[str], bool],
     ) -> None:
+        self._is_paused = is_paused
         self._preparations = preparations
         self._allocations: dict[str, Allocation] = {}
         self._supervisor = supervisor
@@ -65,6 +67,7 @@ class InstanceMonitor:
                 partial(self._check, run, check, taken, prober),
                 self._on_change,
                 partial(_program_start, taken),
+                partial(self._is_paused, run),
             )
 
     def forget(self, run: str) -> None:

@@ -19,6 +19,7 @@ from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor.spawn import user
 from raftos.agent.volumes import VolumeStore
 from raftos.client.services.identity import DIRECTORY_VARIABLE
+from raftos.common.limits import MAX_PAUSE_S
 from raftos.launcher import layout
 from raftos.rpc.agents import Assigned
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, Spec
@@ -73,6 +74,7 @@ class OrderBuilder:
             grace_s=taken.grace_s if taken.grace_s != GRACE_S or taken.volumes else None,
             signals_main_only=spec.stop_target == "main",
             files=_files(assigned),
+            max_pause_s=MAX_PAUSE_S if taken.pauses else 0.0,
         )  # fmt: skip
         return self._with_launcher(order) if spec.image is None and is_job(spec) else order
 

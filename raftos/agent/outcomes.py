@@ -11,6 +11,7 @@ from raftos.state.domains.tasks import MAX_REASON_BYTES, RESULT_DROPPED, Usage
 
 TIME_LIMIT_CODE = 124
 KILLED_CODE = 137
+DISCONNECTED = "the node lost contact with the cluster"
 NODE_OOM = "the node ran out of memory, and the kernel killed a process of this task"
 
 
@@ -37,8 +38,10 @@ def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
 
 def _outcome(end: End) -> tuple[int | None, str]:
     match end.reason:
+        case "lease" if end.was_paused:
+            return None, f"{DISCONNECTED}, and could not keep it paused (--on-disconnect pause)"
         case "lease":
-            return None, "the node lost contact with the cluster"
+            return None, f"{DISCONNECTED}; with --on-disconnect pause, a task survives an outage"
         case "lost":  # The exit code is the task's response to the signal, not its result.
             return None, end.message if end.exit_code is None else "its node shut down"
         case "unenforced":

@@ -30,6 +30,7 @@ from typing import Any, Literal
 import msgspec
 import structlog
 
+from raftos.agent.supervisor.guard import GUARD_SOCKET
 from raftos.agent.supervisor.run import Order, Reason
 from raftos.levels import LEVEL, TASKS_SINCE
 
@@ -76,6 +77,7 @@ class End(msgspec.Struct, frozen=True):
     """Why the command's result was dropped."""
     node_oom: bool = False
     """Whether the kernel killed one of its processes because the node ran out of memory."""
+    was_paused: bool = False
 
 
 class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
@@ -133,6 +135,7 @@ class SupervisorClient:
         """The ids of ended commands to drop from the supervisor's record once it is connected again."""
         self._exec_count = 0
         self._writer: asyncio.StreamWriter | None = None
+        self._guard: socket.socket | None = None
         self._pid_requests: list[asyncio.Future[dict[int, str]]] = []
         self._connected = asyncio.Event()
         self._needed = asyncio.Event()
@@ -159,6 +162,10 @@ class SupervisorClient:
                 _log.error("the supervisor is unavailable, so no command can run", reason=str(error))
                 self._return_unsent(f"the supervisor on this node is unavailable: {error}")
                 await asyncio.sleep(RETRY_S)
+            finally:
+                if self._guard is not None:
+                    self._guard.close()
+                    self._guard = None
 
     def _return_unsent(self, why: str) -> None:
         """Report commands never sent to a supervisor as not started, so that another node can run them."""
@@ -189,6 +196,11 @@ class SupervisorClient:
         for run in leases.keys() & self._orders.keys():
             self._orders[run] = self._orders[run]._replace(until_s=leases[run])
         self._send({"do": "cover", "runs": leases})
+        if self._guard is not None:
+            with suppress(
+                OSError
+            ):  # The guard then learns of the renewal from the supervisor, or gets the next.
+                self._guard.send(msgspec.json.encode(leases))
 
     def stop(self, run: str, grace_s: float) -> None:
         """Stop a command with its stop signal, then SIGKILL after `grace_s`."""
@@ -261,6 +273,8 @@ class SupervisorClient:
         except (FileNotFoundError, ConnectionRefusedError):
             await self._launch()
             connection = connect(self.folder)
+        with suppress(OSError):  # The guard of version 0.4.0 has no socket.
+            self._guard = connect(self.folder, GUARD_SOCKET, socket.SOCK_DGRAM)
         return await asyncio.open_unix_connection(sock=connection, limit=MAX_LINE_BYTES)
 
     async def _launch(self) -> None:
@@ -326,14 +340,14 @@ class SupervisorClient:
             self.start(order)
 
 
-def connect(folder: Path) -> socket.socket:
-    """Connect to the supervisor of a directory. Raises OSError."""
+def connect(folder: Path, name: str = "keeper.socket", kind: int = socket.SOCK_STREAM) -> socket.socket:
+    """Connect to the supervisor of a directory, or to its guard. Raises OSError."""
     # A socket path is limited to 108 bytes, so go through the directory's descriptor.
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection = socket.socket(socket.AF_UNIX, kind)
     connection.setblocking(False)  # Fail instead of blocking if the supervisor is stopped.
     try:
-        connection.connect(f"/proc/self/fd/{descriptor}/keeper.socket")
+        connection.connect(f"/proc/self/fd/{descriptor}/{name}")
     except BaseException:
         connection.close()
         raise

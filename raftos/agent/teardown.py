@@ -16,6 +16,7 @@ from pathlib import Path
 
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import MARK, base_name
+from raftos.agent.supervisor.freezer import kill_stopped
 from raftos.agent.supervisor.run import GRACE_S
 from raftos.errors import Conflict
 
@@ -43,12 +44,16 @@ def stop_tasks(data: Path) -> None:
     left = _with_descendants([*supervisors, *_task_processes(folder, marks)])
     if denied := [each for each in left if not _signal(each.pid, 0)]:
         raise _still_running(data, denied)
+    last_guards: list[procfs.ProcessStat] = []
     for each in supervisors:  # Any other parent, such as init, has unrelated descendants.
         if procfs.read(f"/proc/{each.parent}/cmdline").startswith(_LAST_GUARD):
-            left += filter(None, [procfs.read_stat(each.parent)])
+            last_guards += filter(None, [procfs.read_stat(each.parent)])
+    left += last_guards
+    if not supervisors and '"pauses":true' in record:  # A paused task must not run again.
+        kill_stopped(each.pid for each in left)
     for each in supervisors or left:  # A supervisor sends each task its own stop signal.
         _signal(each.pid, signal.SIGTERM)
-    for each in left:
+    for each in [*supervisors, *last_guards] or left:
         _signal(each.pid, signal.SIGCONT)
     kill_s = time.monotonic() + grace_s
     while left := _with_descendants(left) or _with_descendants(_task_processes(folder, marks)):

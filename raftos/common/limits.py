@@ -10,3 +10,9 @@ its own `lost_after_ms`. The rest allows for clock drift.
 """
 SLOW_SYNC_S = 0.1
 """A journal sync this long counts towards the SLOW_DISK alarm and the replacement of a leader."""
+LEASE_GRACE_S = 1.0
+"""How long before its lease expires a command is signalled or frozen; at most a quarter of the lease."""
+MIN_LEASE_S = 0.3
+"""The remaining lease needed to start or thaw an attempt. With less, it would do no work."""
+MAX_PAUSE_S = 24 * 3_600.0
+"""How long after its lease has expired a frozen attempt is killed."""

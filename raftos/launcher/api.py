@@ -126,7 +126,7 @@ class Api(threading.local):
         body: IO[bytes] | None = None,
         headers: dict[str, str] | None = None,
     ) -> Any:
-        deadline_s = None
+        failed_s, waited_s = None, 0.0
         while True:
             try:
                 response = self._send(method, target, body, headers or {})
@@ -139,8 +139,10 @@ class Api(threading.local):
                 cause = error["message"]
             except (OSError, HTTPException, ValueError) as failure:
                 cause = str(failure)
-            deadline_s = deadline_s or time.monotonic() + self._retry_s
-            if time.monotonic() > deadline_s:
+            # One try counts for at most its timeout, because the task may have been paused for hours.
+            now_s = time.monotonic()
+            failed_s, waited_s = now_s, waited_s + min(now_s - (failed_s or now_s), SILENCE_S)
+            if waited_s > self._retry_s:
                 raise UnreachableError(f"{method} {target} failed for {self._retry_s:g} s: {cause}")
             if self._connection:
                 self._connection.close()

@@ -155,5 +155,5 @@ async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
                 config = msgspec.structs.replace(
                     config, endpoints=tuple(sorted(found)), authority=core.trust.authority
                 )
-                save(file, config)
+                await asyncio.to_thread(save, file, config)
         await asyncio.sleep(REFRESH_MEMBERS_S)

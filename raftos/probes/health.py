@@ -20,6 +20,7 @@ MAX_RISE = 8
 CALM = 30
 """After this many consecutive passed health checks, earlier flapping no longer delays a recovery."""
 FIRST_PAUSE_S = 0.05
+PAUSED_POLL_S = 0.25
 BODY_BYTES, BODY_WAIT_S = 64 * 1024, 0.05
 
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
@@ -121,7 +122,7 @@ class Thresholds:
 class HealthMonitor(Thresholds):
     """Repeats one health check in its own asyncio task, so that a hanging check delays no other.
 
-    The checks begin once `started()` returns.
+    The checks begin once `started()` returns. While `is_paused()`, none runs and the instance does not age.
     """
 
     def __init__(
@@ -130,8 +131,10 @@ class HealthMonitor(Thresholds):
         run: Callable[[], Awaitable[str]],
         on_change: Callable[[], None],
         started: Callable[[], Awaitable[None]] | None = None,
+        is_paused: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__()
+        self._is_paused = is_paused
         self.began_s: float | None = None
         self._started = started
         self.detail = ""
@@ -150,7 +153,12 @@ class HealthMonitor(Thresholds):
         interval_s, pause_s = self._check.interval_ms / 1000, FIRST_PAUSE_S
         began_s = self.began_s = time.monotonic()
         while True:
+            while self._is_paused():
+                await asyncio.sleep(PAUSED_POLL_S)
+                began_s = self.began_s = min(began_s + PAUSED_POLL_S, time.monotonic())
             before, failure = self.healthy, await self._once()
+            if failure and self._is_paused():
+                continue
             # Ignore failures during the first check interval, when the program may still be starting and is
             # polled more often.
             if not failure or time.monotonic() - began_s >= interval_s:

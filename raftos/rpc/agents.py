@@ -22,7 +22,8 @@ as ended (`exit_code` None) and never starts it twice.
 asked to start, and those that it assigns, unless it takes them from the node. The lease lasts `lease_ms`
 **from when that heartbeat was sent**, by a clock that runs during suspend (CLOCK_BOOTTIME). For a task with
 `lost_after_ms` in its spec, it lasts the longer of `lease_ms` and 0.8 x that value. The agent kills an
-attempt before its lease expires, and reports it with `exit_code` None.
+attempt before its lease expires, and reports it with `exit_code` None. With `on_disconnect` set to `pause`,
+it freezes the attempt instead and keeps it in `held`, until a response grants a new lease or says `stop`.
 
 **Long polling.** With `wait_ms`, the response is held for up to that long, until there is an update. An agent
 with a change to report sends another heartbeat, which releases the pending response. An agent without

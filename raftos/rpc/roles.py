@@ -27,7 +27,7 @@ _ADDED: dict[Role, str] = {
         ledger.balance ledger.accounts ledger.history ledger.head ledger.blocks ledger.contract
         usage.report usage.budgets
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
-        tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
+        tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations tasks.defaults
         triggers.list triggers.show sessions.list sessions.show
         services.list services.show services.instances services.catalog services.prometheus services.traefik
         volumes.list
@@ -59,7 +59,7 @@ _ADDED: dict[Role, str] = {
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """
-        ledger.chown usage.set_prices usage.set_budget cluster.enable_level
+        ledger.chown usage.set_prices usage.set_budget cluster.enable_level tasks.set_defaults
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.set_limits access.policies access.check

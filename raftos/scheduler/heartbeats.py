@@ -14,6 +14,8 @@ the command when it expires. The leader's side is as follows (docs/decisions/tas
 
 For example, with `down_after_ms` = 5,000, a heartbeat sent at 0 s extends the lease to 4 s. Without another,
 the command is killed by 4 s, and the task is requeued no earlier than 5 s.
+A paused attempt is frozen instead of killed. It continues only under a new lease, which rule 4 denies to one
+that is lost.
 
 This module does no I/O and reads no clock: `now_s` must come from the same monotonic clock in all calls.
 """
@@ -29,7 +31,7 @@ import msgspec
 
 from raftos.common.limits import LEASE_SHARE, MAX_RESULT_BYTES
 from raftos.errors import UNDECODABLE
-from raftos.levels import GROUPS_SINCE, LEVEL, PRINCIPALS_SINCE
+from raftos.levels import GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
 from raftos.scheduler import stealing
 from raftos.scheduler.cache import Node, SchedulerCache, TaskLocation
@@ -53,6 +55,10 @@ from raftos.state.domains.tasks.queries import Work
 MAX_TICK_GAP_S = 0.5
 """The most that one gap between liveness checks adds to an agent's time without heartbeats. A longer gap
 means that the leader itself stalled.
+"""
+RETURN_MS = 60_000
+"""How much longer a paused attempt waits for its node's first heartbeat to a new leader, or to one that has
+stalled. After an outage, the first members form a quorum before the other hosts are back.
 """
 LONG_MS = 10_000
 """The run time assumed for a task that a node handed back unstarted.
@@ -116,6 +122,8 @@ class HeartbeatTracker:
         self._last_s = leading_s
         self._clock_s = 0.0
         """Seconds since this member became leader, excluding its own stalls."""
+        self._returned_s = 0.0
+        """When its last stall that may have cost leases ended, on the same clock."""
         self._down_after_ms = down_after_ms
         self._work_of = work_of
         self._last_heartbeats: dict[str, LastHeartbeat] = {}
@@ -379,12 +387,15 @@ class HeartbeatTracker:
                 # This task needs the ports of the first task in its group, which are not picked yet.
                 continue
             left_bytes -= _size_of(work)
+            spec = without_hints(work.spec, level)
+            if level >= PAUSE_SINCE and self._pauses(task):
+                spec = msgspec.structs.replace(spec, on_disconnect="pause")
             yield Assigned(
                 task=name_of(task),
                 attempt=attempt,
                 token=work.token,
                 granted=self.cache.places[task].state == RUNNING,
-                spec=without_hints(work.spec, level),
+                spec=spec,
                 item=work.item,
                 count=work.count,
                 head=work.head.node if work.head else self._head(task, work.together),
@@ -442,6 +453,8 @@ class HeartbeatTracker:
     def _advance_clock(self, now_s: float) -> float:
         """Advance and return the clock that measures agent silence, skipping the leader's own stalls."""
         self._clock_s += min(now_s - self._last_s, MAX_TICK_GAP_S)
+        if (now_s - self._last_s) * 1000 >= self._down_after_ms / 2:
+            self._returned_s = self._clock_s
         self._last_s = now_s
         return self._clock_s
 
@@ -450,10 +463,16 @@ class HeartbeatTracker:
         return place is not None and place.attempt == key.attempt
 
     def _give_up(self, node: Node, silent_ms: float) -> None:
+        last = self._last_heartbeats.get(node.agent.id) if node.agent else None
+        is_awaited = node.level >= PAUSE_SINCE and (last is None or last.at_s < self._returned_s)
         for task in node.tasks:
             place = self.cache.places[task]
-            if silent_ms >= self._lost_after_ms(task, place):
+            extra_ms = RETURN_MS if is_awaited and place.state == RUNNING and self._pauses(task) else 0
+            if silent_ms >= self._lost_after_ms(task, place) + extra_ms:
                 self._given_up.add(Key(task, place.attempt))
+
+    def _pauses(self, task: int) -> bool:
+        return self.cache.queues[task >> NUMBER_BITS].demand.pauses
 
     def _lose_commands(self) -> list[Command]:
         """Build `tasks.Lose` for the attempts declared lost; repeated each tick until it commits."""

@@ -70,6 +70,7 @@ def client(releases, home):
     """The first release creates the context, so that every release can use it."""
     with upgraded(releases[FIRST], home, "--nodes", "1") as client:
         client.secrets.set("password", "x")
+        client.tasks.set_defaults(on_disconnect="pause")
         client.files.put("/data", b"x" * 100_000)
         client.services.run("live", ["sleep", "3000"], stop_timeout_s=30, secret_files=["password=file"])
         client.services.wait("live")
@@ -81,7 +82,11 @@ def client(releases, home):
         for _, arguments in cases("task", after=client.tasks.submit(["true"]).id):
             client.tasks.submit(["true"], **arguments)
         for name, arguments in cases("service"):
-            mode = {"singleton": True} if "lost_after_s" in arguments else {"replicas": 0}
+            mode = (
+                {"singleton": True}
+                if arguments.keys() & {"lost_after_s", "on_disconnect"}
+                else {"replicas": 0}
+            )
             client.services.run(name, ["true"], **mode, **arguments)
         for name, arguments in cases("trigger"):
             client.triggers.add(name, ["true"], cron="@yearly", **arguments)
@@ -118,6 +123,7 @@ def test_backup_by_0_4_0_restores_whole(releases, client, home, tmp_path):
     try:
         CURRENT.cli("backup", "restore", tmp_path / "backup", "--nodes", "1", "--detach", home=tmp_path)
         assert CURRENT.cli("fs", "cat", "/data", home=tmp_path) == "x" * 100_000
+        assert "pause" in CURRENT.cli("task", "defaults", home=tmp_path)
         restored = json.loads(CURRENT.cli("service", "show", "own-options", "-o", "json", home=tmp_path))
         assert restored["versions"][0]["check_host"] == "a"
     finally:

@@ -243,6 +243,7 @@ def check_agent_restarts(client, _unit):
         assert cgroup(pid) == group
         assert has_limit(pid)
         assert (group / "cpu.weight").read_text() == weight
+        assert (cgroup(show("MainPID")) / "cpu.weight").read_text() == "1000\n"
         found = client.tasks.show(task)
         assert (found.state, found.attempt) == ("running", 1)
         exceed_limit(client, later, name)

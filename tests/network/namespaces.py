@@ -154,14 +154,19 @@ class NetworkCluster(Cluster):
 
     def __init__(self, directory: Path, size: int, guests: int, exchange: Exchange, switch: Switch) -> None:
         super().__init__(directory, size, guests)
-        self.switch = switch
+        self.switch, self._exchange = switch, exchange
         for member in self.dev.members:
             self._line(exchange, None, member.name, (LOOPBACK, member.api_port), (LOOPBACK, member.api_port))
-            self._connect(exchange, member)
+            self._connect(exchange, member, member.peer_port)
 
-    def _connect(self, exchange: Exchange, member: Member) -> None:
-        """Create the proxies to a member's peer port: one on its own host, and one on every other host."""
-        inner, outer = (LOOPBACK, member.peer_port), (self.switch.address(member.name), member.peer_port)
+    def connect_apis(self) -> None:
+        """Let members reach each other's API too, which file contents need."""
+        for member in self.dev.members:
+            self._connect(self._exchange, member, member.api_port)
+
+    def _connect(self, exchange: Exchange, member: Member, port: int) -> None:
+        """Create the proxies to a member's port: one on its own host, and one on every other host."""
+        inner, outer = (LOOPBACK, port), (self.switch.address(member.name), port)
         self._line(exchange, member.name, member.name, outer, inner)
         for peer in self.dev.members:
             if peer is not member:

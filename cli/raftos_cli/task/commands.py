@@ -16,6 +16,7 @@ from raftos_cli.task.submit import submit
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.state.domains.tasks.spec import OnDisconnect
 
 _ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
 STATES = ("pending", "assigned", "running", "succeeded", "failed", "cancelled")
@@ -191,3 +192,16 @@ def retry(run: Invocation, id: str) -> None:
     with run.client() as client:
         done = client.tasks.retry(id)
     run.output.data(done, lambda: f"{id}: {done.count} to run again")
+
+
+@task.command("defaults", examples="raftos task defaults --on-disconnect pause")
+@click.option(
+    "--on-disconnect", type=click.Choice(("stop", "pause")), help="Stop or freeze a task when its lease ends."
+)
+@pass_invocation
+def defaults(run: Invocation, on_disconnect: OnDisconnect | None) -> None:
+    """Show or set the cluster's defaults for new tasks. Only admins may set them."""
+    with run.client() as client:
+        tasks = client.tasks
+        current = tasks.set_defaults(on_disconnect=on_disconnect) if on_disconnect else tasks.defaults()
+    run.output.data(current, lambda: f"on-disconnect: {current.on_disconnect}")

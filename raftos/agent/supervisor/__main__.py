@@ -10,6 +10,7 @@ this directory.
 
     FOLDER/
         keeper.socket   the socket on which the supervisor listens
+        guard.socket    the socket on which the guard receives lease renewals
         record          the commands that it started (`agent/supervisor/record.py`)
         lock            has the guard's pid; the next supervisor waits until all three have exited
 
@@ -20,11 +21,8 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
-import mmap
 import os
-import signal
 import socket
-import struct
 import sys
 import time
 from contextlib import suppress
@@ -35,16 +33,14 @@ from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.cgroup_v1 import V1Containment, writable_groups
 from raftos.agent.supervisor.commands import lost
 from raftos.agent.supervisor.containment import MARK, Cgroups, Containment, Tree, open_cgroups
+from raftos.agent.supervisor.guard import GUARD_SOCKET, Deadlines, guard
 from raftos.agent.supervisor.loop import Supervisor
 from raftos.agent.supervisor.record import Record
-from raftos.agent.supervisor.run import boot_s
 
 PR_SET_CHILD_SUBREAPER = 36
 SOCKET = "keeper.socket"
-WATCH_S = 0.05
-IDLE_S = 0.5
+LOCK_RETRY_S = 0.005
 LOCK_WITHIN_S = 10.0
-_DUE = struct.Struct("d")
 LAST_GUARD = """
 read -r _
 for _ in 1 2 3 4 5 6 7 8 9 10; do
@@ -71,7 +67,10 @@ def main(folder: str, kind: str) -> int:
     clean_up(record)
     if kind == Cgroups.kind and (own := writable_groups()):
         containment = V1Containment(containment, own, Path())
-    Path(SOCKET).unlink(missing_ok=True)
+    for name in (SOCKET, GUARD_SOCKET):
+        Path(name).unlink(missing_ok=True)
+    inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    inbox.bind(GUARD_SOCKET)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.bind(SOCKET)
     listener.listen()
@@ -79,15 +78,16 @@ def main(folder: str, kind: str) -> int:
         return 0
     start_last_guard(lock)
     Path("lock").write_text(str(os.getpid()), encoding="ascii")
-    shared = mmap.mmap(-1, mmap.PAGESIZE)
+    shared = Deadlines()
     become_subreaper()
     if supervisor_pid := os.fork():
         listener.close()
-        guard(supervisor_pid, shared)
+        guard(supervisor_pid, shared, inbox)
         containment.clean_up()
     else:
+        inbox.close()
         become_subreaper()
-        Supervisor(listener, record, containment, lambda due_s: _DUE.pack_into(shared, 0, due_s)).run()
+        Supervisor(listener, record, containment, shared.publish).run()
     return 0
 
 
@@ -115,27 +115,8 @@ def take_lock() -> int | None:
         with suppress(BlockingIOError):
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return lock
-        time.sleep(WATCH_S / 10)
+        time.sleep(LOCK_RETRY_S)
     return None
-
-
-def guard(supervisor_pid: int, shared: mmap.mmap) -> None:
-    """Wait until the supervisor exits or misses a lease deadline, then kill all descendants."""
-    signal.signal(signal.SIGTERM, lambda *_: os.kill(supervisor_pid, signal.SIGTERM))
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
-    while os.waitpid(supervisor_pid, os.WNOHANG)[0] == 0:
-        [due_s] = _DUE.unpack_from(shared)
-        if due_s and boot_s() > due_s:
-            break
-        signal.sigtimedwait({signal.SIGCHLD}, WATCH_S if due_s else IDLE_S)
-    with suppress(ChildProcessError):
-        while True:
-            # Kill parents before children. Otherwise the supervisor would report the kills as normal exits,
-            # and a shell would run its next command.
-            for pid in procfs.with_descendants(procfs.children(os.getpid())):
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
-            os.waitpid(-1, 0)
 
 
 def clean_up(record: Record) -> None:

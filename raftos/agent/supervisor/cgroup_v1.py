@@ -1,13 +1,14 @@
 """Adds the limits of cgroup v1 to another containment, which still tracks and kills the processes.
 
-A command joins a v1 group, below the daemon's own, only for the controllers that limit it.
+A command joins a v1 group, below the daemon's own, only for the controllers that limit it. Without a CPU
+limit it joins the parent of those groups, which has less weight than the daemon.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from raftos.agent.supervisor.containment import (
@@ -22,6 +23,7 @@ from raftos.agent.supervisor.containment import (
     writable_cgroup,
 )
 from raftos.agent.supervisor.procfs import cgroups, read, write
+from raftos.agent.supervisor.weights import V1_SHARES
 
 CHARGE_BYTES = 2**20
 """The allocation that fails may be several pages, so the peak usage can stay this far below the limit."""
@@ -47,9 +49,11 @@ def _mirrors(parent: str) -> list[str]:
 
 
 class V1Group:
-    def __init__(self, inner: Group, paths: dict[str, Path]) -> None:
+    def __init__(self, inner: Group, paths: dict[str, Path], shared_cpu: Path | None = None) -> None:
+        self._shared_cpu = shared_cpu
         self._inner = inner
         self._paths = paths
+        self.cgroup = inner.cgroup
         self._mirrors: list[str] = []
         self.limits_memory = inner.limits_memory or "memory" in paths
 
@@ -61,12 +65,13 @@ class V1Group:
     def first(self, pid: int | None) -> None:
         self._inner.first = pid
 
-    def entered(self) -> AbstractContextManager[None]:
-        return self._all_entered() if self._paths else self._inner.entered()
-
     @contextmanager
-    def _all_entered(self) -> Iterator[None]:
+    def entered(self) -> Iterator[None]:
         with self._inner.entered(), ExitStack() as stack:
+            if self._shared_cpu is not None:
+                with suppress(OSError):
+                    write(f"{self._shared_cpu}/tasks", "0")
+                    stack.callback(write, f"{self._shared_cpu.parent}/tasks", "0")
             for path in self._paths.values():
                 os.makedirs(path, exist_ok=True)
                 write(f"{path}/tasks", "0")
@@ -137,10 +142,17 @@ class V1Containment:
         self.kind, self.spared = inner.kind, inner.spared
         self.limits_memory = inner.limits_memory or "memory" in own
         self._remove_groups()
+        self._shared_cpu = None
+        if base := self._bases.get("cpu"):
+            with suppress(OSError):
+                base.mkdir(exist_ok=True)
+                write(f"{base}/cpu.shares", str(V1_SHARES))
+                # A new group has no real-time budget, so a program that uses the daemon's would fail there.
+                self._shared_cpu = None if int(read(f"{base.parent}/cpu.rt_runtime_us") or 0) else base
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
         paths = {name: self._bases[name] / run for name in self._bases.keys() & limits.controllers}
-        return V1Group(self._inner.group(run, mark, limits), paths)
+        return V1Group(self._inner.group(run, mark, limits), paths, self._shared_cpu)
 
     def suspend_limits(self) -> None:
         self._inner.suspend_limits()

@@ -246,11 +246,6 @@ class Commands:
         self._emptying = [group for group in self._emptying if not group.remove()]
         return now_s + EMPTY_S if self._emptying else next_s
 
-    def first_lease_end_s(self) -> float | None:
-        """The earliest lease expiry among the commands not yet killed; None if there is none."""
-        ends_s = (run.until_s for run in self.runs.values() if not run.was_killed and run.until_s is not None)
-        return min(ends_s, default=None)
-
     def suspend_limits(self) -> None:
         self.containment.suspend_limits()
         for run in self.runs.values():

@@ -28,6 +28,7 @@ from typing import Literal, NamedTuple, Protocol
 
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.procfs import read, write
+from raftos.agent.supervisor.weights import favour_daemon
 
 MARK = "RAFTOS_TASK_MARK"
 """The environment variable, random per command, that identifies its processes after they are orphaned."""
@@ -64,6 +65,8 @@ class Group(Protocol):
     """The processes of one command. `first` is the pid of its main process, until that is reaped."""
 
     first: int | None
+    cgroup: str
+    """The directory of its cgroup v2; empty if it has none."""
     limits_memory: bool
     """Whether the kernel enforces the command's memory limit. If not, the supervisor samples its usage."""
 
@@ -129,7 +132,7 @@ class Cgroup:
     """The cgroup of one command. `home` is the supervisor's own cgroup."""
 
     def __init__(self, path: str, home: Path, controllers: frozenset[str]) -> None:
-        self._path = self._entry = path
+        self.cgroup = self._entry = path
         self._home = home
         self._controllers = controllers
         self.first: int | None = None
@@ -148,47 +151,47 @@ class Cgroup:
 
     def limit(self, limits: Limits) -> frozenset[str]:
         if limits.memory is not None and "memory" in self._controllers:
-            write(f"{self._path}/memory.oom.group", f"{limits.oom_group:d}")
+            write(f"{self.cgroup}/memory.oom.group", f"{limits.oom_group:d}")
             with suppress(OSError):  # `memory.swap.max` is missing on a kernel without swap.
-                write(f"{self._path}/memory.swap.max", "0")
-            write(f"{self._path}/memory.max", str(limits.memory))
+                write(f"{self.cgroup}/memory.swap.max", "0")
+            write(f"{self.cgroup}/memory.max", str(limits.memory))
         if limits.cpu_weight is not None and "cpu" in self._controllers:
-            write(f"{self._path}/cpu.weight", str(limits.cpu_weight))
+            write(f"{self.cgroup}/cpu.weight", str(limits.cpu_weight))
         if limits.cpu is not None and "cpu" in self._controllers:
-            write(f"{self._path}/cpu.max", f"{limits.cpu_quota_us} {CPU_PERIOD_US}")
+            write(f"{self.cgroup}/cpu.max", f"{limits.cpu_quota_us} {CPU_PERIOD_US}")
         if limits.pids is not None and "pids" in self._controllers:
-            write(f"{self._path}/pids.max", str(limits.pids))
+            write(f"{self.cgroup}/pids.max", str(limits.pids))
         return self._controllers
 
     def container_parent(self) -> str:
         # A cgroup with processes cannot enable controllers for its children, so podman gets a leaf.
-        self._entry = f"{self._path}/engine"
+        self._entry = f"{self.cgroup}/engine"
         os.mkdir(self._entry)
-        return self._path.removeprefix(str(_mount()))
+        return self.cgroup.removeprefix(str(_mount()))
 
     def pids(self) -> list[int]:
-        groups = [self._path] if self._entry == self._path else subtree(self._path)
+        groups = [self.cgroup] if self._entry == self.cgroup else subtree(self.cgroup)
         return [int(pid) for group in groups for pid in read(f"{group}/cgroup.procs").split()]
 
     def kill(self) -> None:
-        kill_group(self._path)
+        kill_group(self.cgroup)
 
     def cpu_s(self) -> float | None:
-        used_us = counters(f"{self._path}/cpu.stat").get("usage_usec")
+        used_us = counters(f"{self.cgroup}/cpu.stat").get("usage_usec")
         return None if used_us is None else used_us / 1e6
 
     def oom_cause(self) -> OomCause | None:
         # `oom_kill` counts kills for any cause, and `oom` the times that a limit in this subtree was reached.
-        events = counters(f"{self._path}/memory.events") if "memory" in self._controllers else {}
+        events = counters(f"{self.cgroup}/memory.events") if "memory" in self._controllers else {}
         if not events.get("oom_kill"):
             return None
         return "limit" if events.get("oom") else "node"
 
     def oom_kills(self) -> int:
-        return counters(f"{self._path}/memory.events").get("oom_kill", 0)
+        return counters(f"{self.cgroup}/memory.events").get("oom_kill", 0)
 
     def remove(self) -> bool:
-        return remove_group(self._path)
+        return remove_group(self.cgroup)
 
 
 class Cgroups:
@@ -363,6 +366,7 @@ def _enable(own: Path, base: Path) -> frozenset[str]:
         write(f"{base}/cgroup.subtree_control", enable_line)
     except OSError:
         return frozenset()
+    favour_daemon(leaf)
     return frozenset(delegated)
 
 
@@ -384,6 +388,7 @@ class Branch:
     def __init__(self, tree: Tree, mark: str) -> None:
         self._tree = tree
         self.mark = mark
+        self.cgroup = ""
         self.limits_memory = False
         self.first: int | None = None
 

@@ -21,8 +21,7 @@ An agent that reconnects receives the state of every run. A command whose order 
 for its stdio is bound to that connection instead of a lease, and is stopped when the connection closes.
 
 A single thread does everything, without blocking on descriptors. A hung disk or SIGSTOP can still stall it,
-so it publishes the next lease deadline in shared memory. If it misses the deadline, the guard
-(`agent/supervisor/__main__.py`) kills it and all commands.
+so it publishes its deadlines to the guard (`guard.py`), always before a command starts or is thawed.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from raftos.agent.supervisor.commands import Commands
 from raftos.agent.supervisor.containment import Containment
 from raftos.agent.supervisor.directory_locks import DirectoryLocks
 from raftos.agent.supervisor.record import Record, encode
-from raftos.agent.supervisor.run import Order, boot_s
+from raftos.agent.supervisor.run import Deadline, Order, boot_s
 from raftos.levels import LEVEL
 
 TICK_S = 0.2
@@ -60,8 +59,8 @@ the daemon is down.
 """
 RUNNING_DELAY_S = 0.02
 """How long a `running` event is delayed, so that a short task's `ended` event is sent in the same write."""
-LATE_S = 0.15
-"""How long after a lease expires the watchdog process kills the command, if the supervisor has not."""
+STALL_S = 0.05
+"""After a longer loop iteration, renewals that arrived meanwhile are read before any lease is enforced."""
 
 
 class Peer:
@@ -117,10 +116,14 @@ class Peer:
 
 
 class Supervisor:
-    """The supervisor's event loop. `due` tells its watchdog the deadline of the next kill, or 0 for none."""
+    """The supervisor's event loop. `due` publishes the deadlines of its commands to the guard."""
 
     def __init__(
-        self, listener: socket.socket, record: Record, containment: Containment, due: Callable[[float], None]
+        self,
+        listener: socket.socket,
+        record: Record,
+        containment: Containment,
+        due: Callable[[dict[str, Deadline]], None],
     ) -> None:
         self._listener = listener
         self._record = record
@@ -159,13 +162,16 @@ class Supervisor:
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
         while self._is_needed():
             # Wait at most one tick, because the clock of `select` stops while the host is suspended.
-            timeout_s = min(max(0.0, self._next_s - boot_s()), TICK_S)
+            began_s = boot_s()
+            timeout_s = min(max(0.0, self._next_s - began_s), TICK_S)
             for key, _ in self._selector.select(0 if self._waiting else timeout_s):
                 key.data()
             if self._waiting:
                 self._handle(*self._waiting.popleft())
                 self._next_s = 0.0
             if (now_s := boot_s()) >= self._next_s:
+                for peer in list(self._peers) if now_s - began_s > STALL_S else ():
+                    self._receive(peer)
                 self._next_s = self._commands.check(now_s)
                 self._ensure_renewer(now_s)
                 self._update_deadline()
@@ -203,11 +209,17 @@ class Supervisor:
         for name, until_s in leases.items():
             if (run := self._commands.runs.get(name)) is not None:
                 run.cover(until_s)
+                self._next_s = 0.0 if run.may_resume else self._next_s
+        for order in (message["order"] for _, message in self._waiting if message["do"] == "start"):
+            if order.get("until_s") is not None:
+                order["until_s"] = max(order["until_s"], leases.get(order["run"], 0.0))
         self._update_deadline()
 
-    def _update_deadline(self) -> None:
-        end_s = self._commands.first_lease_end_s()
-        self._publish_deadline(0.0 if end_s is None else end_s + LATE_S)
+    def _update_deadline(self, starting: Order | None = None) -> None:
+        deadlines = {name: due for name, run in self._commands.runs.items() if (due := run.deadline())}
+        if starting is not None and starting.until_s is not None and boot_s() < starting.until_s:
+            deadlines[starting.run] = (starting.until_s, 0.0, "")
+        self._publish_deadline(deadlines)
 
     # Client connections.
 
@@ -297,9 +309,9 @@ class Supervisor:
         elif not self._ending:
             if streams:
                 self._owners[order.run] = peer
+            self._update_deadline(order)
             self._commands.start(order, streams)
             self._locks.acquire()
-            self._update_deadline()
         for stream in streams:
             os.close(stream)
 
@@ -312,6 +324,7 @@ class Supervisor:
         """Send a command's state to all clients; for an `exec` command, only to the client that started
         it.
         """
+        self._update_deadline()  # The daemon stops renewing the lease of a command that has ended.
         owner = self._owners.get(run)
         for peer in self._peers if owner is None else self._peers & {owner}:
             may_wait = peer is self._daemon and run in self._commands.runs

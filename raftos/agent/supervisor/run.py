@@ -11,6 +11,8 @@ reported. It then counts as running until its last process exits, so that a shel
 not cut its children short. A process that was not signalled gets the signal once its parent is gone.
 
 If its lease is not renewed, a command gets the signal shortly before the expiry and SIGKILL at the expiry.
+With `max_pause_s` it is frozen instead, unless it is being stopped. Only a lease that is still valid thaws
+it. A frozen command is killed without a stop signal, because another attempt may be running by then.
 
 A shutdown signals the processes of a host in any order. So a task that exits by itself stays closing for a
 moment (`settled_s`), and is lost if the supervisor gets SIGTERM meanwhile.
@@ -33,9 +35,11 @@ from typing import Any, Literal, NamedTuple
 from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import Group, Limits, OomCause
+from raftos.agent.supervisor.freezer import Freezer, kill_stopped
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
-from raftos.common.limits import MAX_RESULT_BYTES
+from raftos.common.limits import LEASE_GRACE_S, MAX_RESULT_BYTES, MIN_LEASE_S
 from raftos.levels import (
+    PAUSE_SINCE,
     PRINCIPALS_SINCE,
     SESSION_OPTIONS_SINCE,
     SESSIONS_SINCE,
@@ -46,8 +50,6 @@ from raftos.levels import (
 
 GRACE_S = 10.0
 """The default time from the stop signal to SIGKILL."""
-LEASE_GRACE_S = 1.0
-"""How long before its lease expires a command gets its stop signal; at most a quarter of the lease."""
 NEVER_S = math.inf
 RETRY_S = 0.1
 """The interval at which SIGKILL is repeated until the command has exited."""
@@ -72,6 +74,8 @@ ENGINE_BYTES, ENGINE_PROCESSES = 128 * 2**20, 128
 Reason = Literal[
     "exited", "stopped", "time_limit", "memory_limit", "lease", "lost", "not_started", "unenforced"
 ]
+Deadline = tuple[float, float, str]
+"""For the guard: until when a command may run, how long it may be frozen after that, and its cgroup."""
 
 
 class Order(NamedTuple):
@@ -116,6 +120,8 @@ class Order(NamedTuple):
     """Whether only its largest process is killed when it exceeds `memory_bytes`."""
     within: str | None = None
     """A running command whose account, environment and limits it shares, and which gets its leftovers."""
+    max_pause_s: float = 0.0
+    """How long it may stay frozen after its lease has expired; 0 to stop it instead."""
 
     @property
     def limits(self) -> Limits:
@@ -127,6 +133,8 @@ class Order(NamedTuple):
     @property
     def level(self) -> int:
         """The lowest supervisor protocol version that supports every field set; older ones ignore fields."""
+        if self.max_pause_s:
+            return PAUSE_SINCE
         if self.within:
             return SESSION_OPTIONS_SINCE
         if self.grace_s or self.signals_main_only or self.files:
@@ -199,6 +207,10 @@ class Run:
         self.memory_kills = 0
         """With `survives_oom`: how many of its processes were killed for its memory limit."""
         self._kernel_kills, self._memory_kill_s = 0, -NEVER_S
+        self._freezer = Freezer(group)
+        self._paused_s: float | None = None
+        self.may_resume = False
+        """Whether it is frozen and has a new lease. The guard must learn that before the next `check`."""
         if order.until_s is not None:
             self.until_s = 0.0
             self.cover(order.until_s)
@@ -208,6 +220,10 @@ class Run:
 
     def stop(self, reason: Reason, now_s: float, grace_s: float | None = None) -> None:
         """Send the stop signal, and schedule SIGKILL for the end of the grace period."""
+        if reason == "stopped" and grace_s != 0:
+            self._resume(now_s)  # A cancelled attempt that is still current gets its grace period.
+        if self._paused_s is not None:
+            self._kill_s = now_s
         if self.state == "running" or reason == "lost":
             self._reason = self._reason or reason
         if self.state == "running":
@@ -242,13 +258,48 @@ class Run:
         """Extend the lease to `until_s`. A lease is never shortened."""
         if self.until_s is not None and until_s > self.until_s:
             self.until_s = until_s
-            self._warn_s = until_s - min(LEASE_GRACE_S, (until_s - boot_s()) / 4)
+            left_s = max(0.0, until_s - boot_s())
+            self._warn_s = until_s - min(LEASE_GRACE_S, left_s / 4)
+            if self.order.max_pause_s and self._paused_s is None and self._freezer.is_cgroup_frozen():
+                self._paused_s = boot_s()  # The guard froze it.
+            self.may_resume = self._paused_s is not None and left_s >= MIN_LEASE_S
+
+    def deadline(self) -> Deadline | None:
+        """What the guard enforces. It kills a command that is being thawed, which would undo a freeze."""
+        if self.until_s is None or self.was_killed:
+            return None
+        if self._paused_s is None and self.order.max_pause_s:
+            return self.until_s, self.order.max_pause_s, self.group.cgroup
+        return self.until_s + (0.0 if self.may_resume else self.order.max_pause_s), 0.0, ""
+
+    def _pause(self, now_s: float, until_s: float) -> bool:
+        """Freeze the command, or keep it frozen. Returns False if it must be stopped instead."""
+        if not self.order.max_pause_s or self._kill_s < NEVER_S:
+            return False
+        self._paused_s = self._paused_s or now_s
+        return now_s < until_s + self.order.max_pause_s and self._freezer.freeze()
+
+    def _resume(self, now_s: float) -> None:
+        # `now_s` may be from before a stall.
+        if self.may_resume and self._paused_s is not None and boot_s() < min(self._warn_s, self._kill_s):
+            self._freezer.thaw()
+            self._limit_s += now_s - self._paused_s
+            self._paused_s = None
+        self.may_resume = False
+
+    def _kill(self) -> None:
+        if self._paused_s is not None:
+            kill_stopped(self.group.pids())
+        self.group.kill()
 
     def check(self, now_s: float) -> float:
         """Enforce the lease, the time limit and the grace period; return the time of the next check."""
         if self.state != "running":
             return self.closing_s + DRAIN_S
-        if self.until_s is not None and now_s >= self._warn_s:
+        self._resume(now_s)
+        if self.until_s is not None and (now_s >= self._warn_s or self._paused_s is not None):
+            if self._pause(now_s, self.until_s):
+                return now_s + RETRY_S if now_s < self.until_s else self.until_s + self.order.max_pause_s
             self.stop("lease", now_s, self.until_s - now_s)
         if now_s >= self._limit_s:
             self.stop("time_limit", now_s)
@@ -257,7 +308,7 @@ class Run:
                 self._close(self._waited, now_s)
             return now_s + ORPHANS_S
         if now_s >= self._kill_s:
-            self.group.kill()
+            self._kill()
             self.was_killed = True
             return now_s + RETRY_S
         return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
@@ -287,7 +338,7 @@ class Run:
         # Kill all of the command's processes: with cgroup v1, the kernel's OOM killer kills only one.
         elif is_over or self.group.oom_cause() == "limit":
             self._reason = self._reason or "memory_limit"
-            self.group.kill()
+            self._kill()
 
     def _count_memory_kills(self, now_s: float, kills: int = 0) -> None:
         """Add the kernel's new kills to the supervisor's `kills`. A re-enabled controller counts from 0."""
@@ -308,7 +359,7 @@ class Run:
             self._close(waited, now_s)
 
     def _close(self, waited: resource.struct_rusage, now_s: float) -> None:
-        self.group.kill()
+        self._kill()
         self.was_killed = True
         self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
         self._oom_cause = self.group.oom_cause()
@@ -360,6 +411,7 @@ class Run:
             "exit_code": exit_code,
             "message": message,
             "node_oom": self._oom_cause == "node",
+            "was_paused": self._paused_s is not None,
             "result": result,
             "result_error": result_error,
             "began_ms": self.began_ms,

@@ -21,6 +21,7 @@ from typing import NamedTuple
 from raftos.agent.supervisor import diagnosis
 from raftos.agent.supervisor.containment import Group
 from raftos.agent.supervisor.procfs import read, write
+from raftos.agent.supervisor.weights import lower_session
 
 NOT_FOUND = 127
 NOT_EXECUTABLE = 126
@@ -184,6 +185,7 @@ def launch(
     process.returncode = 0
     with suppress(OSError):
         write(f"/proc/{process.pid}/oom_score_adj", str(oom_score()))
+    lower_session(process.pid)
     return process.pid
 
 

@@ -13,7 +13,7 @@ from raftos.client.options.values import parse_signal
 from raftos.client.secrets import secret_paths, secret_variables
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import JOBS_FOLDER, PROGRAM
-from raftos.state.domains.tasks.spec import Access, Spec, StopTarget
+from raftos.state.domains.tasks.spec import Access, OnDisconnect, Spec, StopTarget
 
 AccessOption = Access | Literal["none"]
 
@@ -51,6 +51,7 @@ class TaskOptions(TypedDict, total=False):
     stop_signal: str
     stop_timeout_s: float
     stop_target: StopTarget
+    on_disconnect: OnDisconnect
 
 
 def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:

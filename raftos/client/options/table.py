@@ -93,6 +93,8 @@ OPTIONS = (
            "N", "Retry up to N times after losing the node.  [default: 3]"),
     Option("lost-after", parse_duration, "lost_after_s", "lost_after_ms", _COMMANDS,
            "DURATION", "How long the task may run while its node is disconnected."),
+    Option("on-disconnect", ("stop", "pause"), "on_disconnect", "on_disconnect", _COMMANDS,
+           None, "Stop or freeze it when its lease ends.  [default: see `task defaults`]"),
 )  # fmt: skip
 
 

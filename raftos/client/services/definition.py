@@ -119,6 +119,8 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
     where = {name: value for name, value in spec.where.items() if name not in given.get("unset_labels", ())}
     spec = build_spec("service", replace(spec, env={}, secrets=secrets, where=where), given)
     settings = _settings(base.settings, given)
+    if settings.mode != "singleton":
+        spec = replace(spec, on_disconnect=added.on_disconnect)  # A former singleton drops the option.
     if spec.lost_after_ms and settings.mode != "singleton":
         raise InvalidInput("--lost-after needs --singleton; for other services, use --replace-after")
     return replace(

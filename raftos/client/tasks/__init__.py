@@ -32,6 +32,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_ARRAY,
     MAX_COUNT,
     MAX_ITEMS_BYTES,
+    OnDisconnect,
     Spec,
     StopTarget,
     check_argument_size,
@@ -41,12 +42,14 @@ from raftos.state.domains.tasks.types import (
     Cancel,
     Cancelled,
     Extend,
+    GetDefaults,
     Kind,
     List,
     ListSubmissions,
     Page,
     Retried,
     Retry,
+    SetDefaults,
     Show,
     State,
     SubmissionPage,
@@ -54,6 +57,7 @@ from raftos.state.domains.tasks.types import (
     Submit,
     Submitted,
     Task,
+    TaskDefaults,
     TaskDetail,
 )
 
@@ -64,6 +68,7 @@ _decode_detail = msgspec.msgpack.Decoder(TaskDetail).decode
 _decode_page = msgspec.msgpack.Decoder(Page).decode
 _decode_submissions = msgspec.msgpack.Decoder(SubmissionPage).decode
 _decode_cancelled = msgspec.msgpack.Decoder(Cancelled).decode
+_decode_defaults = msgspec.msgpack.Decoder(TaskDefaults).decode
 _decode_retried = msgspec.msgpack.Decoder(Retried).decode
 
 
@@ -106,6 +111,7 @@ class AsyncTasks:
         stop_timeout_s: float | None = None,
         stop_target: StopTarget | None = None,
         name: str | None = None,
+        on_disconnect: OnDisconnect | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -116,6 +122,7 @@ class AsyncTasks:
         Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
         Each of `secret_files`, `NAME=PATH`, writes one to a file. A task is stopped with `stop_signal`, sent
         to `all` its processes or the `main` one (`stop_target`), and with SIGKILL after `stop_timeout_s`.
+        `on_disconnect="pause"` freezes an attempt whose lease ends, so that it can continue after an outage.
         `name` replaces the program's name in lists; it needs feature level 5.
         With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 
@@ -140,7 +147,7 @@ class AsyncTasks:
         return await self._send(command, parts)
 
     async def _create(self, command: Submit) -> Submitted:
-        """Submit tasks; if rejected, retry without `large_output`, which feature level 2 does not know."""
+        """Submit tasks; if rejected, retry without the options that older clusters do not need."""
         try:
             return await self._core.command(command, _decode_submitted)
         except (NotEnabled, InvalidInput):
@@ -411,6 +418,14 @@ class AsyncTasks:
                 count += done.count
         return Retried(done.id, count, more=False)
 
+    async def defaults(self) -> TaskDefaults:
+        """The cluster's defaults for task options."""
+        return await self._core.query(GetDefaults(), _decode_defaults)
+
+    async def set_defaults(self, *, on_disconnect: OnDisconnect) -> TaskDefaults:
+        """Set the defaults for tasks submitted from now on; admins only. Raises NotEnabled below level 6."""
+        return await self._core.command(SetDefaults(on_disconnect), _decode_defaults)
+
     async def output(
         self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False
     ) -> AsyncIterator[Sequence[Piece]]:
@@ -473,6 +488,8 @@ class BlockingTasks(Blocking):
     as_completed = blocking_pages(AsyncTasks.completed_pages)
     cancel = blocking(AsyncTasks.cancel)
     retry = blocking(AsyncTasks.retry)
+    defaults = blocking(AsyncTasks.defaults)
+    set_defaults = blocking(AsyncTasks.set_defaults)
     logs = blocking_pages(AsyncTasks.output)
     attend = blocking_pages(AsyncTasks.attend)
     collect = blocking_pages(AsyncTasks.collect)

@@ -139,7 +139,7 @@ _TABLE: dict[str, Rule] = {
     "tasks.list": Rule(answer=tasks.list_tasks),
     "tasks.submissions": Rule(answer=tasks.list_submissions),
     "tasks.summary": Rule(answer=tasks.summarize),
-    "tasks.reservations": PUBLIC,
+    "tasks.reservations tasks.defaults": PUBLIC,
 }
 
 RULES = {name: rule for names, rule in _TABLE.items() for name in names.split()}

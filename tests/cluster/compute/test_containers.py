@@ -3,6 +3,7 @@
 import os
 import shutil
 import tempfile
+import time
 import urllib.request
 from functools import partial
 from pathlib import Path
@@ -153,3 +154,23 @@ def test_container_gets_its_mounts_and_stop_signal_and_keeps_its_image(node, pod
         assert editions(client.services.restart("app")) == [["old", "secret", "input", "stopped"]]
         assert editions(client.services.update("app", image=tag))[0][0] == "new"
         client.services.wait("app", version=client.services.remove("app").version)
+
+
+@pytest.mark.nightly
+@needs_root
+@pytest.mark.usefixtures("podman")
+def test_container_is_frozen_during_an_outage(node):
+    script = """
+        echo started; last=$(/busybox date +%s)
+        while now=$(/busybox date +%s); [ $((now - last)) -lt 5 ]; do last=$now; /busybox sleep 0.1; done
+    """
+    with node.client() as client:
+        task = client.tasks.submit(
+            ["/busybox", "sh", "-c", script], image=IMAGE, on_disconnect="pause", time_limit_s=60
+        ).id
+        wait_until("it runs", lambda: "started" in node.cli("task", "logs", task).stdout)
+        node.pause(node.members[0])
+        time.sleep(10)
+        node.resume(node.members[0])
+        done = client.tasks.wait(task)
+        assert (done.state, done.attempt) == ("succeeded", 1)

@@ -188,12 +188,19 @@ class Cluster:
         )
 
     def _on_start(self, command):
-        self.runtime.note("started", command.order.run)
-        self.started.append(command)
+        self.runtime.note("thawed" if command in self.started else "started", command.order.run)
+        if command not in self.started:
+            self.started.append(command)
+        rivals = [
+            other
+            for other in self.started
+            if other.task == command.task or other.service == command.service == SINGLETON
+        ]
+        self.runtime.require(rivals[-1] is command, f"{command.order.run} ran after {rivals[-1].order.run}")
         same = {
             f"{other.order.run} on {host}"
             for other, host in self.commands().items()
-            if other.task == command.task or other.service == command.service == SINGLETON
+            if other in rivals and not other.is_frozen
         }
         self.runtime.require(len(same) <= 1, f"attempts overlap: {sorted(same)}")
 

@@ -1,4 +1,4 @@
-"""A supervisor that starts no processes. The shipped `Run` decides when a command is killed.
+"""A supervisor that starts no processes. The shipped `Run` decides when a command is frozen or killed.
 
 A command is `work SECONDS EXIT_CODE`. It ignores SIGTERM, which is the worst case for leases.
 """
@@ -19,19 +19,34 @@ KILLED = 137
 
 
 class Command(Run):
-    def __init__(self, order, on_exit):
-        group = SimpleNamespace(kill=partial(on_exit, KILLED))
+    def __init__(self, order, on_exit, on_thaw):
+        group = SimpleNamespace(kill=partial(on_exit, KILLED), pids=list)
+        group.cgroup = ""
         super().__init__(order._replace(output=None), None, group, 0, boot_s(), order.environment)
+        self._freezer, self._on_thaw, self.is_frozen = self, on_thaw, False
         self.task = self.variables["RAFTOS_TASK_ID"]
         self.service = self.variables.get("RAFTOS_TASK_SERVICE")
         self.version = int(self.variables.get("RAFTOS_TASK_SERVICE_VERSION", 0))
 
     def _signal(self, target):
-        """The command ignores it."""
+        """The command ignores it, but the SIGCONT that follows would continue it."""
+        if self.is_frozen:
+            self.thaw()
+
+    def freeze(self):
+        self.is_frozen = True
+        return True
+
+    def is_cgroup_frozen(self):
+        return self.is_frozen
+
+    def thaw(self):
+        self.is_frozen = False
+        self._on_thaw(self)
 
 
 class Supervisor:
-    """Speaks the protocol of `agent/supervisor/loop.py`. `on_start` gets each command once it runs."""
+    """Speaks the protocol of `agent/supervisor/loop.py`. `on_start` gets each started or thawed command."""
 
     def __init__(self, on_start, succeeded):
         self.running = {}
@@ -71,7 +86,7 @@ class Supervisor:
     def _start(self, order):
         run = order.run
         if run not in self._events:
-            self.running[run] = command = Command(order, partial(self._exit, run))
+            self.running[run] = command = Command(order, partial(self._exit, run), self._on_start)
             self._events[run] = {"is": "running", "run": run, "pid": 0, "note": order.note}
             *_, seconds, code = order.argv
             asyncio.get_running_loop().call_later(float(seconds), self._exit, run, int(code))
@@ -85,7 +100,9 @@ class Supervisor:
             self._timer = asyncio.get_running_loop().call_at(min(due), self._check)
 
     def _exit(self, run, code):
-        if command := self.running.pop(run, None):
+        if code != KILLED and run in self.running and self.running[run].is_frozen:
+            asyncio.get_running_loop().call_later(0.5, self._exit, run, code)
+        elif command := self.running.pop(run, None):
             end = {"reason": command._reason or "exited", "exit_code": code, "message": ""}
             end["ran_s"] = boot_s() - command.began_s
             if code == 0:

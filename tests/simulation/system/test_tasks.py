@@ -9,10 +9,10 @@ from tests.simulation.system.cluster import PEER_PORT, SINGLETON, simulate
 from tests.simulation.system.workloads import FOREVER
 
 
-async def start_task(cluster):
+async def start_task(cluster, **options):
     """Start an endless task, and return its host."""
     async with cluster.client() as client:
-        await client.tasks.submit(FOREVER)
+        await client.tasks.submit(FOREVER, **options)
     [host] = (await cluster.until("the first attempt", cluster.commands)).values()
     await asyncio.sleep(1)
     return host

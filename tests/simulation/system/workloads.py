@@ -167,6 +167,7 @@ class Tasks(Workload):
         choice = self.random.choice
         argv = ("work", choice(("0.05", "0.05", "1", "7")), choice("00001"))
         options = {"ports": choice(((), ("web",))), "retries": choice((0, 1)), "losses": choice((0, 9, 9))}
+        options["on_disconnect"] = choice((None, "pause"))
         self._accepted.append((await client.tasks.submit(argv, count=count, **options)).id)
 
     async def verify(self, client):
@@ -175,6 +176,9 @@ class Tasks(Workload):
                 async for task in client.tasks.as_completed(submission):
                     is_real = task.state != "succeeded" or (task.id, task.result) in self.cluster.succeeded
                     self.require(is_real, f"no attempt of task {task.id} returned {task.result}")
+        await self.cluster.until(
+            "the end of every pause", lambda: not any(each.is_frozen for each in self.cluster.commands())
+        )
         self.events, ended = await events_so_far(client), set()
         for event in self.events:
             if event.type == "tasks.ended":
@@ -203,7 +207,7 @@ class Services(Workload):
         modes = {
             "web": {"replicas": self.random.randint(1, 3)},
             "logs": {"every_node": True},
-            SINGLETON: {"singleton": True},
+            SINGLETON: {"singleton": True, "on_disconnect": self.random.choice(("stop", "pause"))},
         }
         service = self.random.choice(list(modes))
         options = {

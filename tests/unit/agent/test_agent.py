@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from raftos.agent.agent import Agent
@@ -233,3 +235,18 @@ async def test_deeply_nested_leftovers_block_neither_startup_nor_cleanup(tmp_pat
             await until(lambda: cluster.syncs)
     finally:
         await (await asyncio.create_subprocess_exec("rm", "-rf", work)).wait()
+
+
+async def test_heartbeats_do_not_wait_for_a_sync(tmp_path: Path, monkeypatch) -> None:
+    class NamedCluster(FakeCluster):
+        def _respond(self, sync):
+            return msgspec.structs.replace(super()._respond(sync), cluster_id="named")
+
+    cluster, synced = NamedCluster(), threading.Event()
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: synced.wait(60))
+    async with agent(tmp_path, cluster):
+        try:
+            cluster.submit("8", "true")
+            assert (await cluster.end("8")).exit_code == 0
+        finally:
+            synced.set()

@@ -148,7 +148,7 @@ def test_lost_attempt_is_killed_and_a_cancelled_one_keeps_its_lease() -> None:
         attempts.on_running(run, Allocation({}, grace_s=30))
     response = Told(lease_ms=4_000, stop=(Stop("1", 1), Stop("2", 1, cancelled=True)))
     attempts.apply_response(Sync(agent="a", held=attempts.report()[0]), 10, response, 11)
-    assert executor.done == [("stop", "1-1", 0), ("stop", "2-1", 30), ("cover", {"2-1": 14})]
+    assert executor.done == [("cover", {"2-1": 14}), ("stop", "1-1", 0), ("stop", "2-1", 30)]
 
 
 def test_attempt_with_a_lease_starts_only_on_its_own_grant() -> None:

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftos.agent.supervisor.containment import Branch, Tree
+from raftos.agent.supervisor.guard import enforce
 from raftos.agent.supervisor.loop import Supervisor
 from raftos.agent.supervisor.run import Order, Run
 from raftos.agent.supervisor.spawn import user
@@ -80,4 +81,14 @@ def test_guard_watches_the_earliest_lease_of_a_command_not_yet_killed(start):
         for name, now_s in (("short", 105.5), ("short", 106), ("long", 148)):
             runs[name].check(now_s)
             supervisor._update_deadline()
-    assert deadlines == pytest.approx([104.15, 106.15, 106.15, 148.15, 0])
+    for published, due_s in zip(deadlines, (104.15, 106.15, 106.15, 148.15), strict=False):
+        assert enforce(published, {}, due_s - 0.01)
+        assert not enforce(published, {}, due_s + 0.01)
+    assert deadlines[4:] == [{}]
+
+
+@pytest.mark.parametrize(("renewed_s", "due_s"), [(101, 104), (110, 110), (900, 134)])
+def test_renewal_postpones_the_guard_by_at_most_30_s(start, renewed_s, due_s):
+    deadlines, renewals = {"1-1": start(104).deadline()}, {"1-1": renewed_s, "2-1": 900}
+    assert enforce(deadlines, renewals, due_s)
+    assert not enforce(deadlines, renewals, due_s + 0.2)

@@ -213,6 +213,7 @@ CASES = [
     denied("tasks.submit", spec=SPEC, key="hidden"),
     *map(filtered, ["tasks.list", "tasks.submissions", "tasks.summary"]),
     filtered("tasks.list", id=TASK),
+    filtered("tasks.defaults"),
     filtered("tasks.reservations", node="worker"),
 ]
 

@@ -2,6 +2,9 @@
 
 import asyncio
 import socket
+from types import SimpleNamespace
+
+import pytest
 
 from raftos.launcher import api
 
@@ -33,3 +36,14 @@ async def test_frozen_member_gets_only_a_probe(monkeypatch):
             await asyncio.gather(*handlers, return_exceptions=True)
         with frozen.accept()[0] as connection:
             assert connection.recv(1024).startswith(b"GET /livez ")
+
+
+def test_pause_does_not_use_up_the_retries(monkeypatch):
+    times_s = iter([1, *range(10_000, 10_100)])
+    monkeypatch.setattr(api, "time", SimpleNamespace(monotonic=times_s.__next__, sleep=lambda _: None))
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("RAFTOS_ENDPOINTS", f"http://127.0.0.1:{unused.getsockname()[1]}")
+        with pytest.raises(api.UnreachableError):
+            api.Api("token").query("status")
+    assert next(times_s) > 10_030

@@ -3,7 +3,7 @@
 import pytest
 
 from raftos.rpc.agents import Attempt, Stop, Sync, Wanted
-from raftos.state.domains import tasks
+from raftos.state.domains import agents, tasks
 
 TIMEOUTS = pytest.mark.parametrize(("lost_after_ms", "wait_s"), [(None, 5), (1_000, 5), (60_000, 60)])
 
@@ -86,3 +86,15 @@ def test_unknown_or_rejected_agent_gets_no_lease(cluster):
     assert not tracker.answer(Sync(agent="id-n1")).lease_ms
     assert not tracker.answer(Sync(agent="unknown")).lease_ms
     assert not tracker.renew(Sync(agent="unknown")).lease_ms
+
+
+@pytest.mark.parametrize(
+    ("has_reported", "from_s", "due_s"), [(False, 0, 65), (True, 0, 5), (True, 100, 164.5)]
+)
+def test_new_or_stalled_leader_waits_longer_for_a_paused_attempt(cluster, has_reported, from_s, due_s):
+    cluster.ok(agents.Register(1, "id-n1", "n1", capacity={"cpu": 1_000}, level=6))
+    name = cluster.submit(tasks.Spec(("true",), on_disconnect="pause"))
+    cluster.round()
+    tracker = cluster.agents()
+    tracker.receive([Sync(agent="id-n1", held=(Attempt(name, 1),))] * has_reported, "m1", 0)
+    assert lost_at_s(tracker, from_s) == due_s

@@ -5,6 +5,7 @@ import msgspec
 from raftos.rpc.agents import About, Attempt, Sync
 from raftos.scheduler import waiting
 from raftos.state.domains.tasks import Show, Spec
+from raftos.state.domains.tasks.types import SetDefaults
 from tests.unit.scheduler.planned import DOWN_AFTER_MS, TRUE
 
 NEEDS_LEVEL_3 = Spec(("true",), output_limit_bytes=1 << 30)
@@ -57,3 +58,13 @@ def test_restarted_agent_keeps_its_address_until_it_reports_one(cluster):
     assert leader.receive([Sync(agent="id", about=restarted)], "m", 1.0) == []
     [upgraded] = leader.receive([Sync(agent="id", about=About("a", version="0.4.0"))], "m", 2.0)
     assert (upgraded.address, upgraded.level) == ("127.0.0.1", msgspec.UNSET)
+
+
+def test_only_an_explicit_pause_excludes_older_agents(cluster):
+    leader = cluster.agents()
+    sync(cluster, leader, 5)
+    cluster.ok(SetDefaults("pause"))
+    _, *others = (cluster.submit(Spec(("true",), on_disconnect=each)) for each in ("pause", None, "stop"))
+    assert cluster.round() == {"a": others}
+    assert [each.spec for each in sync(cluster, leader, 5).assigned] == [TRUE, TRUE]
+    assert [each.spec.on_disconnect for each in sync(cluster, leader, 6).assigned] == ["pause", "stop"]

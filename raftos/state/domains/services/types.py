@@ -121,6 +121,10 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
             raise InvalidInput("an external service is created by `services.register`")
         if spec.retries or (spec.lost_after_ms and self.settings.mode != "singleton"):
             raise InvalidInput("a service takes no `retries`, and only a singleton takes `lost_after_ms`")
+        if spec.on_disconnect and self.settings.mode != "singleton":
+            raise InvalidInput(
+                "--on-disconnect needs --singleton; other services keep running while disconnected"
+            )
         if self.settings.autoscale is not None and spec.needs.get("cpu") == 0:
             raise InvalidInput("autoscaling needs a CPU reservation above 0")
         if self.check is not None:

@@ -20,6 +20,7 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.admission import Admission
+from raftos.state.domains.tasks.defaults import PAUSES
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     KEPT,
@@ -40,11 +41,13 @@ from raftos.state.domains.tasks.owners import LaunchCheck
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     MAX_ARRAY,
+    MAX_TIME_MS,
     NUMBER_BITS,
     PENDING,
     RESULT_DROPPED,
     RUNNING,
     SUCCEEDED,
+    Spec,
     name_of,
 )
 from raftos.state.domains.tasks.types import (
@@ -137,6 +140,7 @@ def apply_submit(
         service,
         session,
         command.name or "",
+        _pauses(spec, context),
     )
     blob = encode_compact(kept)
     counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)
@@ -153,6 +157,13 @@ def apply_submit(
     waits = bool(waits_for)
     context.emit(TasksSubmitted(str(number), 1 if is_array else 0, count, waits, demand_of(kept)))
     return Ok(Submitted(str(number), count))
+
+
+def _pauses(spec: Spec, context: Context) -> bool:
+    if spec.on_disconnect is not None:
+        return spec.on_disconnect == "pause"
+    # The leases of sessions, and of services other than singletons, do not end.
+    return bool(context.counts.get(PAUSES)) and spec.lost_after_ms != MAX_TIME_MS
 
 
 def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> Result:
@@ -321,8 +332,12 @@ def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Resul
     if rejected := deposed(command.term, context):
         return rejected
     ended = Ended(db, context)
-    reason = f"{command.node} could not be reached"
-    lost = [Ending(command.node, task, attempt, reason=reason) for task, attempt in command.items]
+    reasons = {}
+    for submission, _ in by_submission(task for task, _ in command.items):
+        row = db.execute("SELECT kept FROM submissions WHERE id = ?", (submission,)).fetchone()
+        detail = " in time to resume it (--on-disconnect pause)" if row and decode_kept(row[0]).pauses else ""
+        reasons[submission] = f"{command.node} could not be reached{detail}"
+    lost = [Ending(command.node, *item, reason=reasons[item[0] >> NUMBER_BITS]) for item in command.items]
     meter(db, lost, context)
     changed = [item.task for item in lost if ended.attempt(item)]
     ended.flush()

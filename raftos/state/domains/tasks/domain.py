@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import TASKS_SINCE
+from raftos.levels import PAUSE_SINCE, TASKS_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.tasks.apply import (
     apply_assign,
@@ -17,6 +17,7 @@ from raftos.state.domains.tasks.apply import (
     apply_start,
     apply_submit,
 )
+from raftos.state.domains.tasks.defaults import PAUSES, apply_set_defaults, get_defaults
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
@@ -41,10 +42,12 @@ from raftos.state.domains.tasks.types import (
     Explain,
     Extend,
     Finish,
+    GetDefaults,
     List,
     Lose,
     Recall,
     Retry,
+    SetDefaults,
     Settle,
     Show,
     Start,
@@ -190,6 +193,7 @@ DOMAIN = Domain(
         Trim: apply_trim,
         CancelRevoked: apply_cancel_revoked,
         RestartGroup: apply_restart_group,
+        SetDefaults: apply_set_defaults,
     },
     queries={
         Show: show,
@@ -198,6 +202,7 @@ DOMAIN = Domain(
         Summarize: summarize,
         GetReservations: get_reservations,
         GetDefinition: get_definition,
+        GetDefaults: get_defaults,
     },
     answers={**ANSWERS, **SUMMARY_ANSWERS, CancelRevoked: Done, RestartGroup: Done},
     events=(
@@ -209,7 +214,7 @@ DOMAIN = Domain(
         TasksReturned,
         TasksEnded,
     ),
-    tallies={KEPT: Tally(MAX_KEPT, TASKS_SINCE)},
+    tallies={KEPT: Tally(MAX_KEPT, TASKS_SINCE), PAUSES: Tally(since=PAUSE_SINCE)},
     kept_bytes=kept_bytes,
     grows={Submit: lambda _: True, Extend: lambda _: True},
     due=due,

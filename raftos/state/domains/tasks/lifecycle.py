@@ -108,6 +108,8 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     service: InstanceOptions | None = None
     session: SessionOptions | None = None
     name: str = ""
+    pauses: bool = False
+    """By its spec or by the cluster's default. Only the former excludes nodes that cannot pause."""
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -132,6 +134,7 @@ def demand_of(kept: Kept) -> Demand:
         ),
         secrets=bool(spec.secrets or spec.secret_files),
         session=kept.session is not None,
+        pauses=kept.pauses,
     )
 
 

@@ -21,6 +21,7 @@ from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import (
     CONTAINERS_SINCE,
     LAUNCHER_TOKENS_SINCE,
+    PAUSE_SINCE,
     PRINCIPALS_SINCE,
     SECRET_FILES_SINCE,
     SECRETS_SINCE,
@@ -122,6 +123,7 @@ Id = Annotated[
 Access = Literal["viewer", "user"]
 StopSignal = Literal["TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH"]
 StopTarget = Literal["all", "main"]
+OnDisconnect = Literal["stop", "pause"]
 Needs = Annotated[
     dict[str, int],
     described(
@@ -226,6 +228,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("If it is a job, give the launcher its own token, limited to the job's files."),
         since(LAUNCHER_TOKENS_SINCE),
     ] = False
+    on_disconnect: Annotated[
+        OnDisconnect | None,
+        described("Whether an attempt is stopped or frozen when its lease ends; see `tasks.defaults`."),
+        since(PAUSE_SINCE),
+    ] = None
 
     @property
     def has_launcher_token(self) -> bool:
@@ -251,10 +258,12 @@ def port_variable(name: str, kind: str = "PORT") -> str:
 
 
 def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
-    """Return the spec, with `large_output` cleared if feature level `level` predates that option.
+    """Return the spec without the options that feature level `level` predates and does not need.
 
-    `large_output` is only a hint, so the task may run without it.
+    `large_output` is only a hint, and such a level always stops a disconnected task.
     """
+    if spec.on_disconnect == "stop" and level < PAUSE_SINCE:
+        spec = msgspec.structs.replace(spec, on_disconnect=None)
     if spec.large_output and level < TASK_OUTPUT_SINCE:
         return msgspec.structs.replace(spec, large_output=False)
     return spec

@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import NAMES_SINCE, PAUSE_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
@@ -40,6 +40,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_PRIORITY,
     MAX_TEXT_BYTES,
     Id,
+    OnDisconnect,
     Spec,
     check_id,
     check_items,
@@ -466,6 +467,24 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
 
 
+# The cluster's defaults
+
+
+class SetDefaults(Command, frozen=True, tag="tasks.set_defaults"):
+    """Set the defaults for the tasks that are submitted from now on."""
+
+    since: ClassVar[int] = PAUSE_SINCE
+    on_disconnect: Annotated[OnDisconnect, described("What happens to an attempt when its lease ends.")]
+
+
+class GetDefaults(Query, frozen=True, tag="tasks.defaults"):
+    """The cluster's defaults for task options."""
+
+
+class TaskDefaults(msgspec.Struct, frozen=True):
+    on_disconnect: str
+
+
 # Events. One event can cover many tasks. Watchers filter by an event's first field: the node name for
 # assignments, starts and stops, and the submission id for all other events.
 
@@ -484,6 +503,7 @@ class Demand(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The lowest feature level (protocol version) that a node must support to run these tasks."""
     secrets: bool = False
     session: bool = False
+    pauses: bool = False
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
@@ -558,6 +578,8 @@ ANSWERS: Answers = {
     Extend: Submitted,
     Cancel: Cancelled,
     Retry: Retried,
+    SetDefaults: TaskDefaults,
+    GetDefaults: TaskDefaults,
     Assign: Done,
     Recall: Done,
     Start: Done,

@@ -1,0 +1,72 @@
+"""Freezes the processes of a command: with the freezer of cgroup v2 (Linux 5.2), or else with SIGSTOP.
+
+SIGKILL ends a process in either state without running it. The freezer of cgroup v1 is not used, because its
+processes die only once they are thawed, which the last guard could not do.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterable
+from contextlib import suppress
+
+from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.containment import Group
+
+
+class Freezer:
+    def __init__(self, group: Group) -> None:
+        self._group = group
+
+    def freeze(self) -> bool:
+        """Returns False if a process cannot be stopped. Repeat it: a new process group can miss SIGSTOP."""
+        if freeze_cgroup(self._group.cgroup):
+            return True
+        pids = self._group.pids()
+        _signal_groups(_process_groups(pids), signal.SIGSTOP)
+        try:
+            for pid in pids:  # killpg(2) succeeds even if it may not signal some processes.
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGSTOP)
+        except PermissionError:
+            return False
+        return True
+
+    def is_cgroup_frozen(self) -> bool:
+        return bool(self._group.cgroup) and procfs.read(f"{self._group.cgroup}/cgroup.freeze") == "1\n"
+
+    def thaw(self) -> None:
+        # Children go first, because a shell with job control would not wait for a stopped child.
+        if not freeze_cgroup(self._group.cgroup, frozen=False):
+            _signal_groups(reversed(_process_groups(self._group.pids())), signal.SIGCONT)
+
+
+def freeze_cgroup(cgroup: str, *, frozen: bool = True) -> bool:
+    """Freeze or thaw a cgroup with its descendants. Returns False without a cgroup or its freezer."""
+    with suppress(OSError):
+        if cgroup:
+            procfs.write(f"{cgroup}/cgroup.freeze", f"{frozen:d}")
+            return True
+    return False
+
+
+def kill_stopped(pids: Iterable[int]) -> None:
+    """Kill the process groups of those processes that are stopped, without letting them run.
+
+    Children go first: the kernel continues a stopped process group once its parent has exited.
+    """
+    stopped = [each.pid for each in map(procfs.read_stat, pids) if each and each.state == "T"]
+    _signal_groups(reversed(_process_groups(stopped)), signal.SIGKILL)
+
+
+def _process_groups(pids: Iterable[int]) -> list[int]:
+    """Their process groups, oldest first. A signal to a group also reaches a child that is being forked."""
+    found = sorted(filter(None, map(procfs.read_stat, pids)), key=lambda each: (each.started_ticks, each.pid))
+    return list(dict.fromkeys(each.group for each in found if each.group > 1 and each.group != os.getpgrp()))
+
+
+def _signal_groups(groups: Iterable[int], number: int) -> None:
+    for group in groups:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(group, number)
