@@ -49,7 +49,7 @@ from raftos.errors import (
 )
 from raftos.levels import FIRST_LEVEL
 from raftos.security.tls import Links
-from raftos.state.machine import CannotApply, Migrating
+from raftos.state.machine import Applying, CannotApply
 from raftos.state.storage import Checkpointing
 
 _LEADERLESS_TICK_S = 0.01
@@ -165,7 +165,7 @@ class Driver:
         )
         self._machine.extend_wal()
         await self._transport.start()
-        self._started = self._machine.write_behind = self._machine.migrates_in_background = True
+        self._started = self._machine.write_behind = self._machine.applies_in_background = True
         self._tick()
 
     async def stop(self) -> None:
@@ -315,7 +315,7 @@ class Driver:
             now = time.monotonic()
             self._replica.set_wall_clock(now, _wall_ms())
             self._replica.tick(now)
-            if self._machine.is_migrating:
+            if self._machine.is_applying:
                 self._apply()
             if self._saves.is_due(now):
                 self._set_trouble("save", self._machine.try_save())
@@ -514,7 +514,7 @@ class Driver:
         entries = self._unapplied
         try:
             results = self._machine.apply(entries)
-        except Migrating:  # Each tick tries again.
+        except Applying:  # Each tick tries again.
             return
         except Checkpointing:
             self._machine.on_resumed = self._retry_apply

@@ -13,7 +13,7 @@ from raftos.consensus.snapshots import Stored
 from raftos.consensus.snapshots.manager import extract
 from raftos.consensus.startup import Opened
 from raftos.state import db_files
-from raftos.state.machine import Machine, Migrating
+from raftos.state.machine import Applying, Machine
 from raftos.state.space import require_room
 from raftos.state.view import StateView, Viewed
 
@@ -65,7 +65,7 @@ def _open(opened: Opened, base: Stored | None, cluster_id: str) -> Machine:
 
 async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
     loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
-    machine.migrates_in_background = True
+    machine.applies_in_background = True
     while (start := machine.applied_index + 1) <= index:
         if start < journal.first_index:
             return False
@@ -83,7 +83,7 @@ async def _apply(machine: Machine, entries: list[tuple[int, bytes]]) -> list[lis
     while True:
         try:
             return machine.apply(entries)
-        except Migrating:
+        except Applying:
             await asyncio.sleep(POLL_S)
 
 

@@ -27,7 +27,7 @@ from raftos.state import events
 from raftos.state.command import Command, Query
 from raftos.state.machine import Machine, Reader
 
-MIGRATION_POLL_S = 0.01
+APPLY_POLL_S = 0.01
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -130,8 +130,8 @@ class StateReads:
             self._thread, read, self._thread_reader, *args
         )
         # A watcher must not read events before they are published, or it would get them twice.
-        while self._machine.is_file_ahead:  # noqa: ASYNC110 - only during a migration's commit
-            await asyncio.sleep(MIGRATION_POLL_S)
+        while self._machine.is_file_ahead:  # noqa: ASYNC110 - only during a background commit
+            await asyncio.sleep(APPLY_POLL_S)
         return result
 
     def _update_freshness(self, _applied_index: int) -> None:

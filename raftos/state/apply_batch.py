@@ -128,7 +128,7 @@ class ApplyBatch:
         self._rows = rows
         self._context = Context(db, noted, tallies, 0, 0)
 
-    def begin(self, start: Position, *, guarded: bool, with_contents: bool, may_migrate: bool) -> None:
+    def begin(self, start: Position, *, guarded: bool, with_contents: bool, may_block: bool) -> None:
         """Start a batch. With `guarded`, each command runs in a savepoint, and buffers no writes."""
         self._is_guarded = guarded
         self._buffered = {} if guarded else self._commands.buffered
@@ -136,7 +136,7 @@ class ApplyBatch:
         context.time_ms, context.revision = start.time_ms, start.revision + 1
         context.events, context.contents = [], [] if with_contents else None
         context.noted.clear()
-        context.may_migrate, context.bulk_rows = may_migrate, 0
+        context.may_block, context.bulk_rows = may_block, 0
         self._index = start.applied_index
         self._hash = start.state_hash
         self.event_batches: list[EventBatch] = []

@@ -34,7 +34,7 @@ from raftos.state.command import Answers, Command, Event, Ok, Query, Rejected, R
 from raftos.state.compat.messages import reworded
 from raftos.state.migrations import migrate
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.storage import CannotApply, Migrating
+from raftos.state.storage import Applying, CannotApply
 from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies, Tally
 
 BULK_ROWS = 32
@@ -53,7 +53,7 @@ class Context:
         "contents",
         "counts",
         "events",
-        "may_migrate",
+        "may_block",
         "most",
         "noted",
         "result_bytes",
@@ -88,7 +88,7 @@ class Context:
         """
         self.most = tallies.most
         """The limit (quota) of each replicated counter; only the quota commands change it."""
-        self.may_migrate = True
+        self.may_block = True
         """False on a member's event loop, which a migration or too many `bulk_rows` would block."""
         self.bulk_rows = 0
         self.result_bytes = 0
@@ -111,8 +111,8 @@ class Context:
             # newer members enable the level at this log index, so a rejection would make this member's state
             # diverge.
             raise CannotApply(why)
-        if self.level and not self.may_migrate:  # A new cluster has nothing to rewrite.
-            raise Migrating(level)
+        if self.level and not self.may_block:  # A new cluster has nothing to rewrite.
+            raise Applying(level)
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
         # Tallies are written only before a read or commit, but `enabled_level` must not depend on when.
@@ -120,8 +120,8 @@ class Context:
 
     def expect_rows(self, rows: int) -> None:
         """Move the batch to a thread if the event loop has no time for `rows` more. Changes no result."""
-        if rows > BULK_ROWS and self.bulk_rows + rows > MAX_LOOP_ROWS and not self.may_migrate:
-            raise Migrating(0)
+        if rows > BULK_ROWS and self.bulk_rows + rows > MAX_LOOP_ROWS and not self.may_block:
+            raise Applying(0)
 
     def count_rows(self, rows: int) -> None:
         """Like `expect_rows`, and add them to the batch. The machine does this for the rows that changed."""

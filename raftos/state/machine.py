@@ -14,7 +14,7 @@ resumes from. The journal has every entry in between.
 | domain code raises (a bug)             | `Failed`: that one command rolled back, `faults` counts it |
 | disk full, I/O error, corruption, lock | `CannotApply`: the call had no effect; retry it            |
 | an entry this version cannot read      | `CannotApply`: upgrade this member                         |
-| an entry migrates, in the background   | `Migrating`: repeat the call until it returns the results  |
+| a migration or bulk work, on a thread  | `Applying`: repeat the call until it returns the results   |
 
 `copy_to` creates the state for a snapshot, and `replace` installs it on this member or another, reloading
 everything in memory from the new file. `sync` returns the index up to which crash recovery no longer needs
@@ -34,7 +34,7 @@ from typing import NamedTuple, TypeVar
 from raftos.common.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
 from raftos.state.apply_batch import STAMPS, ApplyBatch, CommandTable, Stamp
-from raftos.state.background_migration import BackgroundMigration
+from raftos.state.background_apply import BackgroundApply
 from raftos.state.command import Command
 from raftos.state.db_files import Place, beside, current_file, put_in_place, remove
 from raftos.state.domain import Domain, upgrades_of
@@ -43,11 +43,11 @@ from raftos.state.events import EventBatch
 from raftos.state.reader import LocalReader, Reader
 from raftos.state.snapshot import Copied
 from raftos.state.space import DiskSpace, SpaceMeter, file_bytes
-from raftos.state.storage import CannotApply, Migrating, StateIncomplete
+from raftos.state.storage import Applying, CannotApply, StateIncomplete
 from raftos.state.view import LongReads, StateView, Viewed
 from raftos.state.writer import StateWriter
 
-__all__ = ["CannotApply", "Copied", "Machine", "Migrating", "Reader", "StateIncomplete"]
+__all__ = ["Applying", "CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
 
 Seen = TypeVar("Seen")
 
@@ -118,8 +118,8 @@ class Machine:
         """Whether `apply` leaves its SQLite transaction open; the caller must then commit regularly with
         `save`.
         """
-        self.migrates_in_background = False
-        self._migration: BackgroundMigration | None = None
+        self.applies_in_background = False
+        self.background: BackgroundApply | None = None
         self.faults = 0
         """The number of commands that raised an unexpected exception since this process opened the database.
         Any such command turns the member's health status red.
@@ -144,14 +144,14 @@ class Machine:
         return StateWriter(db, self._commands, declared, self._max_requests, self._note_error, previous)
 
     @property
-    def is_migrating(self) -> bool:
-        """Whether a migration runs in the background. Reads see the state before it, and `apply` waits."""
-        return self._migration is not None
+    def is_applying(self) -> bool:
+        """Whether a thread is applying entries. Reads see the state before them, and `apply` waits."""
+        return self.background is not None
 
     @property
     def is_file_ahead(self) -> bool:
-        """Whether a `reader` may see the entries of a migration, which `applied_index` does not count yet."""
-        return self._migration is not None and self._migration.is_committing
+        """Whether a `reader` may see the entries of that thread, which `applied_index` does not count yet."""
+        return self.background is not None and self.background.is_committing
 
     @property
     def folder(self) -> Path:
@@ -241,7 +241,7 @@ class Machine:
 
     def stored_results(self, requests: Sequence[bytes]) -> list[bytes] | None:
         """The results of encoded requests if all were applied, so that their retry needs no log entry."""
-        if self.is_migrating or self.pause_reason:
+        if self.is_applying or self.pause_reason:
             return None
         try:
             self._connection()
@@ -270,8 +270,8 @@ class Machine:
             raise CannotApply(self.pause_reason)
         if self.is_save_urgent:
             raise storage.Checkpointing
-        if self._migration is not None:
-            self._held_results += self._finish_migration(self._migration)
+        if self.background is not None:
+            self._held_results += self._finish_background(self.background)
         if self._view_request is None and not self._held_results:
             return self._apply(entries)
         if self._view_request is not None:
@@ -289,7 +289,7 @@ class Machine:
 
         The request replaces an earlier one. Call it on the thread that calls `apply`.
         """
-        if index < self.applied_index or self.is_migrating:
+        if index < self.applied_index or self.is_applying:
             return False
         self._view_request = _ViewRequest(index, receive)
         self._serve_view_request()
@@ -331,11 +331,11 @@ class Machine:
                 guarded=guarded,
                 with_contents=self.tells_contents,
                 may_defer=self.write_behind,
-                may_migrate=not self.migrates_in_background,
+                may_block=not self.applies_in_background,
             )
-        except Migrating as due:
+        except Applying as due:
             self._writer.begin_read()
-            self._migration = BackgroundMigration(
+            self.background = BackgroundApply(
                 self._place.path, self._new_writer, self._writer, entries, due.args[0], self._long_reads
             )
             raise
@@ -347,21 +347,21 @@ class Machine:
         for listener in self._listeners if event_batches else ():
             listener(event_batches)
 
-    def _finish_migration(self, migration: BackgroundMigration) -> list[list[bytes]]:
-        """Switch to the migrated state, and return the results of its entries. Raises CannotApply."""
-        if not migration.outcome.done():
-            raise Migrating
-        previous, self._migration = self._db, None
+    def _finish_background(self, background: BackgroundApply) -> list[list[bytes]]:
+        """Switch to the thread's connection, and return the results of its entries. Raises CannotApply."""
+        if not background.outcome.done():
+            raise Applying
+        previous, self.background = self._db, None
         self._writer.discard()
-        self._db, self._writer, batch, results = migration.outcome.result()
+        self._db, self._writer, batch, results = background.outcome.result()
         previous.close()
         self._publish(batch)
         return results
 
-    def _cancel_migration(self) -> None:
-        if self._migration is not None:
-            self._migration.cancel()
-            self._migration = None
+    def _cancel_background(self) -> None:
+        if self.background is not None:
+            self.background.cancel()
+            self.background = None
 
     def save(self) -> None:
         """Commit the applied entries, on the thread that calls `apply`. Raises CannotApply; may be
@@ -394,7 +394,7 @@ class Machine:
 
     def extend_wal(self) -> None:
         """Commit now, so that the next commit need not start the WAL, which takes a sync."""
-        if not self.is_migrating and not self.try_save():
+        if not self.is_applying and not self.try_save():
             try:
                 storage.commit_nothing(self._db)
             except sqlite3.Error as error:  # A lasting error fails the next save, which reports it.
@@ -408,7 +408,7 @@ class Machine:
             self.extend_wal()
 
     def can_restart_wal(self) -> bool:
-        return not (self._long_reads.count or self.is_migrating)
+        return not (self._long_reads.count or self.is_applying)
 
     @contextmanager
     def writer_paused(self) -> Iterator[None]:
@@ -538,7 +538,7 @@ class Machine:
     def _switch_to(self, incoming: Path, found: Copied) -> None:
         old, old_path = self._db, self._place.path
         try:
-            self._cancel_migration()
+            self._cancel_background()
             self._writer.discard()
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
@@ -591,7 +591,7 @@ class Machine:
 
     def close(self) -> None:
         """Close the file, without saving."""
-        self._cancel_migration()
+        self._cancel_background()
         if self._sync_trouble:
             storage.close_unmoved(self._db)
         else:

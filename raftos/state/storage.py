@@ -90,8 +90,8 @@ class CannotApply(Exception):
     """This member cannot apply an entry now. It keeps the entry and retries later."""
 
 
-class Migrating(CannotApply):
-    """An entry migrates the state, which happens on a thread. The member is healthy, and retries later."""
+class Applying(CannotApply):
+    """A thread is applying a migration or bulk work. The member is healthy, and retries later."""
 
 
 class Checkpointing(CannotApply):

@@ -68,14 +68,14 @@ class StateWriter:
         """The error of a failed replay. Reads raise it without another replay; `apply` and `save` retry."""
 
     def apply(
-        self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool, may_migrate: bool
+        self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool, may_block: bool
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
         """Apply all of the entries or none. Raises CannotApply, and unless `guarded` a domain's bug."""
         size_bytes = self._unsaved_bytes + sum([len(payload) for _, payload in entries])
         try:
             self._begin()
             batch, results = self._run(
-                self.applied, entries, guarded=guarded, with_contents=with_contents, may_migrate=may_migrate
+                self.applied, entries, guarded=guarded, with_contents=with_contents, may_block=may_block
             )
             position = batch.position()
             may_defer &= self._db.total_changes - self._changes_at_begin < MAX_UNSAVED_ROWS
@@ -165,11 +165,11 @@ class StateWriter:
         *,
         guarded: bool,
         with_contents: bool,
-        may_migrate: bool = True,
+        may_block: bool = True,
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
         self._is_flushed = False
         batch = self._batch
-        batch.begin(start, guarded=guarded, with_contents=with_contents, may_migrate=may_migrate)
+        batch.begin(start, guarded=guarded, with_contents=with_contents, may_block=may_block)
         results = [batch.entry(index, payload) for index, payload in entries]
         return batch, results
 

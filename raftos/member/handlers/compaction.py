@@ -91,8 +91,11 @@ class CompactionService:
 
     async def _replace_state(self) -> None:
         machine, name = self._member.machine, self._member.config.name
-        if machine.is_migrating:
-            raise NotReady(f"{name} is migrating its state; compact it afterwards")
+        deadline = time.monotonic() + WAIT_S
+        while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+            await asyncio.sleep(0.05)
+        if machine.is_applying:
+            raise NotReady(f"{name} is applying a migration or a large change; compact it afterwards")
         copy = machine.folder / db_files.COMPACTED_NAME
         machine.pause_reason = "this member is compacting its state, and resumes automatically"
         try:

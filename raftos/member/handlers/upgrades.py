@@ -69,7 +69,8 @@ class Upgrades:
 
     def _own_report(self) -> _Report:
         recent = [each for each, at_s in self._seen_s.items() if time.monotonic() - at_s < CLIENT_KEPT_S]
-        return _Report(self._config.hold_level, self._machine.is_migrating, recent)
+        background = self._machine.background
+        return _Report(self._config.hold_level, bool(background and background.level), recent)
 
     def _levels(self) -> dict[str, int]:
         """The registered level of each voter and learner, by id; 0 if it has not registered."""

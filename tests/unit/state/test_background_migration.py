@@ -17,7 +17,7 @@ from raftos.scheduler.loop import Scheduler
 from raftos.state import db_files, migrations
 from raftos.state.digest import digest_of
 from raftos.state.domains import cluster, etcd, kv, members, tasks
-from raftos.state.machine import CannotApply, Migrating
+from raftos.state.machine import Applying, CannotApply
 from tests.unit.consensus.test_driver import config, leading
 
 UPGRADE = [members.Register("m1", "n1", "", "", "", level) for level in (4, LEVEL)]
@@ -36,16 +36,16 @@ def put(key):
 
 def prepared(feeder, *, in_background=True):
     """Returns an entry with writes on both sides of the migration, and the entry after it."""
-    feeder.machine.write_behind = feeder.machine.migrates_in_background = in_background
+    feeder.machine.write_behind = feeder.machine.applies_in_background = in_background
     feeder.do(*UPGRADE, put(b"unsaved"))
     commands = [(put(b"before"), ENABLE, put(b"after")), (kv.Put("next", b""),)]
     return [feeder.entry(*((feeder.new_id(), command) for command in each)) for each in commands]
 
 
 def migrate(feeder, *entries):
-    with pytest.raises(Migrating):
+    with pytest.raises(Applying):
         feeder.apply(*entries)
-    wait([feeder.machine._migration.outcome], 30)
+    wait([feeder.machine.background.outcome], 30)
 
 
 def test_result_equals_that_of_a_replay_and_is_hidden_until_it_is_applied(feeders):
@@ -75,10 +75,10 @@ def test_readers_are_held_back_before_a_large_batch_commits(feeder, monkeypatch)
     entries, held, has_started = prepared(feeder), [], threading.Event()
     add_action(monkeypatch, trace)
     monkeypatch.setattr("raftos.state.writer.MAX_UNSAVED_BYTES", 1)
-    with pytest.raises(Migrating):
+    with pytest.raises(Applying):
         feeder.apply(*entries)
     has_started.set()
-    wait([feeder.machine._migration.outcome], 30)
+    wait([feeder.machine.background.outcome], 30)
     feeder.apply(*entries)
     assert held == [True]
 
@@ -99,7 +99,7 @@ def test_full_disk_changes_nothing_and_is_retried(feeder, monkeypatch):
     migrate(feeder, *(entries := prepared(feeder)))
     with pytest.raises(CannotApply, match="full"):
         feeder.apply(*entries)
-    assert (feeder.ask(cluster.Show()).level, feeder.machine.is_migrating) == (4, False)
+    assert (feeder.ask(cluster.Show()).level, feeder.machine.is_applying) == (4, False)
     migrate(feeder, *entries)
     feeder.apply(*entries)
     assert feeder.machine.level == LEVEL
@@ -110,7 +110,7 @@ def test_migration_is_interrupted(feeders, monkeypatch, cause):
     leader, feeder = feeders(), feeders()
     leader.apply(*prepared(leader, in_background=False))
     add_action(monkeypatch, FOREVER)
-    with pytest.raises(Migrating):
+    with pytest.raises(Applying):
         feeder.apply(*prepared(feeder))
     if cause == "snapshot":
         leader.machine.copy_to(incoming := feeder.folder / db_files.INCOMING_NAME)
@@ -149,7 +149,7 @@ async def test_leases_are_renewed_during_a_migration(tmp_path, monkeypatch):
             report["about"] = About("a", capacity={"cpu": 3000})
             for _ in range(2):  # The first is in flight when the migration starts.
                 response = await heartbeat(**report)
-                assert machine.is_migrating
+                assert machine.is_applying
                 assert (response.lease_ms, response.noted, response.stop) == (4_000, (), (Stop("99", 1),))
             may_end.set()
             await enabling

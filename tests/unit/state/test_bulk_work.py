@@ -20,7 +20,7 @@ from raftos.state.domain import MAX_LOOP_ROWS
 from raftos.state.domains import etcd, kv, members, tasks
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.tasks import queries
-from raftos.state.machine import Migrating
+from raftos.state.machine import Applying
 from raftos.state.writer import MAX_UNSAVED_ROWS
 from tests.unit.consensus.test_driver import config, leading
 from tests.unit.enabling import enabled
@@ -41,7 +41,7 @@ def fill(feeder, keys=KEYS):
 
 
 def as_member(feeder):
-    feeder.machine.write_behind = feeder.machine.migrates_in_background = True
+    feeder.machine.write_behind = feeder.machine.applies_in_background = True
 
 
 def entry(feeder, *commands):
@@ -52,10 +52,10 @@ def apply_on_thread(feeder, *entries):
     """Returns the results, and how many rows were changed on the calling thread first."""
     db = feeder.machine._db
     before = db.total_changes
-    with pytest.raises(Migrating):
+    with pytest.raises(Applying):
         feeder.apply(*entries)
     changed = db.total_changes - before
-    wait([feeder.machine._migration.outcome], 30)
+    wait([feeder.machine.background.outcome], 30)
     return feeder.apply(*entries), changed
 
 
@@ -102,9 +102,9 @@ def test_delete_is_invisible_until_it_is_applied(feeder):
     fill(feeder)
     as_member(feeder)
     delete = entry(feeder, txn(etcd.Remove(b"k", b"l")))
-    with pytest.raises(Migrating):
+    with pytest.raises(Applying):
         feeder.apply(delete)
-    wait([feeder.machine._migration.outcome], 30)
+    wait([feeder.machine.background.outcome], 30)
     assert count() == KEYS
     feeder.apply(delete)
     assert count() == 0

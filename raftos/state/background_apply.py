@@ -24,14 +24,14 @@ from raftos.state.writer import Entries, StateWriter
 _log = structlog.get_logger(__name__)
 
 
-class Migrated(NamedTuple):
+class Applied(NamedTuple):
     db: sqlite3.Connection
     writer: StateWriter
     batch: ApplyBatch
     results: list[list[bytes]]
 
 
-class BackgroundMigration:
+class BackgroundApply:
     """Starts when it is created. The owner either takes the connection from `outcome`, or calls `cancel`."""
 
     def __init__(
@@ -49,7 +49,7 @@ class BackgroundMigration:
         """The feature level that the entries enable; 0 if they are only large."""
         self._is_cancelled = False
         self._writer: StateWriter | None = None
-        thread = ThreadPoolExecutor(1, "migration")
+        thread = ThreadPoolExecutor(1, "apply")
         self.outcome = thread.submit(self._run)
         """Fails with CannotApply, and has then changed nothing."""
         thread.shutdown(wait=False)
@@ -59,7 +59,7 @@ class BackgroundMigration:
         """Whether other connections may see the new state already."""
         return self._writer is not None and self._writer.has_begun_commit
 
-    def _run(self) -> Migrated:
+    def _run(self) -> Applied:
         if self.level:
             _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self.level)
         with self._long_reads.running(), ExitStack() as on_failure:
@@ -70,7 +70,7 @@ class BackgroundMigration:
             except (sqlite3.Error, OSError) as error:
                 raise storage.CannotApply(f"cannot open the state to apply entries: {error}") from error
             db.set_progress_handler(lambda: self._is_cancelled, storage.PACE_STEPS)
-            apply = partial(writer.apply, self._entries, with_contents=True, may_defer=True, may_migrate=True)
+            apply = partial(writer.apply, self._entries, with_contents=True, may_defer=True, may_block=True)
             try:  # A savepoint would copy every changed page to a temporary file.
                 batch, results = apply(guarded=False)
             except storage.CannotApply:
@@ -82,7 +82,7 @@ class BackgroundMigration:
             on_failure.pop_all()
         if self.level and not batch.faults:  # A fault has logged itself.
             _log.info("migrated the state", feature_level=self.level)
-        return Migrated(db, writer, batch, results)
+        return Applied(db, writer, batch, results)
 
     def cancel(self) -> None:
         """Interrupt the thread and wait for it. The file has all of the entries, or none."""
