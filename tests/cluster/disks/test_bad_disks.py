@@ -1,7 +1,7 @@
 """Failing, slow, full and read-only disks: a member that cannot trust its disk stops, and the rest continue.
 
 After a failed fsync the disk's contents are unknown, so the daemon logs that and exits. A slow fsync is not a
-failure, but a leader with a slow disk must step down. Both are injected with a preloaded library (`shim.py`).
+failure, but a leader that alone is slow is replaced. Both are injected with a preloaded library (`shim.py`).
 Full and read-only disks are small real filesystems (`disks.py`).
 """
 
@@ -10,8 +10,9 @@ from __future__ import annotations
 import errno
 import json
 import re
+import shutil
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -202,6 +203,10 @@ def folder_of(arena: Arena, member: Member) -> Path:
 
 
 def reports_full_disk(cluster: Cluster, member: Member) -> bool:
+    # The member may have freed space since the disk was filled, by truncating its write-ahead log.
+    filler = cluster.dev.home(member).data / "filler"
+    with suppress(OSError), filler.open("ab") as file:
+        file.write(bytes(shutil.disk_usage(filler.parent).free))
     answer = cluster.ask(member, "/readyz")
     return answer is not None and answer.status == 503 and tells_of_full_disk(answer.body.decode())
 
