@@ -17,6 +17,8 @@ from raftos.consensus.raft.transfer import Transfer
 
 SLOWER_FACTOR = 4
 """On equal disks, one write can take three syncs: a deleted segment's, its own and a new segment's."""
+STILL_SLOWER_FACTOR = 2
+"""Enough once a leader looks slow, so that the jitter of busy followers does not restart the comparison."""
 SLOW_FOR_S = 3.0
 COOLDOWN_S = 60.0
 """The time between a member's attempts to transfer, unless its disk hangs."""
@@ -33,7 +35,8 @@ class SlowLeader:
         core = self._core
         is_hung = core.unsynced_s > core.timings.fallback_s
         is_cooling_down = any(core.now - at < COOLDOWN_S for at in self._tried_at.values())
-        faster = self._faster_voters() if is_hung or not is_cooling_down else []
+        factor = SLOWER_FACTOR if is_hung or self._slower_since == math.inf else STILL_SLOWER_FACTOR
+        faster = self._faster_voters(factor) if is_hung or not is_cooling_down else []
         if len(faster) < core.majority:
             self._slower_since = math.inf
             return
@@ -46,15 +49,13 @@ class SlowLeader:
         self._tried_at[target] = core.now
         self._transfer.request(None, target, core.now + core.timings.fallback_s)
 
-    def _faster_voters(self) -> list[str]:
+    def _faster_voters(self, factor: int) -> list[str]:
         """The voters that are clearly faster than this leader, the fastest first."""
         core, latency_s = self._core, self._replication.latency_s
         own_s = max(core.last_sync_s, core.unsynced_s)
         if own_s < SLOW_SYNC_S or not core.is_leader or self._transfer.is_in_progress:
             return []
-        return sorted(
-            (each for each in core.others if SLOWER_FACTOR * latency_s(each) < own_s), key=latency_s
-        )
+        return sorted((each for each in core.others if factor * latency_s(each) < own_s), key=latency_s)
 
     def _probe(self) -> None:
         core = self._core

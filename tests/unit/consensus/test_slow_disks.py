@@ -107,6 +107,16 @@ def test_slow_leader_is_replaced_once(tmp_path, seed, members, sync_s):
         assert (old.is_leader, elect(world, 1).term) == (False, term + 1)
 
 
+def test_slow_leader_is_replaced_despite_jitter_on_the_followers(tmp_path):
+    with simulated(0, 3, tmp_path) as world:
+        old = elect(world, 5)
+        Client(world, "c", pace_s=0.05, reads=0).go()
+        for others_s, duration_s in [(0.001, 1.0), (0.06, 0.2), (0.09, 0.2)] * 4:
+            world.disks.slow = {**dict.fromkeys(world.names, others_s), old.member_id: 0.35}
+            world.run(duration_s)
+        assert not old.is_leader
+
+
 def test_slowness_that_follows_the_leader_does_not_keep_moving_it(tmp_path):
     with simulated(0, 3, tmp_path) as world:
         term = elect(world, 5).term
