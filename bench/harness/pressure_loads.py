@@ -217,10 +217,6 @@ def slow_syncs(stage: Stage, delay_ms: int, members: int = 3) -> None:
         strace.wait(OVERTIME_S)
 
 
-def _etcd_range(start: int, end: int) -> dict[str, str]:
-    return {"key": _base64(f"load/{start:09}"), "range_end": _base64(f"load/{end:09}")}
-
-
 @contextmanager
 def _watched_keys(stage: Stage, count: int, lease: int = 0) -> Iterator[None]:
     """Write etcd keys, then measure the block until a watcher has received the deletion of each."""
@@ -252,7 +248,9 @@ def _watched_keys(stage: Stage, count: int, lease: int = 0) -> Iterator[None]:
 def etcd_delete(stage: Stage, keys: int) -> None:
     with _watched_keys(stage, stage.scaled(keys)):
         for start in range(0, stage.scaled(keys), DELETE_KEYS):
-            stage.etcd("kv/deleterange", **_etcd_range(start, start + DELETE_KEYS))
+            span = (f"load/{start:09}", f"load/{start + DELETE_KEYS:09}")
+            command = ["etcdctl", f"--endpoints={stage.etcd_url}", "del", *span]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
 
 def etcd_expiry(stage: Stage, keys: int) -> None:
