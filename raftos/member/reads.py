@@ -28,6 +28,7 @@ from raftos.state.command import Command, Query
 from raftos.state.machine import Machine, Reader
 
 APPLY_POLL_S = 0.01
+APPLY_GRACE_MS = 15_000
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -104,6 +105,11 @@ class StateReads:
     def read_now(self, read: Callable[[sqlite3.Connection], Value]) -> Value:
         """Run a point read of the local state on the event loop. Raises NotReady."""
         return self._loop_reader.at_once(read)[1]
+
+    def out_of_contact_ms(self) -> int:
+        """Like `age_ms`, less a grace period for bulk work, which delays the other members just as much."""
+        is_busy = self._machine.is_applying and self._consensus.status().has_quorum
+        return max(0, self.age_ms() - APPLY_GRACE_MS * is_busy)
 
     def age_ms(self) -> int:
         """Return the time since this member was last in contact with a leader and had applied all entries."""

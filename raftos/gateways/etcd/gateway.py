@@ -185,7 +185,7 @@ class _Sink:
             self._outlet.write(part)
 
     def check(self) -> None:
-        if self._member.reads.age_ms() > LOST_S * 1000:
+        if self._member.reads.out_of_contact_ms() > LOST_S * 1000:
             raise Unavailable("etcdserver: no leader")
 
 

@@ -1,5 +1,6 @@
 """Entries that touch many rows leave the event loop, with the results that they would have on it."""
 
+import asyncio
 import threading
 import time
 from concurrent.futures import wait
@@ -15,6 +16,7 @@ from raftos.member.member import Member
 from raftos.member.policy.etcd import check_lease
 from raftos.rpc.base import Identity
 from raftos.state import dedup
+from raftos.state.background_apply import BackgroundApply
 from raftos.state.digest import digest_of
 from raftos.state.domain import MAX_LOOP_ROWS
 from raftos.state.domains import etcd, kv, members, tasks
@@ -194,3 +196,22 @@ async def test_member_and_its_replay_delete_on_a_thread(tmp_path, monkeypatch):
             assert digest == digest_of(machine._db)
     assert len(threads) == 2
     assert threading.get_ident() not in threads
+
+
+async def test_bulk_work_does_not_count_as_a_lost_leader(tmp_path, monkeypatch):
+    may_end, run = threading.Event(), BackgroundApply._run
+    monkeypatch.setattr("raftos.state.domain.MAX_LOOP_ROWS", 50)
+    monkeypatch.setattr(BackgroundApply, "_run", lambda self: may_end.wait(30) and run(self))
+    async with leading(tmp_path) as (driver, machine):
+        with closing(Member(config(tmp_path), driver, machine)) as member:
+            await member.submit_own(members.Register("m1", "n1", "", "", "", LEVEL), time.monotonic() + 30)
+            submitting = asyncio.create_task(member.submit_own(ARRAY, time.monotonic() + 30))
+            async with asyncio.timeout(30):
+                while not (machine.is_applying and member.reads.age_ms()):  # noqa: ASYNC110 - no event
+                    await asyncio.sleep(0.01)
+            within_grace_ms = member.reads.out_of_contact_ms()
+            monkeypatch.setattr("raftos.member.reads.APPLY_GRACE_MS", 0)
+            after_grace_ms = member.reads.out_of_contact_ms()
+            may_end.set()
+            await submitting
+    assert within_grace_ms == 0 < after_grace_ms

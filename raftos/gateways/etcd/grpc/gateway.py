@@ -131,7 +131,7 @@ class GrpcGateway:
 
     def _has_lost_leader(self) -> bool:
         if (now_s := time.monotonic()) >= self._next_check_s:
-            self._next_check_s = now_s + LOST_S - self._member.reads.age_ms() / 1000
+            self._next_check_s = now_s + LOST_S - self._member.reads.out_of_contact_ms() / 1000
         return now_s >= self._next_check_s
 
     async def _identify(self, call: Call, deadline: float) -> Identity:
