@@ -15,7 +15,7 @@ from typing import Any, Self
 import msgspec
 
 from raftos.client.contexts import resolve
-from raftos.client.core import Core
+from raftos.client.core import DEFAULT_TIMEOUT_S, Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing
 from raftos.client.namespaces import AsyncNouns
@@ -41,7 +41,7 @@ class AsyncClient(AsyncNouns):
         context: str | None = None,
         *,
         token: str | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
         attempt_timeout_s: float = 1.0,
     ) -> None:
         target = resolve(endpoints, context, token)

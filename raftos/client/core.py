@@ -30,7 +30,12 @@ from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read
 from raftos.state.command import Command, Query
 
-DEFAULT_TIMEOUT_S = 10.0
+
+class _Default(float):
+    """Tells an omitted timeout from an explicit one of the same length, which is a fixed deadline."""
+
+
+DEFAULT_TIMEOUT_S = _Default(10.0)
 
 Value = TypeVar("Value")
 
@@ -48,9 +53,8 @@ class Closable(Protocol):
 class Core:
     """One client's connection to the cluster. It is bound to the event loop of its first use."""
 
-    def __init__(self, target: Target, *, timeout_s: float | None, attempt_timeout_s: float) -> None:
-        self._is_deadline = timeout_s is not None
-        timeout_s = DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s
+    def __init__(self, target: Target, *, timeout_s: float, attempt_timeout_s: float) -> None:
+        self._is_deadline = timeout_s is not DEFAULT_TIMEOUT_S
         if timeout_s < SHORTEST_TIMEOUT_S or attempt_timeout_s <= 0:
             raise InvalidInput(
                 f"a call needs a timeout of at least {SHORTEST_TIMEOUT_S} s, an attempt more than 0 s"
@@ -58,7 +62,7 @@ class Core:
         self._target = target
         credential = read(target.token)
         self.trust = Trust(target.authority, credential.pin if credential else "")
-        self.timeout_s = timeout_s
+        self.timeout_s = float(timeout_s)
         self.attempt_timeout_s = attempt_timeout_s
         self._closed = False
         self._loop: asyncio.AbstractEventLoop | None = None

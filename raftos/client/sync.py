@@ -25,7 +25,7 @@ class Client(BlockingNouns):
         context: str | None = None,
         *,
         token: str | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
         attempt_timeout_s: float = 1.0,
     ) -> None:
         client = AsyncClient(

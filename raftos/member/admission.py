@@ -22,18 +22,20 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from raftos.common.fair_queue import WAIT_BUCKETS_S, FairQueue
 from raftos.common.histogram import Histogram
 from raftos.consensus.base import Consensus
-from raftos.errors import NoQuorum, Overloaded, RaftosError
+from raftos.errors import NoQuorum, Overloaded, RaftosError, Unavailable
 from raftos.rpc.base import MEMBER, Identity
 
 BODY_BYTES, WAITING_BODY_BYTES = 16 * 2**20, 48 * 2**20
 ITERATION_BYTES, REQUEST_BYTES = 256 * 1024, 1024
 """The request bodies that start in one loop iteration, and what a request counts besides its body."""
-MIN_WRITES, MAX_WRITES, WRITE_BYTES = 640, 4_096, 8_192
+MIN_WRITES, MAX_WRITES, WRITE_BYTES = 640, 4_096, 2_048
 """The range of the limit on commands in flight. Each `WRITE_BYTES` count as one more command."""
 RENEWALS = 1_024
 SCANS = 2
 LAG_TARGET_S = 0.02
 """While the event loop lags less, writes wait for disks or the network, and more of them may be in flight."""
+CONFIRMATION_S = 0.4
+"""If confirming the leader takes longer, writes are congesting it or the links, which heartbeats share."""
 BUSY_PROBE_S, IDLE_PROBE_S = 0.05, 1.0
 LONG_DELAY_S = 0.5
 WINDOW_S, OVERLOADED_S = 10, 3
@@ -111,18 +113,26 @@ class AdmissionControl:
             due_s = time.monotonic() + interval_s
             await asyncio.sleep(interval_s)
             now_s = time.monotonic()
-            self._adapt(max(0.0, now_s - due_s))
+            await self._adapt(max(0.0, now_s - due_s))
             if now_s >= counted_s + 1:
                 counted_s = max(counted_s + 1, now_s - 1)
                 self._operations.append(Counter())
 
-    def _adapt(self, lag_s: float) -> None:
+    async def _adapt(self, lag_s: float) -> None:
         self.loop_lag.observe(lag_s)
         limit = self.writes.capacity
-        if lag_s > LAG_TARGET_S or not self.writes.in_use:
+        if lag_s > LAG_TARGET_S or not self.writes.in_use or await self._is_congested():
             self.writes.resize(max(MIN_WRITES, limit // 2))
         elif self.writes:
-            self.writes.resize(min(MAX_WRITES, limit + MIN_WRITES // 10))
+            self.writes.resize(min(MAX_WRITES, limit + limit // 8))
         is_delaying = any(queue.delay_s > LONG_DELAY_S for queue in self.queues.values())
         if is_delaying and self._consensus.status().has_quorum:
             self._note_overload()
+
+    async def _is_congested(self) -> bool:
+        if self.writes or self.writes.in_use > MIN_WRITES:
+            try:
+                await self._consensus.read_barrier(time.monotonic() + CONFIRMATION_S, applied=False)
+            except Unavailable:
+                return True
+        return False

@@ -10,7 +10,7 @@ attempt usually succeeds, so on an idle connection it runs as a callback, and a 
 retries.
 
 When a member reports overload, the number of calls in flight is halved; it grows again with each success.
-Without a fixed deadline, a call that no attempt has applied times out only once no other call succeeds.
+Without a fixed deadline, a call that is held up by load times out only once no other call succeeds.
 
 A member defers the queries whose results would make its response too large, and the flight sends them again.
 
@@ -230,7 +230,7 @@ class Batcher:
                 break
             call = self._waiting.popleft()
             if call.deadline < recent_deadline:
-                call.needs_id = call.may_write
+                call.needs_id |= call.may_write and not call.last_trouble
                 self._fail_if_late(call)
             if not call.answer.done():
                 batch.append(call)
@@ -268,8 +268,7 @@ class Batcher:
             while True:
                 if failures:
                     await self._pool.back_off(failures)
-                    for call in flight.calls:
-                        self._fail_if_late(call)
+                    self._trim(flight)
                 batch = [call for call in flight.calls if not call.answer.done()]
                 if not batch:
                     break
@@ -288,6 +287,14 @@ class Batcher:
             raise
         finally:
             self._end(flight)
+
+    def _trim(self, flight: _Flight) -> None:
+        """Before a retry, drop the late calls, and queue those again that exceed the window."""
+        for call in flight.calls:
+            self._fail_if_late(call)
+        calls, max_items = [call for call in flight.calls if not call.answer.done()], self._window // FLIGHTS
+        flight.calls = calls[:max_items]
+        self._waiting.extendleft(reversed(calls[max_items:]))
 
     def _fail(self, flight: _Flight, error: Exception) -> None:
         """Fail a batch's calls after an internal error, so that callers need not wait for the deadline."""
@@ -390,7 +397,7 @@ class Batcher:
 
     def _extend(self, call: Call) -> float:
         """Return a call's deadline, moved for the progress of other calls if only load holds this one up."""
-        if self._is_deadline or call.maybe_applied:
+        if self._is_deadline:
             return call.deadline
         is_queued = not call.last_trouble or isinstance(call.throttled, Overloaded)
         return max(call.deadline, self._progress_at + self._timeout_s) if is_queued else call.deadline
@@ -429,7 +436,7 @@ class Batcher:
                 call.fail(self._timeout_error(call, in_flight=in_flight))
                 continue
             later.append(deadline)
-            if len(later) > in_flights:  # The queue is in the order of its deadlines.
+            if len(later) > in_flights and not call.last_trouble:  # The rest have later deadlines.
                 break
         while self._waiting and self._waiting[0].answer.done():
             self._waiting.popleft()

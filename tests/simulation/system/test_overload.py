@@ -4,6 +4,8 @@ import asyncio
 from collections import Counter
 from contextlib import contextmanager
 
+import pytest
+
 from raftos.errors import NoQuorum, OutcomeUnknown, Overloaded
 from raftos.member import admission
 from raftos.state.domains.kv import Written
@@ -59,5 +61,22 @@ def test_queued_calls_without_a_quorum_end_in_time_and_are_not_called_overloaded
             with cluster.isolated(*cluster.followers()):
                 outcomes = await asyncio.wait_for(put_all(client, 4000), 10.1)
             assert set(outcomes) == {NoQuorum, OutcomeUnknown}
+
+    simulate(scenario, trace=False)
+
+
+@pytest.mark.parametrize(("sync_s", "delay_s", "is_raised"), [(0.7, 0, True), (0, 0.25, False)])
+def test_more_writes_are_admitted_for_slow_disks_but_not_for_congested_links(sync_s, delay_s, is_raised):
+    async def scenario(cluster):
+        leader = cluster.leader()
+        writes = leader.driver._handler.__self__.admission.writes
+        for member in cluster.members:
+            member.sync_s = sync_s
+        with cluster.network.delayed(cluster.members, cluster.members, delay_s, PEER_PORT):
+            async with cluster.client(leader) as client:
+                load = asyncio.gather(*(client.kv.put("a", bytes(1_000_000)) for _ in range(8)))
+                await asyncio.sleep(2.5)
+                assert (writes.capacity > admission.MIN_WRITES) is is_raised
+                await load
 
     simulate(scenario, trace=False)
