@@ -12,6 +12,7 @@ from typing import Self
 
 from raftos.client.aio import AsyncClient
 from raftos.client.blocking import Background, blocking
+from raftos.client.core import DEFAULT_TIMEOUT_S
 from raftos.client.following import following
 from raftos.client.namespaces import BlockingNouns
 

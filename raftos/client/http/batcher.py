@@ -104,6 +104,11 @@ class Call(Attempts, eq=False, kw_only=True):
     has_expired: bool = False
     was_deferred: bool = False
 
+    @property
+    def is_held_up(self) -> bool:
+        """Whether the call only waits its turn, in this client or at the members."""
+        return not self.last_trouble or isinstance(self.throttled, Overloaded)
+
     def fail(self, error: RaftosError) -> None:
         if not self.answer.done():
             self.answer.set_exception(error)
@@ -397,10 +402,9 @@ class Batcher:
 
     def _extend(self, call: Call) -> float:
         """Return a call's deadline, moved for the progress of other calls if only load holds this one up."""
-        if self._is_deadline:
+        if self._is_deadline or not call.is_held_up:
             return call.deadline
-        is_queued = not call.last_trouble or isinstance(call.throttled, Overloaded)
-        return max(call.deadline, self._progress_at + self._timeout_s) if is_queued else call.deadline
+        return max(call.deadline, self._progress_at + self._timeout_s)
 
     def _fail_if_late(self, call: Call) -> None:
         """Fail a call that is not in flight if another attempt could only make its outcome unknown."""
@@ -411,11 +415,9 @@ class Batcher:
             call.fail(self._timeout_error(call))
 
     def _timeout_error(self, call: Call, *, in_flight: bool = False) -> RaftosError:
-        if (
-            not call.last_trouble and not in_flight
-        ):  # It never left the queue, because of the calls before it.
+        if call.is_held_up and not in_flight:  # The calls before it show why.
             error = self._last_error or Overloaded(
-                f"the request waited behind this client's other calls, and was not sent within "
+                f"the request waited behind other calls, and was not started within "
                 f"{self._timeout_s:g} s; make fewer calls at a time, or omit `timeout_s`"
             )
             call.record_failure(NotReady(error.message) if isinstance(error, OutcomeUnknown) else error)
