@@ -11,11 +11,11 @@ from raftos.errors import Expired, Unavailable
 from tests.simulation.system import faults
 from tests.simulation.system.cluster import TOKEN, simulate
 from tests.simulation.system.teams import Teams
-from tests.simulation.system.workloads import Files, Keys, Locks, Services, Tasks
+from tests.simulation.system.workloads import Files, Keys, Locks, PausingTasks, Services, Tasks
 
 FAULTS_S = 25
 CHECK_S = 0.05
-MIXES = ((Keys, Locks), (Files,), (Tasks, Services), (Teams,))
+MIXES = ((Keys, Locks), (Files,), (PausingTasks, Services), (Teams,))
 
 
 def run_seed(seed, *, trace=False):

@@ -188,6 +188,14 @@ class Tasks(Workload):
                 ended.difference_update(event.fields["tasks"])
 
 
+class PausingTasks(Tasks):
+    """Adds tasks that may pause, and that run through all the faults."""
+
+    async def prepare(self, client):
+        options = {"count": 3, "needs": {"cpu": 100}, "on_disconnect": "pause"}
+        self._accepted = [(await client.tasks.submit(("work", "25", "0"), **options)).id]
+
+
 async def events_so_far(client):
     last, events = (await client.kv.put("last event", "")).revision, []
     async with client.events(["tasks", "kv"], since=0) as stream:
