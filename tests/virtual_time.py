@@ -9,13 +9,15 @@ neither slow code nor a stalled host makes a timeout expire, and long waits are 
 | a pool's job, in its first 1,000 ms | 0.1 ms                             |
 | any other thread, or a subprocess   | 1 ms                               |
 
-Outside that loop, as in tests of the blocking client and on uvloop, time passes at its real speed.
+Outside that loop, as in tests of the blocking client and on uvloop, time passes at its real speed. While
+an event loop of asyncio runs on another thread, a stall of the process counts for at most 50 ms.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import os
 import select
 import subprocess
 import threading
@@ -31,6 +33,8 @@ MAX_JUMP_S = 0.1
 """Bounded, because the kernel can take a few real milliseconds to deliver data on loopback."""
 ITERATION_S = 1e-5
 """The cost of a loop iteration, so that a loop that never waits still reaches its deadlines."""
+MAX_GAP_S = 0.05
+"""A running loop reads the clock more often than this, unless the process is stalled."""
 JOB_POLLS = 1000
 JOB_WAKE_POLLS = 3
 """For how many polls a finished job still counts, because its thread has yet to wake the loop."""
@@ -83,7 +87,7 @@ class VirtualClock:
         self._lock = threading.RLock()
         self._held_s = None
         """The time while the test's loop runs; otherwise None."""
-        self._ahead_s = 0.0
+        self._ahead_s, self._read_s, self._pid = 0.0, _monotonic(), os.getpid()
         self._epoch_s = _time() - _monotonic()
         self._suspended_s = _gettime(time.CLOCK_BOOTTIME) - _monotonic()
         self._loops = {}
@@ -95,8 +99,15 @@ class VirtualClock:
         self._has_subprocess = False
 
     def monotonic(self):
-        held_s = self._held_s
-        return _monotonic() + self._ahead_s if held_s is None else held_s
+        if (held_s := self._held_s) is not None:
+            return held_s
+        if os.getpid() != self._pid:  # A forked child has no other thread, and may have inherited the lock.
+            return _monotonic() + self._ahead_s
+        with self._lock:
+            previous_s, self._read_s = self._read_s, _monotonic()
+            if self._loops and self._held_s is None:
+                self._ahead_s -= max(0.0, self._read_s - previous_s - MAX_GAP_S)
+            return self._read_s + self._ahead_s if self._held_s is None else self._held_s
 
     def boot(self):
         return self._suspended_s + self.monotonic()
@@ -111,6 +122,8 @@ class VirtualClock:
         with self._lock:
             if self._held_s is not None:
                 self._held_s = max(self._held_s, due_s)
+        while (left_s := due_s - self.monotonic()) > 0:
+            _sleep(left_s)
 
     def submit(self, submit, pool, /, *arguments, **options):
         future = submit(pool, *arguments, **options)
@@ -133,6 +146,7 @@ class VirtualClock:
         selector, is_main = loop._selector, threading.current_thread() is threading.main_thread()
         selector.select = partial(self._select, selector, selector.select, is_main)
         with self._lock:
+            self.monotonic()  # The time before a loop starts is no stall.
             self._known_threads.add(threading.current_thread())
             self._loops[selector] = -math.inf
             if is_main:
@@ -143,7 +157,8 @@ class VirtualClock:
             with self._lock:
                 del selector.select, self._loops[selector]
                 if is_main:
-                    self._ahead_s, self._held_s = self._held_s - _monotonic(), None
+                    self._read_s = _monotonic()
+                    self._ahead_s, self._held_s = self._held_s - self._read_s, None
 
     def _select(self, selector, poll, is_main, timeout_s):
         due_s = self._loops[selector] = math.inf if timeout_s is None else self.monotonic() + timeout_s

@@ -1,4 +1,4 @@
-"""Runs the transport tests on uvloop, which the daemon uses, and nightly also on asyncio's event loop."""
+"""Runs the transport tests in virtual time, and nightly also on uvloop, which the daemon uses."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from tests.unit.consensus.peers import Run
 
 @pytest.fixture(
     params=[
-        pytest.param(uvloop.new_event_loop, id="uvloop"),
-        pytest.param(asyncio.new_event_loop, id="asyncio", marks=pytest.mark.nightly),
+        pytest.param(uvloop.new_event_loop, id="uvloop", marks=pytest.mark.nightly),
+        pytest.param(asyncio.new_event_loop, id="asyncio"),
     ]
 )
 def run(request: pytest.FixtureRequest) -> Iterator[Run]:
