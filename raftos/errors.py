@@ -18,10 +18,10 @@
     |-- Unavailable             the cluster cannot serve the request now         503  exit 5
     |   |-- NoQuorum            never proposed: certainly not applied            503  exit 5
     |   |-- NotReady            this member cannot serve (starting, disk full)   503  exit 5
+    |   |   `-- Overloaded      it is too busy: retry after a pause              503  exit 5
     |   |-- Unreachable         no member responded (client side)                503  exit 5
     |   |-- NodeDown            the only node that has the data is down          503  exit 5
     |   |-- SlowWatcher         the watcher fell behind: resume from its last id 503  exit 5
-    |   |-- Overloaded          too busy, so not applied; also a RateLimited     429  exit 5
     |   `-- OutcomeUnknown      may be applied: retry with the same request id   504  exit 5
     |-- Fault                   a bug in raftos, rolled back and reported        500  exit 1
     `-- StartupError            the daemon cannot start                          500  exit 1
@@ -51,7 +51,7 @@ class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
     oldest_revision: int | msgspec.UnsetType = msgspec.UNSET
     """Only for `compacted`: the earliest revision that a watcher can still resume from."""
     overloaded: bool | msgspec.UnsetType = msgspec.UNSET
-    """Only for `limit_reached`: true if the member is too busy, rather than a quota or policy exceeded."""
+    """Only for `not_ready`: true if the member is healthy but too busy."""
 
 
 class RaftosError(Exception):
@@ -162,19 +162,24 @@ class Unavailable(RaftosError):
     retryable = True
 
 
-class Overloaded(RateLimited, Unavailable):
-    """The request could not be served before its deadline, so it was not started."""
-
-    def body(self) -> ErrorBody:
-        return msgspec.structs.replace(super().body(), overloaded=True)
-
-
 class NoQuorum(Unavailable):
     code = "no_quorum"
 
 
 class NotReady(Unavailable):
     code = "not_ready"
+
+
+class Overloaded(NotReady):
+    """The request could not meet its deadline, so it was not started.
+
+    Sent as `not_ready`, which programs on older clients handle as a transient failure.
+    """
+
+    retry_after_s = 1
+
+    def body(self) -> ErrorBody:
+        return msgspec.structs.replace(super().body(), overloaded=True)
 
 
 class Unreachable(Unavailable):

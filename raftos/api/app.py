@@ -1,7 +1,7 @@
 """A member's HTTP API: the route table, and the order in which a request is validated.
 
     gate (Host, Origin) -> credential, if the route needs one -> route (404) -> method (405)
-        -> admission (429) -> handler
+        -> admission (503) -> handler
 
 Every error is rendered in one JSON format. Every response carries the cluster time, from which clients
 generate their request ids.
@@ -83,9 +83,9 @@ MEMBERS = b"raftos-members"
 PROBES = frozenset({"/livez", "/readyz"})
 """Routes exempt from the Host and Origin checks: orchestrators probe any address, and nothing is revealed."""
 
-FIRST = (*NODE_ROUTES, "/metrics", "/v1/cluster/", "/v1/events", *map(domains.path_of, RENEWALS))
-"""Prefixes of the requests that never wait to start. Released clients give up a join or a watch on a 429."""
-RENEWAL_BATCH_BYTES = 4_096
+FIRST = (*NODE_ROUTES, "/metrics", *map(domains.path_of, RENEWALS))
+"""Prefixes of the requests that never wait to start."""
+RENEWAL_BATCH_BYTES = 16 * 1024
 
 _RENEWAL = re.compile("|".join(map(re.escape, RENEWALS)).encode())
 _log = structlog.get_logger(__name__)

@@ -15,7 +15,7 @@ from typing import Any, Self
 import msgspec
 
 from raftos.client.contexts import resolve
-from raftos.client.core import DEFAULT_TIMEOUT_S, Core
+from raftos.client.core import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing
 from raftos.client.namespaces import AsyncNouns
@@ -31,8 +31,8 @@ class AsyncClient(AsyncNouns):
     names a saved context, which provides both. Omitted values come from the environment (`RAFTOS_ENDPOINTS`,
     `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then from the current context. A call is retried for `timeout_s`
     seconds in total (at least 0.1). By default that is 10 s, but a call that only waits its turn keeps
-    waiting while the client's other calls succeed. An attempt gets `attempt_timeout_s`, and up to 6 s at a
-    member that is busy. Raises InvalidInput.
+    waiting while the client's other calls succeed. An attempt gets `attempt_timeout_s`; by default 1 s, and
+    up to 6 s at a member that is busy. Raises InvalidInput.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class AsyncClient(AsyncNouns):
         *,
         token: str | None = None,
         timeout_s: float = DEFAULT_TIMEOUT_S,
-        attempt_timeout_s: float = 1.0,
+        attempt_timeout_s: float = DEFAULT_ATTEMPT_TIMEOUT_S,
     ) -> None:
         target = resolve(endpoints, context, token)
         self._core = Core(target, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s)

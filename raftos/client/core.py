@@ -32,10 +32,10 @@ from raftos.state.command import Command, Query
 
 
 class _Default(float):
-    """Tells an omitted timeout from an explicit one of the same length, which is a fixed deadline."""
+    """Tells an omitted timeout from an explicit one of the same length, which is never extended."""
 
 
-DEFAULT_TIMEOUT_S = _Default(10.0)
+DEFAULT_TIMEOUT_S, DEFAULT_ATTEMPT_TIMEOUT_S = _Default(10.0), _Default(1.0)
 
 Value = TypeVar("Value")
 
@@ -134,7 +134,7 @@ class Core:
         failures = 0
         while attempts.has_time_left():
             endpoint, sent_at = self._pool.pick(), time.monotonic()
-            timeout_s = attempt_timeout_s or endpoint.attempt_timeout_s(self.attempt_timeout_s)
+            timeout_s = attempt_timeout_s or self._attempt_timeout_at(endpoint)
             try:
                 response = await attempt(endpoint, min(attempts.deadline - sent_at, timeout_s))
             except RaftosError as error:
@@ -227,17 +227,22 @@ class Core:
         # Endpoints that were given explicitly are not updated from the membership.
         on_members = self._on_members if self._target.context and self._target.cluster else None
         self._pool = Pool(self._target.endpoints, self._target.token, self.trust, on_members)
-        self._default_batcher = self._batcher()
-        self._stale_batcher = self._batcher()
-        self._renewal_batcher = self._batcher()
+        self._default_batcher = self._batcher(self._attempt_timeout_at)
+        self._stale_batcher = self._batcher(self._attempt_timeout_at)
+        # A renewal does not queue, and must fail over before its lock expires.
+        self._renewal_batcher = self._batcher(lambda _: self.attempt_timeout_s)
         if self._target.context and self.trust.authority != self._target.authority:
             self._save_authority()  # Another client in this process has received a newer CA certificate.
 
-    def _batcher(self) -> Batcher:
+    def _attempt_timeout_at(self, endpoint: Endpoint) -> float:
+        given_s = self.attempt_timeout_s
+        return endpoint.attempt_timeout_s(given_s) if given_s is DEFAULT_ATTEMPT_TIMEOUT_S else given_s
+
+    def _batcher(self, attempt_timeout_s: Callable[[Endpoint], float]) -> Batcher:
         return Batcher(
             self._pool,
             timeout_s=self.timeout_s,
-            attempt_timeout_s=self.attempt_timeout_s,
+            attempt_timeout_s=attempt_timeout_s,
             is_deadline=self._is_deadline,
         )
 

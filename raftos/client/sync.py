@@ -12,7 +12,7 @@ from typing import Self
 
 from raftos.client.aio import AsyncClient
 from raftos.client.blocking import Background, blocking
-from raftos.client.core import DEFAULT_TIMEOUT_S
+from raftos.client.core import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S
 from raftos.client.following import following
 from raftos.client.namespaces import BlockingNouns
 
@@ -27,7 +27,7 @@ class Client(BlockingNouns):
         *,
         token: str | None = None,
         timeout_s: float = DEFAULT_TIMEOUT_S,
-        attempt_timeout_s: float = 1.0,
+        attempt_timeout_s: float = DEFAULT_ATTEMPT_TIMEOUT_S,
     ) -> None:
         client = AsyncClient(
             endpoints, context, token=token, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s

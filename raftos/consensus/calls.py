@@ -15,7 +15,7 @@ import msgspec
 
 from raftos.consensus.configuration import Change
 from raftos.consensus.raft.proposals import MAX_BATCH_BYTES, MAX_BATCH_REQUESTS, MAX_PROPOSAL_BYTES
-from raftos.errors import NoQuorum, NotReady, OutcomeUnknown, RaftosError
+from raftos.errors import NoQuorum, NotReady, OutcomeUnknown, Overloaded, RaftosError
 
 
 class Handover(msgspec.Struct, frozen=True, array_like=True, tag="transfer"):
@@ -73,12 +73,12 @@ class Calls:
 def merge_results(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
     """Concatenate the results of a proposal that was split into several log entries.
 
-    Raises NoQuorum if every part failed with NoQuorum, and OutcomeUnknown after any other failure.
+    Raises NoQuorum or Overloaded if no part was proposed, and OutcomeUnknown after any other failure.
     """
     failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if not failures:
         return [result for results in outcomes for result in cast("list[bytes]", results)]
-    if len(failures) == len(outcomes) and all(isinstance(failure, NoQuorum) for failure in failures):
+    if len(failures) == len(outcomes) and all(isinstance(each, NoQuorum | Overloaded) for each in failures):
         raise failures[0]
     raise OutcomeUnknown(
         "some of these writes may be applied and others not; retry them with the same request ids"

@@ -28,7 +28,7 @@ import msgspec
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.files.bundler import Bundler, Chunk, Short
-from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Overloaded, Unavailable
+from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
 from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.replication import QuorumWriter
@@ -236,6 +236,7 @@ class Uploads:
             who = MEMBER
         until = time.monotonic() + COMMIT_TIMEOUT_S
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
+        doubt: OutcomeUnknown | None = None
         while True:
             timeout_s = self._member.config.request_timeout_ms / 1000
             deadline = min(until, time.monotonic() + timeout_s)
@@ -244,9 +245,11 @@ class Uploads:
                 found = decode_result(outcome)
                 assert isinstance(found, Ok)
                 return msgspec.convert(found.value, answer)
-            is_transient = isinstance(outcome, OutcomeUnknown | NoQuorum | NotReady | Overloaded)
-            if not is_transient or time.monotonic() > until:
+            if not isinstance(outcome, OutcomeUnknown | NoQuorum | NotReady):
                 raise outcome
+            doubt = outcome if isinstance(outcome, OutcomeUnknown) else doubt
+            if time.monotonic() > until:
+                raise doubt or outcome
             await asyncio.sleep(RETRY_S)
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> bool:

@@ -70,10 +70,8 @@ class AdmissionControl:
         else:
             asyncio.get_running_loop().call_soon(ticket.release)
 
-    def admitted(
-        self, queue: FairQueue, who: Identity, cost: int, deadline: float
-    ) -> AbstractAsyncContextManager[object]:
-        return _UNLIMITED if who is MEMBER else queue.request(who.principal, who.connection, cost, deadline)
+    def scanning(self, who: Identity, deadline: float) -> AbstractAsyncContextManager[object]:
+        return _UNLIMITED if who is MEMBER else self.scans.request(who.principal, who.connection, 1, deadline)
 
     def count(self, who: Identity, operations: int) -> None:
         if who is not MEMBER:

@@ -17,7 +17,7 @@ from raftos.consensus.base import Consensus
 from raftos.errors import (
     RaftosError,
 )
-from raftos.member.admission import AdmissionControl
+from raftos.member.admission import SCANS, AdmissionControl
 from raftos.member.health.trust import StateTrust
 from raftos.member.requests.batcher import CallBatcher
 from raftos.member.requests.freshness import Freshness
@@ -47,6 +47,8 @@ class StateReads:
         self._loop_reader = machine.local_reader()
         self._thread_reader = machine.reader()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
+        self.stream_slots = asyncio.Semaphore(SCANS)
+        """Bounds the scans for responses that have begun, which cannot be rejected."""
         self._reads = CallBatcher(self._run_after_barrier)
         stored_age_s = time.time() - (machine.time_ms + machine.ahead_ms) / 1000
         self._freshness = Freshness(time.monotonic() - max(0.0, stored_age_s))
@@ -66,7 +68,7 @@ class StateReads:
             if not all(query.point for query in queries):
                 if consistency != "stale":
                     await self._reads.call((), deadline)
-                async with admission.admitted(admission.scans, who, 1, deadline):
+                async with admission.scanning(who, deadline):
                     return await self._scan(answer_all, queries)
             if consistency == "stale":
                 return self._run_point_queries(queries)
@@ -86,7 +88,8 @@ class StateReads:
         Events that `wants` accepts include their values, if those are still current.
         """
         self._trust.require()
-        return await self._scan(Reader.events, after_revision, most_bytes, wants)
+        async with self.stream_slots:
+            return await self._scan(Reader.events, after_revision, most_bytes, wants)
 
     def latest_events(self, after_revision: int, most_bytes: int, wants: Wants | None = None) -> events.Page:
         """Read stored events after a revision synchronously, on the event loop. Raises NotReady.

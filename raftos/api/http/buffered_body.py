@@ -17,8 +17,8 @@ SMALL_BYTES = 16 * 1024
 WAIT_S = 10.0
 """The deadline of a request that states none."""
 RECEIVE_S = 0.5
-"""A sender that takes longer gives up its reservation until its body is complete, so that it delays nobody.
-The server's limit on all buffered bodies still applies.
+"""A request that takes longer to arrive, to get its connection's turn or to be authenticated gives up its
+reservation, so that it cannot block others. The server's limit on all buffered bodies still applies.
 """
 
 
@@ -50,11 +50,14 @@ class BufferedBody:
         resume: Callable[[], None] | None,
     ) -> None:
         """Claim memory, unless it is claimed. `resume` continues reading; None for a complete body."""
-        ticket = self.ticket
-        if resume is None and self._timer is not None:
-            self._timer.cancel()
-        if ticket is not None and (resume or ticket.is_admitted or ticket.error or self.is_waiting):
-            return
+        if (ticket := self.ticket) is not None:
+            if resume is not None or ticket.error is not None:
+                return
+            if self._timer is not None:
+                self._timer.cancel()
+            if ticket.is_admitted and ticket.cost == size_bytes:
+                return
+            ticket.release()  # It was too slow, or its size was not known.
         stated = headers.get(b"raftos-timeout-ms", b"")[:6]
         began_s = time.monotonic()
         deadline = began_s - self.waited_s + (int(stated) / 1000 if stated.isdigit() else WAIT_S)
@@ -65,7 +68,7 @@ class BufferedBody:
             self.waited_s += time.monotonic() - began_s
             if claim.error is not None:
                 self.pieces.clear()
-            elif resume is not None and self.size_bytes < size_bytes:
+            elif resume is not None:
                 self._timer = asyncio.get_running_loop().call_later(RECEIVE_S, claim.release)
             if resume is not None:
                 resume()

@@ -25,7 +25,7 @@ import httptools
 import msgspec
 import structlog
 
-from raftos.api.http.buffered_body import SMALL_BYTES, BufferedBody
+from raftos.api.http.buffered_body import RECEIVE_S, SMALL_BYTES, BufferedBody
 from raftos.api.http.request_body import BodyStream
 from raftos.api.http.responses import Block, Outlet, RequestTimeout, Response, StreamResponse, error_response
 from raftos.common.fair_queue import FairQueue
@@ -189,16 +189,16 @@ class Connection(asyncio.Protocol):
             self._reject(InvalidInput("this is not an HTTP/1.1 request"))
         if self._intake is not None and self._intake.size_bytes is not None and not self._ending:
             self._stream_rest_of_body(self._intake)  # The rest of the body has not arrived yet.
-        if self._body.size_bytes > SMALL_BYTES and not self._ending:
-            self._reserve(int(self._headers.get(b"content-length", MAX_BODY_BYTES)), self._resume_body)
+        if self.bodies is not None and self._needs_reservation() and not self._ending:
+            size_bytes = int(self._headers.get(b"content-length", MAX_BODY_BYTES))
+            self._body.reserve(self.bodies, self.remote, self._headers, size_bytes, self._resume_body)
             if self._body.is_waiting:
                 self._transport.pause_reading()
         if self._header_bytes > MAX_HEAD_BYTES:
             self._reject(TooLarge(f"the request headers exceed the limit of {MAX_HEAD_BYTES} bytes"))
 
-    def _reserve(self, size_bytes: int, resume: Callable[[], None] | None) -> None:
-        if self.bodies is not None and not self._url.decode("latin-1").startswith(NODE_ROUTES):
-            self._body.reserve(self.bodies, self.remote, self._headers, size_bytes, resume)
+    def _needs_reservation(self) -> bool:
+        return self._body.size_bytes > SMALL_BYTES and not self._url.decode("latin-1").startswith(NODE_ROUTES)
 
     def _resume_body(self) -> None:
         self._steps += 1
@@ -328,8 +328,6 @@ class Connection(asyncio.Protocol):
     def _request(self, intake: BodyStream | None) -> Request:
         """Build a `Request` from the parser's current state."""
         parser, body = self._parser, self._body
-        if body.size_bytes > SMALL_BYTES:
-            self._reserve(body.size_bytes, None)
         path, _, query = self._url.partition(b"?")
         return Request(
             parser.get_method().decode(),
@@ -341,7 +339,7 @@ class Connection(asyncio.Protocol):
             head=self._head if intake is None and body.size_bytes == self._rest_bytes else b"",
             remote=self.remote,
             intake=intake,
-            buffered=body if body.ticket else None,
+            buffered=body if self._needs_reservation() else None,
         )
 
     @property
@@ -455,15 +453,18 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     async def _answer_large(self, request: Request) -> Response:
-        body = request.buffered
-        assert body is not None
+        if (body := request.buffered) is None or self.bodies is None:
+            return await self._answer(request)
+        body.reserve(self.bodies, self.remote, request.headers, body.size_bytes, None)
         assert body.ticket is not None
         try:
             await body.ticket.wait()
         except RaftosError as error:
             request.body, request.rejection = b"", error
         request.queued_s = body.waited_s
+        timer = asyncio.get_running_loop().call_later(RECEIVE_S, lambda: request.who.role or body.release())
         response = await self._answer(request)
+        timer.cancel()
         body.release()
         return response
 

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from raftos.errors import InvalidInput, RaftosError, RateLimited
+from raftos.errors import InvalidInput, Overloaded, RaftosError, RateLimited
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -92,7 +92,7 @@ def error_response(error: RaftosError, *, leader: str | None = None) -> Response
 
 
 def retry_header(error: RaftosError) -> str:
-    return f"Retry-After: {error.retry_after_s}\r\n" if isinstance(error, RateLimited) else ""
+    return f"Retry-After: {error.retry_after_s}\r\n" if isinstance(error, RateLimited | Overloaded) else ""
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:

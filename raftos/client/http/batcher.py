@@ -24,7 +24,7 @@ import asyncio
 import math
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 
 import msgspec
@@ -137,7 +137,12 @@ class Batcher:
     """A queue of calls that are sent in batches. It must be used from a single event loop."""
 
     def __init__(
-        self, pool: Pool, *, timeout_s: float, attempt_timeout_s: float, is_deadline: bool = True
+        self,
+        pool: Pool,
+        *,
+        timeout_s: float,
+        attempt_timeout_s: Callable[[Endpoint], float],
+        is_deadline: bool,
     ) -> None:
         self._pool = pool
         self._is_deadline = is_deadline
@@ -338,7 +343,7 @@ class Batcher:
     def _timeout_for(self, endpoint: Endpoint, batch: Sequence[Call]) -> float:
         """Return the timeout of one attempt, capped by the batch's latest deadline."""
         remaining_s = max([call.deadline for call in batch]) - time.monotonic()
-        return max(0.001, min(endpoint.attempt_timeout_s(self._attempt_timeout_s), remaining_s))
+        return max(0.001, min(self._attempt_timeout_s(endpoint), remaining_s))
 
     def _handle_response(
         self,

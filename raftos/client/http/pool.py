@@ -139,12 +139,12 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     last_trouble: str = ""
     last_doubt: str = ""
     """The last error with an unknown outcome; only such an error is quoted in OutcomeUnknown."""
-    throttled: RateLimited | None = None
+    throttled: RateLimited | Overloaded | None = None
     """The last error from a member, if it asked the client to slow down."""
 
     def record_failure(self, error: RaftosError) -> None:
         if not isinstance(error, Unreachable):
-            self.throttled = error if isinstance(error, RateLimited) else None
+            self.throttled = error if isinstance(error, RateLimited | Overloaded) else None
         self.last_trouble = error.message
         self.reached |= not isinstance(error, Unreachable)
         if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited):
@@ -370,7 +370,9 @@ def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:
 def error_from(body: ErrorBody) -> RaftosError:
     """Convert an error body to a typed error. A retryable one is an Unavailable or RateLimited."""
     if body.retryable and body.code == RateLimited.code:
-        return (Overloaded if body.overloaded is True else RateLimited)(body.message)
+        return RateLimited(body.message)
+    if body.overloaded is True:
+        return Overloaded(body.message, leader=body.leader)
     if (pattern := _UNKNOWN_REQUEST.get(body.code)) and (unknown := pattern.match(body.message)):
         message = f"this member's version does not support {unknown[1]}; upgrade all members"
         return NotEnabled(message, leader=body.leader)

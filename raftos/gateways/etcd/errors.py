@@ -15,6 +15,7 @@ from raftos.errors import (
     NoSpace,
     NotEnabled,
     NotFound,
+    Overloaded,
     RaftosError,
     RateLimited,
     TooLarge,
@@ -44,7 +45,7 @@ _OUT_OF_RANGE: Final = {etcd.IS_COMPACTED, etcd.IS_FUTURE, etcd.LONG_LEASE}
 _KINDS: Final = (
     (NotEnabled, UNAVAILABLE), (TooLarge, INVALID), (InvalidInput, INVALID), (NotFound, NOT_FOUND),
     (Conflict, FAILED), (LimitReached, EXHAUSTED), (NoSpace, EXHAUSTED), (Unauthorized, UNAUTHENTICATED),
-    (Denied, DENIED), (Unavailable, UNAVAILABLE),
+    (Denied, DENIED), (Overloaded, EXHAUSTED), (Unavailable, UNAVAILABLE),
 )  # fmt: skip
 
 
@@ -63,7 +64,7 @@ def status_of(error: RaftosError) -> tuple[int, str]:
         return code, NO_LEADER
     if isinstance(error, NoSpace):
         return code, "etcdserver: mvcc: database space exceeded"
-    if isinstance(error, RateLimited) or error.message == etcd.BUSY:
+    if isinstance(error, RateLimited | Overloaded) or error.message == etcd.BUSY:
         return code, "etcdserver: too many requests"
     return code, _EXACT.get(code, error.message)
 
@@ -74,12 +75,19 @@ def code_of(error: RaftosError) -> int:
     return next((code for kind, code in _KINDS if isinstance(error, kind)), INTERNAL)
 
 
+def _json_code(error: RaftosError) -> int:
+    """JSON clients, such as Patroni, retry only what is unavailable."""
+    return UNAVAILABLE if isinstance(error, Overloaded) else code_of(error)
+
+
 def body_of(error: RaftosError) -> dict[str, str | int]:
-    code, message = code_of(error), error.message
+    code, message = _json_code(error), error.message
     if code == UNAVAILABLE:
         message = f"{TIMED_OUT} ({message})"
     return {"error": message, "message": message, "code": code}
 
 
 def refusal(error: RaftosError) -> Response:
-    return Response(_STATUS[code_of(error)], msgspec.json.encode(body_of(error)), headers=retry_header(error))
+    return Response(
+        _STATUS[_json_code(error)], msgspec.json.encode(body_of(error)), headers=retry_header(error)
+    )

@@ -101,7 +101,7 @@ class Gateway:
         name = request.path.removeprefix(prefix or "")
         if prefix is None or (name not in STREAMS and name not in self._routes):
             raise NotFound("Not Found")
-        who = await self._identify(request, name, deadline)
+        who = request.who = await self._identify(request, name, deadline)
         self._member.rate_limiter.admit(who)
         if name == "watch":
             run = await self._watch(wire.read_stream(request.body, wire.WatchRequest), who, deadline)

@@ -34,7 +34,8 @@ def _is_in_key_order(query: etcd.Range) -> bool:
 async def _sorted_pages(keys: etcd.Found, member: Member) -> AsyncIterator[Message]:
     left = keys.pairs
     while left:
-        _, page = await member.read_at_once(partial(with_values, pairs=left, page_bytes=PAGE_BYTES))
+        async with member.reads.stream_slots:
+            _, page = await member.read_at_once(partial(with_values, pairs=left, page_bytes=PAGE_BYTES))
         left = left[len(page) :]
         yield {"kvs": Repeated(responses.pair, page)}
     yield {"more": keys.more, "count": keys.count}

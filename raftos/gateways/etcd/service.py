@@ -193,7 +193,8 @@ class EtcdService:
                     self.member.allow(who, RANGE, etcd.Range(part.key, part.range_end))
             txn.validate()
             await self.current_revision(deadline)
-            _, done = await self.member.read_at_once(partial(read_transaction, txn=txn))
+            async with self.member.admission.scanning(who, deadline):
+                _, done = await self.member.read_at_once(partial(read_transaction, txn=txn))
         return responses.transaction(done, self._header(done.revision))
 
     async def compact(self, request: wire.CompactionRequest, who: Identity, deadline: float) -> Message:

@@ -313,7 +313,8 @@ class WatchHub:
         """A revision that is too large to send counts as compacted, so that the client lists again."""
         read = partial(wanted_changes, since=watch.since, wanted=watch.wanted)
         try:
-            return (await self.member.read_at_once(read))[1]
+            async with self.member.reads.stream_slots:
+                return (await self.member.read_at_once(read))[1]
         except TooLarge:
             return etcd.Page([], self.latest, compacted=self.latest)
 

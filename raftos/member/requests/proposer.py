@@ -1,6 +1,6 @@
 """Assigns request ids to commands and proposes them in batches.
 
-**Batching.** A lone write is proposed immediately. While it is in flight, the writes of each event loop
+**Batching.** A small lone write is proposed immediately. Otherwise the writes of each event loop
 iteration are combined into one proposal.
 
 **Admission.** Clients' writes wait their turn here (`member/admission.py`). A retry of requests that this
@@ -30,7 +30,7 @@ from raftos.consensus.base import Consensus
 from raftos.errors import Expired, Fault, OutcomeUnknown, RaftosError, Unavailable, error_for
 from raftos.member.admission import WRITE_BYTES, AdmissionControl
 from raftos.member.requests.batcher import CallBatcher
-from raftos.rpc.base import Identity
+from raftos.rpc.base import MEMBER, Identity
 from raftos.state.command import (
     Command,
     Failed,
@@ -45,6 +45,8 @@ from raftos.state.command import (
 )
 from raftos.state.dedup import REJECT_AFTER_MS
 from raftos.state.machine import Machine
+
+MAX_LONE_COST = 64
 
 Write = tuple[bytes | None, Command]
 """A 16-byte request id, or None to generate one, and its command."""
@@ -107,11 +109,20 @@ class Proposer:
     async def _admit_and_propose(self, who: Identity, encoded: list[bytes], deadline: float) -> list[bytes]:
         admission, cost = self._admission, len(encoded) + sum(map(len, encoded)) // WRITE_BYTES
         admission.count(who, len(encoded))
-        if are_renewals(encoded):
-            async with admission.admitted(admission.renewals, who, cost, deadline):
-                return await self._renewal_batcher.call(encoded, deadline)
-        async with admission.admitted(admission.writes, who, cost, deadline):
+        if who is MEMBER:
             return await self._propose_encoded(encoded, deadline)
+        queue, batcher = admission.writes, self._batcher
+        if are_renewals(encoded):
+            queue, batcher = admission.renewals, self._renewal_batcher
+        ticket = queue.request(who.principal, who.connection, cost, deadline)
+        if ticket.is_admitted and cost <= MAX_LONE_COST and not self._lone_write_in_flight:
+            async with ticket:
+                return await self._propose_encoded(encoded, deadline)
+        await ticket.wait()
+        # A proposal continues if its client disconnects, so it keeps its place until it ends.
+        proposal = batcher.call(encoded, deadline)
+        proposal.add_done_callback(lambda _: ticket.release())
+        return await asyncio.shield(proposal)
 
     async def _propose_encoded(self, encoded: list[bytes], deadline: float) -> list[bytes]:
         if self._lone_write_in_flight:

@@ -56,10 +56,13 @@ def pause(_cluster, host):
 
 @contextmanager
 def slow_syncs(cluster, _host):
-    member = cluster.random.choice(cluster.members)
-    member.sync_s = cluster.random.choice((0.02, 0.2, 1.0))
+    members = cluster.random.choice((cluster.members, cluster.random.sample(cluster.members, 1)))
+    sync_s = cluster.random.choice((0.02, 0.2, 0.7, 2.0))
+    for member in members:
+        member.sync_s = sync_s
     yield
-    member.sync_s = 0.0
+    for member in members:
+        member.sync_s = 0.0
 
 
 @contextmanager

@@ -9,13 +9,14 @@ from random import Random
 
 from raftos.errors import Expired, Unavailable
 from tests.simulation.system import faults
+from tests.simulation.system.bursts import Bursts
 from tests.simulation.system.cluster import TOKEN, simulate
 from tests.simulation.system.teams import Teams
 from tests.simulation.system.workloads import Files, Keys, Locks, PausingTasks, Services, Tasks
 
 FAULTS_S = 25
 CHECK_S = 0.05
-MIXES = ((Keys, Locks), (Files,), (PausingTasks, Services), (Teams,))
+MIXES = ((Keys, Locks, Bursts), (Files,), (PausingTasks, Services, Bursts), (Teams,))
 
 
 def run_seed(seed, *, trace=False):

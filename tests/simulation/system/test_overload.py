@@ -1,6 +1,7 @@
 """More calls than the cluster can serve. Virtual CPUs are never busy, so slow links limit the capacity."""
 
 import asyncio
+import time
 from collections import Counter
 from contextlib import contextmanager
 
@@ -9,6 +10,7 @@ import pytest
 from raftos.errors import NoQuorum, OutcomeUnknown, Overloaded
 from raftos.member import admission
 from raftos.state.domains.kv import Written
+from tests.simulation.system import faults
 from tests.simulation.system.cluster import PEER_PORT, simulate
 
 
@@ -78,5 +80,17 @@ def test_more_writes_are_admitted_for_slow_disks_but_not_for_congested_links(syn
                 await asyncio.sleep(2.5)
                 assert (writes.capacity > admission.MIN_WRITES) is is_raised
                 await load
+
+    simulate(scenario, trace=False)
+
+
+def test_lock_survives_a_busy_member_that_freezes():
+    async def scenario(cluster):
+        busy, other = cluster.followers()
+        async with cluster.client(busy, other) as client, client.lock("a", ttl_s=3) as lock:
+            client._core.open_pool().pick().record_latency(time.monotonic() - 5, Overloaded(""))
+            with faults.pause(cluster, busy):
+                await asyncio.sleep(4)
+                assert not lock.lost
 
     simulate(scenario, trace=False)

@@ -45,8 +45,8 @@ def large_put(api):
 
 def assert_overloaded(response):
     error = response.json["error"]
-    assert (response.status, response.headers["retry-after"]) == (429, "1")
-    assert (error["code"], error["retryable"], error["overloaded"]) == ("limit_reached", True, True)
+    assert (response.status, response.headers["retry-after"]) == (503, "1")
+    assert (error["code"], error["retryable"], error["overloaded"]) == ("not_ready", True, True)
 
 
 @pytest.mark.parametrize(
@@ -160,6 +160,35 @@ def test_slow_or_disconnected_sender_holds_no_reservation(tmp_path):
         slow.send(request[50_000:])
         assert (await slow.response()).status == 200
         slow.writer.close()
+
+    run(tmp_path, scenario)
+
+
+def test_body_behind_an_endless_response_holds_no_reservation(tmp_path):
+    async def scenario(api):
+        peer = await api.connect()
+        watch = f"GET /v1/events HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nAuthorization: Bearer {TOKEN}"
+        peer.send(
+            watch.encode() + b"\r\n\r\nPOST / HTTP/1.1\r\nContent-Length: 20000\r\n\r\n" + bytes(20_000)
+        )
+        await asyncio.sleep(2 * RECEIVE_S)
+        assert sum(each.held_bytes for each in api.connections) == 20_000
+        assert api.member.admission.bodies.in_use == 0
+        peer.writer.close()
+
+    run(tmp_path, scenario)
+
+
+def test_write_of_a_disconnected_client_counts_until_it_ends(tmp_path):
+    async def scenario(api):
+        peer, api.cluster.delay_s = await api.connect(), 1.5
+        peer.send(large_put(api))
+        await asyncio.sleep(0.5)
+        peer.writer.close()
+        await asyncio.sleep(0.5)
+        assert api.member.admission.writes.in_use > 0
+        await asyncio.sleep(1.5)
+        assert api.member.admission.writes.in_use == 0
 
     run(tmp_path, scenario)
 

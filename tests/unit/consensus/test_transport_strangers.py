@@ -34,7 +34,7 @@ def test_wrong_secret_or_cluster_is_never_linked(
                 member_id, {"b": b.transport.address}, secrets=(secret,), cluster_id=cluster_id
             )  # fmt: skip
             async with started(wrong):
-                while reason not in str(logs):
+                while reason not in str(logs):  # noqa: ASYNC110 - a log has no event
                     await asyncio.sleep(0.01)
                 await asyncio.sleep(0.2)
             assert wrong.links == b.links == []

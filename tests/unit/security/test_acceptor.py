@@ -110,7 +110,8 @@ def test_plain_client_is_told_to_use_tls() -> None:
             reader, writer = await opened.say(b"POST / HTTP/1.1\r\n\r\n" + bytes(300_000))
             assert await reader.read() == b"use TLS"
             writer.close()
-            await asyncio.sleep(0.1)
+            while not opened.refused:  # noqa: ASYNC110 - a list has no event
+                await asyncio.sleep(0.01)
             assert opened.refused == ["it does not use TLS"]
 
     uvloop.run(scenario())
