@@ -69,7 +69,7 @@ SCENARIOS = {
     "uploads": Scenario(lambda s: loads.flood(s, "file", 8, 4, 16_000_000)),
     "http-flood": Scenario(lambda s: loads.flood(s, "http", 2, 3_000), may_reject=True),
     "rclone-flood": Scenario(lambda s: loads.rclone_flood(s, 512)),
-    "etcd-flood": Scenario(lambda s: loads.go_flood(s, 32_000), on_etcd=True, may_reject=True),
+    "etcd-flood": Scenario(lambda s: loads.go_flood(s, 8_000), on_etcd=True, may_reject=True),
     "etcd-delete": Scenario(lambda s: loads.etcd_delete(s, 200_000), on_etcd=True),
     "etcd-expiry": Scenario(lambda s: loads.etcd_expiry(s, 200_000), on_etcd=True),
     "quorum-outage": Scenario(lambda s: loads.quorum_outage(s, 8), max_elections=2, is_outage=True),

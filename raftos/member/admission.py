@@ -49,11 +49,11 @@ class AdmissionControl:
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
-        self.bodies = FairQueue(BODY_BYTES, self._rejection, WAITING_BODY_BYTES)
-        self.requests = FairQueue(ITERATION_BYTES, self._rejection)
-        self.writes = FairQueue(MIN_WRITES, self._rejection)
-        self.renewals = FairQueue(RENEWALS, self._rejection)
-        self.scans = FairQueue(SCANS, self._rejection)
+        self.bodies = FairQueue(BODY_BYTES, self.rejection, WAITING_BODY_BYTES)
+        self.requests = FairQueue(ITERATION_BYTES, self.rejection)
+        self.writes = FairQueue(MIN_WRITES, self.rejection)
+        self.renewals = FairQueue(RENEWALS, self.rejection)
+        self.scans = FairQueue(SCANS, self.rejection)
         self.queues = {name: each for name, each in vars(self).items() if isinstance(each, FairQueue)}
         self.loop_lag = Histogram(WAIT_BUCKETS_S)
         self._operations: deque[Counter[str]] = deque([Counter()], maxlen=WINDOW_S + 1)
@@ -90,10 +90,10 @@ class AdmissionControl:
     def explain(self, error: RaftosError) -> RaftosError:
         """Report a timeout as overload if this member has a leader, and requests are queueing."""
         if isinstance(error, NoQuorum) and any(self.queues.values()) and self._consensus.status().has_quorum:
-            return self._rejection()
+            return self.rejection()
         return error
 
-    def _rejection(self) -> RaftosError:
+    def rejection(self) -> RaftosError:
         if not self._consensus.status().has_quorum:
             return NoQuorum("no leader is known, so the request was not started; see `raftos status`")
         self._note_overload()

@@ -462,7 +462,9 @@ class Connection(asyncio.Protocol):
         except RaftosError as error:
             request.body, request.rejection = b"", error
         request.queued_s = body.waited_s
-        timer = asyncio.get_running_loop().call_later(RECEIVE_S, lambda: request.who.role or body.release())
+        timer = asyncio.get_running_loop().call_later(
+            RECEIVE_S, lambda: None if request.who.role else body.release()
+        )
         response = await self._answer(request)
         timer.cancel()
         body.release()

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftos.api.http.buffered_body import RECEIVE_S, SMALL_BYTES
-from raftos.common.fair_queue import Ticket
+from raftos.common.fair_queue import FairQueue, Ticket
 from raftos.gateways.etcd.errors import EXHAUSTED, INTERNAL, UNIMPLEMENTED
 
 WINDOW_BYTES = 65_535
@@ -36,7 +36,7 @@ class Carrier(Protocol):
 
     remote: str
     certificate: dict[str, Any] | None
-    running_slots: asyncio.Semaphore
+    running_slots: FairQueue | None
     large_slots: asyncio.Semaphore
 
     def release(self, size_bytes: int) -> None: ...

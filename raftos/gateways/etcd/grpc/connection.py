@@ -20,12 +20,12 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
 
+from raftos.common.fair_queue import FairQueue
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE
 from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
+from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 
 MAX_STREAMS = 1_000
-MAX_RUNNING = 128
-"""How many unary calls run, or have a response that is not sent yet. Further calls wait."""
 MAX_LARGE = 4
 """How many calls may have a large request or response at a time."""
 MAX_HEADER_BYTES = 16 * 1024
@@ -38,7 +38,7 @@ MAX_CONTROL_FRAMES, CONTROL_FRAMES_PER_S = 2 * MAX_STREAMS, 100
 PING_AFTER_S, SILENT_S = 60.0, 80.0
 STALLED_S = 60.0
 """A call whose client reads nothing of its output for this long is reset."""
-TURN_S, SLICE_BYTES, FLUSH_BYTES = 0.01, 16 * 1024, 1024 * 1024
+SLICE_BYTES, FLUSH_BYTES = 8 * 1024, 1024 * 1024
 """How much one connection parses and writes before the event loop serves others."""
 
 # Headers are only looked up by name and never passed on, so h2's checks of their characters are not needed.
@@ -59,6 +59,8 @@ _log = structlog.get_logger(__name__)
 
 
 class Application(Protocol):
+    parse_queue: ParseQueue
+
     async def serve(self, call: Call) -> None:
         """Serve one call. Raises StatusError."""
 
@@ -69,14 +71,17 @@ class Application(Protocol):
 class _Server(H2Connection):
     MAX_CLOSED_STREAMS = 2 * MAX_STREAMS
     _next_scan = 0
+    ended_streams = 0
+    """How many of `streams` have ended, which h2 removes only when it counts them."""
 
     @property
     def open_inbound_streams(self) -> int:
         """An upper bound, exact near the limit. h2 would scan all streams for each new one."""
-        if len(self.streams) < self._next_scan:
-            return len(self.streams)
+        count = len(self.streams) - self.ended_streams
+        if count < MAX_STREAMS and len(self.streams) < self._next_scan:
+            return count
         count = super().open_inbound_streams
-        self._next_scan = min(2 * count, MAX_STREAMS)
+        self._next_scan, self.ended_streams = 2 * count, 0
         return count
 
 
@@ -85,7 +90,7 @@ class Http2Connection:
         self.remote = remote
         self.certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
         """The client's verified certificate."""
-        self.running_slots = asyncio.Semaphore(MAX_RUNNING)
+        self.running_slots: FairQueue | None = None
         self.large_slots = asyncio.Semaphore(MAX_LARGE)
         self.input_s = time.monotonic()
         self._application = application
@@ -117,19 +122,24 @@ class Http2Connection:
             self._parse()
 
     def _parse(self) -> None:
-        until_s = time.monotonic() + TURN_S
-        while self._input and not self._is_writing_paused and time.monotonic() < until_s:
+        self._application.parse_queue.run(self._parse_next)
+        if self._input and not self._is_reading_paused:
+            self._is_reading_paused = True
+            self._transport.pause_reading()
+
+    def _parse_next(self) -> bool:
+        """Parse one slice of the input. Return whether another can follow."""
+        if self._input and not self._is_writing_paused:
             piece = bytes(self._input[:SLICE_BYTES])
             del self._input[:SLICE_BYTES]
             self._parse_slice(piece)
         if self._is_closed:
-            return
+            return False
         self.flush_soon()
-        if (has_backlog := bool(self._input)) != self._is_reading_paused:
-            self._is_reading_paused = has_backlog
-            self._transport.pause_reading() if has_backlog else self._transport.resume_reading()
-        if has_backlog and not self._is_writing_paused:
-            self._loop.call_soon(self._parse)
+        if self._is_reading_paused and not self._input:
+            self._is_reading_paused = False
+            self._transport.resume_reading()
+        return bool(self._input) and not self._is_writing_paused
 
     def _parse_slice(self, data: bytes) -> None:
         self._output += self._h2.data_to_send()
@@ -247,6 +257,7 @@ class Http2Connection:
             h2.send_headers(stream_id, trailers, end_stream=True)
             if not call.is_half_closed:
                 h2.reset_stream(stream_id)
+            h2.ended_streams += 1
             self._drop(call)
         return sent_bytes
 

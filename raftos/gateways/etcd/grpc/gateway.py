@@ -13,12 +13,13 @@ from typing import Any, NamedTuple
 import msgspec
 from google.protobuf.message import DecodeError
 
-from raftos.common.fair_queue import Ticket
+from raftos.common.fair_queue import FairQueue, Ticket
 from raftos.errors import Denied, InvalidInput, RaftosError, TooLarge, Unauthorized
 from raftos.gateways.etcd import errors, wire
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, NoLeader
 from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
 from raftos.gateways.etcd.grpc.messages import MESSAGES
+from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 from raftos.gateways.etcd.responses import Message, Paged, encoded
 from raftos.gateways.etcd.service import EtcdService, Handler
 from raftos.gateways.etcd.watch import WatchStream
@@ -37,6 +38,8 @@ MAX_LOGIN_BYTES = 4 * 1024
 MAX_RANGE_BYTES = 256 * 1024 * 1024
 MAX_OPERATIONS = 4_096
 """The limit on the comparisons and operations of a request, nested ones included, while it is decoded."""
+MAX_RUNNING = 128
+"""How many unary calls of a connection run, or have a response that is not sent yet. Further calls wait."""
 MAX_RENEWALS = 128
 """How many renewals of one stream are in flight."""
 
@@ -70,6 +73,7 @@ class GrpcGateway:
     def __init__(self, service: EtcdService) -> None:
         self._service = service
         self._member = service.member
+        self.parse_queue = ParseQueue()
         self._next_check_s = 0.0
         self._streams = {"Watch/Watch": self._watch, "Lease/LeaseKeepAlive": self._keep_alive}
         self.methods = {
@@ -166,7 +170,9 @@ class GrpcGateway:
         request, encode = _decode(method.request, data), partial(_encode, method.response)
         if _may_return_much(request):
             await call.reserve_large_slot()
-        async with call.connection.running_slots:
+        if call.connection.running_slots is None:
+            call.connection.running_slots = FairQueue(MAX_RUNNING, admission.rejection)
+        async with call.connection.running_slots.request("", 0, 1, deadline):
             await admission.start_request(who, len(data), deadline)
             if self._cannot_serve(request):
                 raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
