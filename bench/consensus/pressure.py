@@ -36,7 +36,7 @@ from raftos.errors import RaftosError
 MAX_MEMORY_MIB = 350
 MAX_UNKNOWN_PERCENT = 0.1
 MIN_RECOVERY = 0.7
-"""The rate after the load against the rate before it. Two probes of one second differ even without a load."""
+"""The rate after the load against the lowest of three before it. Probes of an idle cluster differ too."""
 RECOVERY_S, PROBE_S, PROBE_IN_FLIGHT = 2.0, 1.0, 64
 FAILURES = (RaftosError, RuntimeError, OSError, subprocess.SubprocessError)
 
@@ -164,7 +164,8 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
         observer = stack.enter_context(Client(endpoints, token=token, timeout_s=60))
         lock = stack.enter_context(holder.lock("bystander"))
         asyncio.run(probe_rate(endpoints, token))  # A member that has just started is slower.
-        rate_before, term = asyncio.run(probe_rate(endpoints, token)), observer.status().term
+        rate_before = min(asyncio.run(probe_rate(endpoints, token)) for _ in range(3))
+        term = observer.status().term
         scenario.load(stage)
         time.sleep(RECOVERY_S)
         rate_after = asyncio.run(probe_rate(endpoints, token))

@@ -32,7 +32,7 @@ MIN_WRITES, MAX_WRITES, WRITE_BYTES = 640, 4_096, 2_048
 """The range of the limit on commands in flight. Each `WRITE_BYTES` count as one more command."""
 RENEWALS = 1_024
 SCANS = 2
-LAG_TARGET_S = 0.02
+LAG_TARGET_S = 0.004
 """While the event loop lags less, writes wait for disks or the network, and more of them may be in flight."""
 CONFIRMATION_S = 0.4
 """If confirming the leader takes longer, writes are congesting it or the links, which heartbeats share."""

@@ -119,8 +119,7 @@ MAY_IMPORT = {
     "member.health.reports": {"consensus.base", "rpc", "state.space", "levels"},
     "member.admission": {"common.fair_queue", "common.histogram", "consensus.base", "rpc", "errors"},
     "member.requests.proposer": {
-        "member.admission", "member.requests.batcher", "consensus.base", "rpc", "state", "errors",
-        "common.fair_queue",
+        "member.admission", "member.requests.batcher", "consensus.base", "rpc", "state", "errors"
     },
     "member.requests.batcher": {"errors"},
     "member.health.quarantine": {"common.durable", "errors"},

@@ -24,6 +24,7 @@ class _Call:
     items: Sequence[Any]
     deadline: float
     future: asyncio.Future[list[Any]]
+    ended: Callable[[], None] | None
 
 
 class CallBatcher:
@@ -37,13 +38,16 @@ class CallBatcher:
         self._waiting: list[_Call] = []
         self._serving: set[asyncio.Task[None]] = set()
 
-    def call(self, items: Sequence[Any], deadline: float) -> asyncio.Future[list[Any]]:
+    def call(
+        self, items: Sequence[Any], deadline: float, ended: Callable[[], None] | None = None
+    ) -> asyncio.Future[list[Any]]:
+        """`ended` is called when the batch ends, even if the future was cancelled."""
         loop = asyncio.get_running_loop()
         if not self._waiting:
             # Defer the flush, so that calls from the same loop iteration share a batch.
             loop.call_soon(self._flush)
         future: asyncio.Future[list[Any]] = loop.create_future()
-        self._waiting.append(_Call(items, deadline, future))
+        self._waiting.append(_Call(items, deadline, future, ended))
         return future
 
     def _flush(self) -> None:
@@ -66,6 +70,10 @@ class CallBatcher:
             if not isinstance(error, RaftosError):
                 raise
             return
+        finally:
+            for call in calls:
+                if call.ended is not None:
+                    call.ended()
         offset = 0
         for call in calls:
             if not call.future.done():

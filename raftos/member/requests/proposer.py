@@ -25,9 +25,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 
-from raftos.common.fair_queue import Ticket
 from raftos.consensus.base import Consensus
 from raftos.errors import Expired, Fault, OutcomeUnknown, RaftosError, Unavailable, error_for
 from raftos.member.admission import WRITE_BYTES, AdmissionControl
@@ -122,9 +120,7 @@ class Proposer:
                 return await self._propose_encoded(encoded, deadline)
         await ticket.wait()
         # A proposal continues if its client disconnects, so it keeps its place until it ends.
-        proposal = batcher.call(encoded, deadline)
-        proposal.add_done_callback(partial(_release, ticket))
-        return await asyncio.shield(proposal)
+        return await batcher.call(encoded, deadline, ticket.release)
 
     async def _propose_encoded(self, encoded: list[bytes], deadline: float) -> list[bytes]:
         if self._lone_write_in_flight:
@@ -160,12 +156,6 @@ class Proposer:
         """Whether the request id's timestamp was already too old when the request was sent, at `asked_at`."""
         then_ms = self._consensus.cluster_time_ms() - int((time.monotonic() - asked_at) * 1000)
         return created_ms(request_id) < then_ms - REJECT_AFTER_MS
-
-
-def _release(ticket: Ticket, proposal: asyncio.Future[list[bytes]]) -> None:
-    ticket.release()
-    if not proposal.cancelled():
-        proposal.exception()  # Or asyncio would log it if the client is gone.
 
 
 def _with_id(outcome: Outcome, request_id: bytes) -> Outcome:

@@ -4,11 +4,13 @@ import asyncio
 import json
 import time
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from raftos.api.http.buffered_body import RECEIVE_S
 from raftos.gateways.etcd import errors
+from raftos.gateways.etcd.grpc.parse_queue import ITERATION_S, ParseQueue
 from raftos.member.auth.access import AccessService
 from raftos.rpc.access import LogIn
 from raftos.rpc.base import MEMBER
@@ -66,7 +68,7 @@ def test_http_write_is_rejected_before_the_log_and_the_connection_stays_usable(t
     run(tmp_path, scenario)
 
 
-@pytest.mark.parametrize("queue", ["bodies", "requests", "writes"])
+@pytest.mark.parametrize("queue", ["bodies", "writes"])
 def test_grpc_write_is_rejected_as_etcd_does(tmp_path, queue):
     async def scenario(api):
         async with listening(api) as listener:
@@ -88,6 +90,39 @@ def test_s3_request_is_rejected_with_slow_down(tmp_path, queue):
             response = await s3_request(api, TOKEN, "POST", "/bucket?delete", bytes(100_000))
         assert response.status == 503
         assert b"<Code>SlowDown</Code>" in response.body
+
+    run(tmp_path, scenario)
+
+
+def test_grpc_connections_share_the_parsing_time_of_an_iteration():
+    async def main():
+        queue, parsed = ParseQueue(), []
+
+        def parse(connection):
+            time.sleep(0.6 * ITERATION_S)
+            parsed.append(connection)
+            return parsed.count(connection) < 3
+
+        for connection in "abc":
+            queue.run(partial(parse, connection))
+        assert parsed == ["a", "a"]
+        await asyncio.sleep(1)
+        assert "".join(parsed) == "aaabcbcbc"
+
+    asyncio.run(main())
+
+
+def test_grpc_call_that_waited_long_for_the_parser_is_not_started(tmp_path):
+    async def scenario(api):
+        async with listening(api) as listener:
+            client = await listener.connect()
+            await client.call("Put", key=b"a")
+            listener.connections[0].pause_writing()  # This stops the parser too.
+            stream = client.start("KV/Put", **{"grpc-timeout": "5S"})
+            await client.send(stream, framed("PutRequest", key=b"a"), end=True)
+            await asyncio.sleep(4)
+            listener.connections[0].resume_writing()
+            assert (await client.ended(stream))[0] == errors.EXHAUSTED
 
     run(tmp_path, scenario)
 

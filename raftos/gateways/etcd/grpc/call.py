@@ -47,7 +47,11 @@ class Carrier(Protocol):
 
 
 class Call:
-    def __init__(self, connection: Carrier, stream_id: int, headers: dict[bytes, bytes]) -> None:
+    def __init__(
+        self, connection: Carrier, stream_id: int, headers: dict[bytes, bytes], arrived_s: float
+    ) -> None:
+        self.arrived_s, self.queued_s = arrived_s, 0.0
+        """When the headers arrived, and how long the latest data waited for the parser."""
         self.connection = connection
         self.stream_id = stream_id
         self.headers = headers

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from contextlib import suppress
 from typing import Any, Protocol
 from urllib.parse import quote
@@ -40,6 +41,8 @@ STALLED_S = 60.0
 """A call whose client reads nothing of its output for this long is reset."""
 SLICE_BYTES, FLUSH_BYTES = 8 * 1024, 1024 * 1024
 """How much one connection parses and writes before the event loop serves others."""
+MAX_SLICES = 96
+"""Input is read ahead of the parser, so that a call's wait for it counts against the call's deadline."""
 
 # Headers are only looked up by name and never passed on, so h2's checks of their characters are not needed.
 _CONFIG = H2Configuration(
@@ -98,7 +101,9 @@ class Http2Connection:
         self._loop = asyncio.get_running_loop()
         self._calls: dict[int, Call] = {}
         self._unsent: dict[Call, None] = {}
-        self._input = bytearray()
+        self._input: deque[tuple[float, bytes]] = deque()
+        """The slices that are not parsed yet, each with its time of arrival."""
+        self._slice_arrived_s = 0.0
         self._output = bytearray()
         self._unparsed_bytes = self._released_bytes = self._control_frames = 0
         self._is_flushing = self._is_writing_paused = self._is_reading_paused = False
@@ -118,25 +123,25 @@ class Http2Connection:
     def data_received(self, data: bytes) -> None:
         if not self._is_closed:
             self.input_s, self._has_pinged = time.monotonic(), False
-            self._input += data
+            for at in range(0, len(data), SLICE_BYTES):
+                self._input.append((self.input_s, data[at : at + SLICE_BYTES]))
             self._parse()
 
     def _parse(self) -> None:
         self._application.parse_queue.run(self._parse_next)
-        if self._input and not self._is_reading_paused:
+        if len(self._input) > MAX_SLICES and not self._is_reading_paused:
             self._is_reading_paused = True
             self._transport.pause_reading()
 
     def _parse_next(self) -> bool:
         """Parse one slice of the input. Return whether another can follow."""
         if self._input and not self._is_writing_paused:
-            piece = bytes(self._input[:SLICE_BYTES])
-            del self._input[:SLICE_BYTES]
+            self._slice_arrived_s, piece = self._input.popleft()
             self._parse_slice(piece)
         if self._is_closed:
             return False
         self.flush_soon()
-        if self._is_reading_paused and not self._input:
+        if self._is_reading_paused and len(self._input) < MAX_SLICES:
             self._is_reading_paused = False
             self._transport.resume_reading()
         return bool(self._input) and not self._is_writing_paused
@@ -165,6 +170,7 @@ class Http2Connection:
             self._start_call(event.stream_id, dict(event.headers))
         elif isinstance(event, events.DataReceived):
             if call := self._calls.get(event.stream_id):
+                call.queued_s = time.monotonic() - self._slice_arrived_s
                 call.feed(event.data, event.flow_controlled_length)
             else:
                 self.release(event.flow_controlled_length)
@@ -176,7 +182,7 @@ class Http2Connection:
     def _start_call(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
         if is_grpc and not self._is_stopping:
-            call = self._calls[stream_id] = Call(self, stream_id, headers)
+            call = self._calls[stream_id] = Call(self, stream_id, headers, self._slice_arrived_s)
             call.task = self._loop.create_task(self._serve(call))
             return
         with suppress(H2Error):  # The client has reset the stream already.
@@ -274,7 +280,7 @@ class Http2Connection:
     def held_bytes(self) -> int:
         """The buffered requests, and the output that the client has not read during the last second."""
         stalled_s = time.monotonic() - 1
-        return sum(
+        return sum(len(piece) for _, piece in self._input) + sum(
             len(call.input) + (call.output_bytes if call.progress_s < stalled_s else 0)
             for call in self._calls.values()
         )

@@ -19,7 +19,7 @@ from raftos.gateways.etcd import errors, wire
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, NoLeader
 from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
 from raftos.gateways.etcd.grpc.messages import MESSAGES
-from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
+from raftos.gateways.etcd.grpc.parse_queue import ITERATION_S, ParseQueue
 from raftos.gateways.etcd.responses import Message, Paged, encoded
 from raftos.gateways.etcd.service import EtcdService, Handler
 from raftos.gateways.etcd.watch import WatchStream
@@ -100,7 +100,7 @@ class GrpcGateway:
         name = call.headers.get(b":path", b"").decode("latin-1").removeprefix(_PACKAGE)
         if name not in self.methods and name not in self._streams:
             raise StatusError(UNIMPLEMENTED, _not_implemented(name))
-        deadline = time.monotonic() + _timeout_s(call)
+        deadline = call.arrived_s + _timeout_s(call)
         try:
             if _requires_leader(call) and self._has_lost_leader():
                 raise NoLeader(errors.NO_LEADER)
@@ -167,13 +167,14 @@ class GrpcGateway:
             raise StatusError(UNAVAILABLE, errors.TIMED_OUT) from None
         if data is None:
             raise StatusError(INTERNAL, "the request has no message")
+        if call.queued_s > max(ITERATION_S, deadline - time.monotonic()):
+            raise admission.rejection()  # It has waited for the parser for longer than it has left.
         request, encode = _decode(method.request, data), partial(_encode, method.response)
         if _may_return_much(request):
             await call.reserve_large_slot()
         if call.connection.running_slots is None:
             call.connection.running_slots = FairQueue(MAX_RUNNING, admission.rejection)
         async with call.connection.running_slots.request("", 0, 1, deadline):
-            await admission.start_request(who, len(data), deadline)
             if self._cannot_serve(request):
                 raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
             result = await method.handler(request, who, deadline)

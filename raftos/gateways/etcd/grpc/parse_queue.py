@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
-ITERATION_S = 0.004
+ITERATION_S = 0.01
 """Serving the parsed calls takes about four times as long again."""
 
 
