@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from raftos.errors import Expired, OutcomeUnknown, Unavailable
+from raftos.errors import Expired, OutcomeUnknown
 from raftos.member import admission
 from tests.simulation.system.workloads import Workload
 
@@ -30,12 +30,12 @@ class Bursts(Workload):
                 await client.kv.put(key, "")
             except (OutcomeUnknown, Expired):
                 self._unknown[key] += 1
-            except Unavailable:
-                return
-            else:
-                self._acknowledged[key] += 1
+                raise
+            self._acknowledged[key] += 1
 
-        await asyncio.gather(*(put(f"burst/{name}/{number}") for number in range(6 * LIMIT)))
+        puts = (put(f"burst/{name}/{number}") for number in range(6 * LIMIT))
+        for error in filter(None, await asyncio.gather(*puts, return_exceptions=True)):
+            raise error
 
     async def verify(self, client):
         versions = Counter({item.key: item.version async for item in client.kv.list("burst/")})
