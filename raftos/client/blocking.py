@@ -18,7 +18,7 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -39,10 +39,10 @@ Work = Coroutine[Any, Any, Value]
 
 
 def result_of(future: Future[Value]) -> Value:
-    """Wait for the future's result. On Windows, poll, because Ctrl-C does not interrupt a wait there."""
-    if sys.platform == "win32":
-        while not future.done():
-            wait([future], INTERRUPT_S)
+    """Wait for the future's result. Poll: Ctrl-C interrupts no wait on Windows, or in another thread."""
+    while not future.done():
+        with suppress(TimeoutError):
+            future.exception(INTERRUPT_S)
     return future.result()
 
 

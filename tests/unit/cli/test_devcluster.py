@@ -295,7 +295,7 @@ def test_daemon_is_running_immediately_after_spawn(cluster: DevCluster) -> None:
     try:
         for _ in range(20):
             cluster.spawn(member)
-            assert cluster.state(member) == "running"
+            assert cluster.state(member) in {"running", "paused"}  # `tests.stalling` may pause it.
             cluster.kill([member])
     finally:
         cluster.kill([member])

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import inspect
-import os
 import signal
 import subprocess
 import sys
@@ -67,6 +67,13 @@ def test_every_async_method_has_a_blocking_counterpart(noun: str | None) -> None
     assert sorted(name for name in dir(Client) if name in NAMESPACES) == NAMESPACES
 
 
+@pytest.fixture
+def virtual_timers(monkeypatch):
+    """The timers of uvloop run in real time, where a stall expires a short lock."""
+    monkeypatch.setattr("raftos.client.blocking.new_event_loop", asyncio.new_event_loop)
+
+
+@pytest.mark.usefixtures("virtual_timers")
 def test_lock_is_renewed_while_the_block_sleeps(cluster: list[str]) -> None:
     with Client() as client:
         with client.lock("a", ttl_s=1, owner="me") as held:
@@ -79,6 +86,7 @@ def test_lock_is_renewed_while_the_block_sleeps(cluster: list[str]) -> None:
         assert not held.release()
 
 
+@pytest.mark.usefixtures("virtual_timers")
 def test_until_lost_wakes_a_thread_on_loss_or_release(cluster: list[str]) -> None:
     with Client() as client, ThreadPoolExecutor(1) as pool:
         with client.lock("a", ttl_s=1) as held:
@@ -92,10 +100,10 @@ def test_until_lost_wakes_a_thread_on_loss_or_release(cluster: list[str]) -> Non
 
 
 def test_ctrl_c_ends_the_wait_for_a_lock(cluster: list[str]) -> None:
-    """The interrupted waiter does not acquire the lock later."""
+    """Any thread may get the signal. The interrupted waiter does not acquire the lock later."""
     with Client() as client:
         with client.lock("a"):
-            threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+            threading.Timer(0.3, signal.raise_signal, (signal.SIGINT,)).start()
             with pytest.raises(KeyboardInterrupt):
                 client.lock("a").acquire()
         time.sleep(0.3)

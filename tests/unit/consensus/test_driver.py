@@ -246,8 +246,10 @@ def test_error_while_handling_a_message_stops_the_member(
     run(scenario())
 
 
-def test_follower_acknowledges_before_it_applies(tmp_path: Path) -> None:
+def test_follower_acknowledges_before_it_applies(tmp_path: Path, monkeypatch) -> None:
     """The leader waits for the acknowledgement, whereas no client waits for the apply."""
+    for limit in ("WAIT_S", "QUICK_S"):  # This holds for a fast disk, which is measured in real time.
+        monkeypatch.setattr(f"raftos.consensus.disk.{limit}", 10)
 
     async def scenario() -> None:
         async with following(tmp_path) as (hear, notes):
