@@ -158,6 +158,7 @@ class Agent:
             await asyncio.to_thread(
                 self.output_store.scan, lambda name: self._attempts.is_running(run_in(name))
             )
+            spawn(self.output_names.keep_saving(), self._background)
             spawn(self._gpus.run(), self._background)
             spawn(self.sessions.run(), self._background)
             if self._settings.containers:

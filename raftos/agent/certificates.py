@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -90,19 +92,27 @@ class InstanceCertificates:
 
     async def provide(self, order: Order) -> None:
         """Write the first certificate of an instance. Raises CannotPrepare."""
+        cancelled = threading.Event()
         try:
-            await asyncio.to_thread(self._create, order, await self._first_identity(order.run))
+            await asyncio.to_thread(self._create, order, await self._first_identity(order.run), cancelled)
+        except asyncio.CancelledError:
+            cancelled.set()
+            raise
         except (RaftosError, OSError) as error:
             raise CannotPrepare(f"cannot provide its certificate: {error}") from error
 
-    def _create(self, order: Order, issued: TlsIdentity) -> None:
+    def _create(self, order: Order, issued: TlsIdentity, cancelled: threading.Event) -> None:
         folder = self.folder(order.run)
         make_scratch(str(folder), user(None))
-        _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
-        os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
-        _install(folder, issued)
-        self._work.chmod(0o711)  # The daemon's umask may have removed bits.
-        folder.chmod(0o755)
+        try:
+            _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
+            os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
+            _install(folder, issued)
+            self._work.chmod(0o711)  # The daemon's umask may have removed bits.
+            folder.chmod(0o755)
+        finally:
+            if cancelled.is_set():  # The agent may already have cleaned up after the attempt.
+                shutil.rmtree(folder, ignore_errors=True)
 
     async def _renew(self, run: str) -> None:
         current = self.identity_of(run)

@@ -209,8 +209,8 @@ class Heartbeats:
         delay_s = RETRY_S
         try:
             response = await self._cluster.ask(verb, heartbeat)
-            if number > self._applied and self._output_names.switch_to(response.cluster_id):
-                spawn(asyncio.to_thread(self._output_names.save), self._in_flight)
+            if number > self._applied:
+                self._output_names.switch_to(response.cluster_id)
             self._rejected_s = None
             self._log_connectivity(response.refused or None)
             if response.errands and self.on_calls is not None:

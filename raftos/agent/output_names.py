@@ -6,6 +6,7 @@ other cluster's names have a prefix, `3f2a9c0b71d4e856_812-1`. All share one dir
 
 from __future__ import annotations
 
+import asyncio
 from hashlib import sha256
 from pathlib import Path
 
@@ -13,6 +14,8 @@ import msgspec
 import structlog
 
 from raftos.common.durable import write_json
+
+RETRY_S = 30.0
 
 _log = structlog.get_logger(__name__)
 
@@ -27,6 +30,7 @@ class OutputNames:
 
     def __init__(self, file: Path) -> None:
         self._file = file
+        self._unsaved = asyncio.Event()
         try:
             self._clusters = msgspec.json.decode(file.read_bytes(), type=_Clusters)
         except FileNotFoundError:
@@ -35,19 +39,24 @@ class OutputNames:
             _log.warning("earlier task output may be unavailable", file=str(file), reason=str(error))
             self._clusters = _Clusters(first="unknown")
 
-    def switch_to(self, cluster_id: str) -> bool:
-        """Use this cluster's names, and return whether to `save`. Older members send an empty id."""
-        if cluster_id in {"", self._clusters.current}:
-            return False
-        self._clusters = _Clusters(self._clusters.first or cluster_id, cluster_id)
-        return True
+    def switch_to(self, cluster_id: str) -> None:
+        """Use this cluster's names. Older members send an empty id."""
+        if cluster_id not in {"", self._clusters.current}:
+            self._clusters = _Clusters(self._clusters.first or cluster_id, cluster_id)
+            self._unsaved.set()
 
-    def save(self) -> None:
-        """Blocks. A failure is logged and does not stop the agent."""
-        try:
-            write_json(self._file, self._clusters)
-        except OSError as error:
-            _log.warning("cannot store the cluster id", file=str(self._file), reason=str(error))
+    async def keep_saving(self) -> None:
+        """Store each switch, until cancelled."""
+        while await self._unsaved.wait():
+            clusters = self._clusters
+            try:
+                await asyncio.to_thread(write_json, self._file, clusters)
+            except OSError as error:
+                _log.warning("cannot store the cluster id; retrying", file=str(self._file), reason=str(error))
+                await asyncio.sleep(RETRY_S)
+            else:
+                if clusters == self._clusters:
+                    self._unsaved.clear()
 
     def of(self, run: str) -> str:
         """The directory name of an attempt of the current cluster."""

@@ -33,6 +33,7 @@ from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.cgroup_v1 import V1Containment, writable_groups
 from raftos.agent.supervisor.commands import lost
 from raftos.agent.supervisor.containment import MARK, Cgroups, Containment, Tree, open_cgroups
+from raftos.agent.supervisor.freezer import kill_stopped
 from raftos.agent.supervisor.guard import GUARD_SOCKET, Deadlines, guard
 from raftos.agent.supervisor.loop import Supervisor
 from raftos.agent.supervisor.record import Record
@@ -43,6 +44,27 @@ LOCK_RETRY_S = 0.005
 LOCK_WITHIN_S = 10.0
 LAST_GUARD = """
 read -r _
+level=$$: groups= stopped=
+while [ "$level" ]; do
+    parents=$level level=
+    for each in $parents; do
+        pid=${each%:*} parent_group=${each#*:} stat=
+        while read -r line; do stat=$line; done <"/proc/$pid/stat"
+        [ "$stat" ] || continue
+        set -- ${stat##*) }
+        state=$1 group=$3
+        [ "$state" = T ] && stopped="$stopped $group "
+        [ "$group" = "${parent_group:-$group}" ] || groups="$group $groups"
+        for file in /proc/$pid/task/*/children; do
+            children=
+            read -r children <"$file"
+            for child in $children; do level="$level $child:$group"; done
+        done
+    done
+done 2>/dev/null
+for group in $groups; do
+    case $stopped in *" $group "*) [ "$group" -gt 1 ] && kill -9 "-$group" ;; esac
+done
 for _ in 1 2 3 4 5 6 7 8 9 10; do
     left=
     read -r left <"/proc/$$/task/$$/children"
@@ -52,7 +74,8 @@ for _ in 1 2 3 4 5 6 7 8 9 10; do
 done
 """
 """The shell script of the outer watchdog ("last guard"). It waits until the inner watchdog and the supervisor
-have exited, which closes its pipe, then kills their orphans.
+have exited, which closes its pipe, then kills their orphans. Stopped process groups go first, from the
+deepest up, for the reason given in `kill_stopped`. `teardown.py` recognizes the script by its first line.
 """
 
 
@@ -127,9 +150,11 @@ def clean_up(record: Record) -> None:
     unfinished = [known for known in record.known.values() if "end" not in known]
     boot = procfs.boot_id()
     ungrouped = [known for known in unfinished if known["boot"] == boot and known["kind"] == Tree.kind]
-    for process in procfs.all_processes() if ungrouped else ():
-        if any(belongs_to_command(process, known) for known in ungrouped):
-            procfs.kill_exact(process.pid, process.started_ticks)
+    processes = procfs.all_processes() if ungrouped else ()
+    left = [each for each in processes if any(belongs_to_command(each, known) for known in ungrouped)]
+    kill_stopped(procfs.with_descendants(each.pid for each in left))
+    for process in left:
+        procfs.kill_exact(process.pid, process.started_ticks)
     now_ms = time.time_ns() // 1_000_000
     for known in unfinished:
         record.remember({"run": known["run"], "end": lost(now_ms)})

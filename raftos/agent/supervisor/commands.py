@@ -46,8 +46,15 @@ OWN_DESCRIPTORS = 64
 """Descriptors reserved for the supervisor, which opens files to measure and kill commands."""
 
 
+class LeaseExpired(Exception):
+    """A command's lease ended before it was launched."""
+
+
 class Commands:
-    """The running commands. `notify` is called with a run's name whenever its record changes."""
+    """The running commands. `notify` is called with a run's name whenever its record changes.
+
+    `publish` gives the guard the deadlines of `runs`, and that of an order which is about to be launched.
+    """
 
     def __init__(
         self,
@@ -56,6 +63,7 @@ class Commands:
         containment: Containment,
         notify: Callable[[str], None],
         has_daemon: Callable[[], bool],
+        publish: Callable[[Order | None], None],
     ) -> None:
         self.containment = containment
         self.runs: dict[str, Run] = {}
@@ -64,6 +72,7 @@ class Commands:
         self._selector = selector
         self._record = record
         self._notify = notify
+        self._publish = publish
         self._devnull = os.open(os.devnull, os.O_RDWR)
         self._reserve = DescriptorReserve(self._devnull)
         self._by_pid: dict[int, Run] = {}
@@ -78,13 +87,13 @@ class Commands:
 
     def start(self, order: Order, streams: list[int]) -> None:
         """Start a command, or record why it cannot start. `streams` is its stdio if it has no `output`."""
-        if order.until_s is not None and boot_s() >= order.until_s:
+        try:
+            _check_lease(order)
+            self._launch(order, streams)
+        except LeaseExpired:
             # The lease has expired, so the task may already run elsewhere. With an empty reason, the cluster
             # requeues the task without counting the attempt against its `retries` or `losses` limit.
             self._record_not_started(order, None, "", is_broken=True)
-            return
-        try:
-            self._launch(order, streams)
         except CannotRun as error:
             # Blame the node only if the supervisor's own scratch directory is unusable. A working directory
             # that the task requested may be missing here but exist on another node.
@@ -97,6 +106,7 @@ class Commands:
 
     def _record_not_started(self, order: Order, exit_code: int | None, why: str, *, is_broken: bool) -> None:
         """Record that a command did not start. `is_broken` means that the node is at fault."""
+        self._publish(None)
         now_ms = time.time_ns() // 1_000_000
         end = {
             "reason": "not_started", "exit_code": exit_code, "message": why, "is_broken": is_broken,
@@ -106,7 +116,7 @@ class Commands:
         self._notify(order.run)
 
     def _launch(self, order: Order, streams: list[int]) -> None:
-        """Spawn a command. Raises CannotRun or OSError, in which case nothing was started."""
+        """Spawn a command. Raises CannotRun, LeaseExpired or OSError, in which case nothing was started."""
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
             raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
@@ -138,8 +148,7 @@ class Commands:
                 always.callback(os.close, write)
                 reads.append(read)
                 stdio.append(write)
-            # Record before starting, so that the next supervisor finds the command if this one crashes.
-            self._record.note(starting(order, account, mark, self.containment.kind))
+            self._announce(order, account, mark)
             is_ours = order.folder is None
             began_s = boot_s()  # A short command may end before `launch` returns.
             with self._reserve.released():
@@ -160,14 +169,23 @@ class Commands:
         if host is None or host.state != "running":
             raise CannotRun(None, "its session has closed")
         mark, variables = host.variables[MARK], environment(host.user, host.variables)
-        self._record.note(starting(order, host.user, mark, self.containment.kind))
+        self._announce(order, host.user, mark)
         pid = launch_within(order.argv, variables, host.order.place, host.group, streams, host.user)
         # A branch of an empty tree has only the descendants of its main process.
         self._follow(Run(order, host.user, Branch(Tree(), mark), pid, boot_s(), {}), [])
 
+    def _announce(self, order: Order, account: User, mark: str) -> None:
+        """The last step before a launch. Raises LeaseExpired or OSError."""
+        # Record before starting, so that the next supervisor finds the command if this one crashes.
+        self._record.note(starting(order, account, mark, self.containment.kind))
+        # The guard cannot freeze a launch and would kill every command, so this follows the disk writes.
+        self._publish(order)
+        _check_lease(order)
+
     def _follow(self, run: Run, reads: list[int]) -> None:
         name = run.order.run
         self.runs[name] = self._by_pid[run.pid] = run
+        self._publish(None)
         for stream, read in zip((STDOUT, STDERR), reads, strict=False):
             os.set_blocking(read, False)
             run.open_streams.add(read)
@@ -261,6 +279,11 @@ class Commands:
         """`grace_s` is for the commands that have no grace period of their own."""
         for run in self.runs.values():
             run.stop("lost", boot_s(), run.order.grace_s or grace_s)
+
+
+def _check_lease(order: Order) -> None:
+    if order.until_s is not None and boot_s() >= order.until_s:
+        raise LeaseExpired
 
 
 def account_of(order: Order) -> User:

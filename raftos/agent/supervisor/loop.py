@@ -129,7 +129,9 @@ class Supervisor:
         self._record = record
         self._publish_deadline = due
         self._selector = selectors.DefaultSelector()
-        self._commands = Commands(self._selector, record, containment, self._notify, self._has_daemon)
+        self._commands = Commands(
+            self._selector, record, containment, self._notify, self._has_daemon, self._update_deadline
+        )
         self._locks = DirectoryLocks()
         self._peers: set[Peer] = set()
         self._owners: dict[str, Peer] = {}
@@ -309,7 +311,6 @@ class Supervisor:
         elif not self._ending:
             if streams:
                 self._owners[order.run] = peer
-            self._update_deadline(order)
             self._commands.start(order, streams)
             self._locks.acquire()
         for stream in streams:

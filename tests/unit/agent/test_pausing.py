@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -107,6 +108,35 @@ async def test_paused_instance_is_not_checked_and_does_not_age():
     monitor.close()
     assert (monitor.healthy, changes) == (True, [1])
     assert monitor.began_s > began_s + 80
+
+
+FROZEN_ORPHANS = """
+import os, subprocess, sys, time
+from pathlib import Path
+from raftos.agent.supervisor import __main__ as main, procfs
+
+os.chdir(sys.argv[2])
+if sys.argv[1] == "last guard":
+    main.start_last_guard(os.open("lock", os.O_CREAT | os.O_RDWR))
+script = '''timeout 60 sh -c 'trap "" HUP; echo $$ >pid; kill -STOP 0; echo ran'; true'''
+pid = subprocess.Popen(["sh", "-c", script], start_new_session=True).pid
+while not (last := procfs.read("pid")) or procfs.read_stat(int(last)).state != "T":
+    time.sleep(0.01)
+if sys.argv[1] == "next supervisor":
+    record = main.Record(Path("record"))
+    record.note({"run": "1-1", "boot": procfs.boot_id(), "kind": main.Tree.kind, "uid": -1})
+    record.note({"run": "1-1", "pid": pid, "ticks": procfs.read_stat(pid).started_ticks})
+    main.clean_up(record)
+"""
+"""Leaves a stopped process group, which prints a line if the kernel continues it."""
+
+
+@pytest.mark.parametrize("killer", ["last guard", "next supervisor"])
+def test_frozen_orphans_die_without_running_again(tmp_path, killer):
+    argv = [sys.executable, "-c", FROZEN_ORPHANS, killer, tmp_path]
+    ended = subprocess.run(argv, capture_output=True, timeout=30, check=True, start_new_session=True)
+    assert ended.stdout == b""
+    assert (tmp_path / "pid").exists()
 
 
 async def start_writers(harness, log, **options):

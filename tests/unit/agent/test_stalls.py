@@ -36,7 +36,18 @@ def test_guard_knows_a_lease_before_its_command_is_launched(idle):
     supervisor, published = idle
     until_s = boot_s() + 60
     supervisor._handle(None, start_message(until_s))
-    assert published == [({"1-1": (until_s, 0, "")}, []), ({}, ["1-1"])]
+    assert published[:2] == [({"1-1": (until_s, 0, "")}, ["1-1"]), ({}, ["1-1"])]
+
+
+def test_lease_that_ends_during_the_disk_writes_prevents_the_launch(idle, monkeypatch):
+    supervisor, published = idle
+    known = supervisor._record.known
+    for module in ("commands", "loop"):
+        monkeypatch.setattr(f"raftos.agent.supervisor.{module}.boot_s", lambda: 200 if known else 100)
+    supervisor._handle(None, start_message(104))
+    end = known["1-1"]["end"]
+    assert (end["reason"], end["message"], end["is_broken"]) == ("not_started", "", True)
+    assert not any(due for due, _ in published)
 
 
 def test_renewal_reaches_a_queued_start(idle):
