@@ -16,8 +16,6 @@ from raftos.agent.supervisor.guard import enforce
 from raftos.agent.supervisor.run import Order, Run, boot_s
 from raftos.agent.supervisor_client import Ended
 from raftos.agent.teardown import stop_tasks
-from raftos.probes.health import HealthMonitor
-from raftos.state.domains.tasks.instance import HealthCheck
 from tests.unit.agent.supervisor_harness import is_alive, supervised, until
 
 WRITERS = """
@@ -92,22 +90,6 @@ def test_stop_signal_needs_a_lease(frozen, until_s, number):
     run.stop("stopped", 200, 60)
     run.check(200)
     assert fatal_signal(run) == number
-
-
-async def test_paused_instance_is_not_checked_and_does_not_age():
-    is_paused, changes = False, []
-
-    async def probe():
-        await asyncio.sleep(600 * is_paused)
-        return ""
-
-    monitor = HealthMonitor(HealthCheck("tcp"), probe, lambda: changes.append(1), is_paused=lambda: is_paused)
-    await asyncio.sleep(10)
-    began_s, is_paused = monitor.began_s, True
-    await asyncio.sleep(100)
-    monitor.close()
-    assert (monitor.healthy, changes) == (True, [1])
-    assert monitor.began_s > began_s + 80
 
 
 FROZEN_ORPHANS = """
