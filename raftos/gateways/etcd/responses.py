@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -16,6 +17,8 @@ Message = dict[str, Any]
 
 MAX_LOOP_ITEMS = 2_000
 """A response with more keys or leases is encoded on a thread."""
+_ENCODER = ThreadPoolExecutor(1, "etcd-encoder")
+"""The threads of the default executor may all be waiting for a slow disk."""
 
 
 @dataclass(slots=True)
@@ -33,8 +36,9 @@ class Repeated:
 
 
 async def encoded(encode: Callable[[Message], bytes], message: Message) -> bytes:
-    is_large = _count_items(message) > MAX_LOOP_ITEMS
-    return await asyncio.to_thread(encode, message) if is_large else encode(message)
+    if _count_items(message) > MAX_LOOP_ITEMS:
+        return await asyncio.get_running_loop().run_in_executor(_ENCODER, encode, message)
+    return encode(message)
 
 
 def _count_items(message: Message) -> int:
