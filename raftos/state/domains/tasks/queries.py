@@ -276,7 +276,8 @@ def _listed(submission: Candidate, rows: Iterable[tuple[Any, ...]]) -> Iterator[
 
 _TO_SETTLE = """
 SELECT id, open FROM submissions WHERE ending IN (1, 2) UNION
-SELECT waits_for, 0 FROM task_after JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL LIMIT ?
+SELECT waits_for, 0 FROM task_after JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL
+ORDER BY 2, 1 LIMIT ?
 """
 _OLD = "SELECT id, ended_ms FROM submissions WHERE ended_ms <= ? ORDER BY ended_ms LIMIT ?"
 _OLDEST = """
@@ -311,7 +312,7 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
     """The smallest first, so that large cancellations delay nothing else."""
     left = ENDED_AT_ONCE
-    for number, open_tasks in sorted(db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,)), key=lambda row: row[1]):
+    for number, open_tasks in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,)).fetchall():
         if (left := left - min(open_tasks, MAX_BULK)) >= 0:
             yield Settle(number)
 
