@@ -15,6 +15,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -315,8 +316,6 @@ class Driver:
             now = time.monotonic()
             self._replica.set_wall_clock(now, _wall_ms())
             self._replica.tick(now)
-            if self._machine.is_applying:
-                self._apply()
             if self._saves.is_due(now):
                 self._set_trouble("save", self._machine.try_save())
             self._snapshot_manager.tick()
@@ -511,10 +510,12 @@ class Driver:
                 self._schedule_step()
 
     def _apply(self) -> None:
-        entries = self._unapplied
+        entries, awaited = self._unapplied, self._machine.background
         try:
             results = self._machine.apply(entries)
-        except Applying:  # Each tick tries again.
+        except Applying:
+            if (background := self._machine.background) and background is not awaited:
+                background.outcome.add_done_callback(self._on_background_done)
             return
         except Checkpointing:
             self._machine.on_resumed = self._retry_apply
@@ -531,6 +532,10 @@ class Driver:
         self._replica.step(now)
         for listener in self._applied_listeners:
             listener(entries[-1][0])
+
+    def _on_background_done(self, _outcome: object) -> None:
+        with suppress(RuntimeError):  # The member has stopped, and its loop is closed.
+            self._loop.call_soon_threadsafe(self._retry_apply)
 
     def _retry_apply(self) -> None:
         if not self._stopped and self._unapplied:

@@ -110,8 +110,9 @@ class StateReads:
         return self._loop_reader.at_once(read)[1]
 
     def out_of_contact_ms(self) -> int:
-        """Like `age_ms`, less a grace period for bulk work, which delays the other members just as much."""
-        is_busy = self._machine.is_applying and self._consensus.status().has_quorum
+        """Like `age_ms`, less a grace period for bulk work or a WAL restart while there is a quorum."""
+        is_paused = self._machine.is_applying or self._machine.is_save_urgent
+        is_busy = is_paused and self._consensus.status().has_quorum
         return max(0, self.age_ms() - APPLY_GRACE_MS * is_busy)
 
     def age_ms(self) -> int:

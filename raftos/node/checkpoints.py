@@ -13,6 +13,7 @@ import time
 from raftos.state.machine import Machine
 
 MAX_ROUNDS = 8
+APPLY_WAIT_S, APPLY_POLL_S = 30.0, 0.005
 SHORT_REST_BYTES = 2 << 20
 RESTART_BYTES, QUICK_S = 4 << 20, 0.02
 """A WAL of this size is restarted before its limit, if moving it took less than this long."""
@@ -23,7 +24,7 @@ async def checkpoint(machine: Machine) -> None:
     began_s = time.monotonic()
     size_bytes = await _move(machine)
     is_cheap = size_bytes >= RESTART_BYTES and time.monotonic() - began_s < QUICK_S
-    if not machine.can_restart_wal():
+    if machine.has_long_reads():
         return
     if machine.is_wal_oversized:
         for _ in range(MAX_ROUNDS):  # Each round is shorter than the last, which shortens the pause.
@@ -32,8 +33,11 @@ async def checkpoint(machine: Machine) -> None:
                 break
     elif not (is_cheap or machine.space.should_reclaim):
         return
-    if machine.can_restart_wal():
-        with machine.writer_paused():
+    with machine.writer_paused():  # Pause first, because bulk batches can follow one another without a gap.
+        deadline = time.monotonic() + APPLY_WAIT_S
+        while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+            await asyncio.sleep(APPLY_POLL_S)
+        if not (machine.is_applying or machine.has_long_reads()):
             await asyncio.to_thread(machine.checkpoint, restart=True)
 
 

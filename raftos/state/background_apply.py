@@ -18,7 +18,6 @@ import structlog
 
 from raftos.state import storage
 from raftos.state.apply_batch import ApplyBatch
-from raftos.state.view import LongReads
 from raftos.state.writer import Entries, StateWriter
 
 _log = structlog.get_logger(__name__)
@@ -41,10 +40,9 @@ class BackgroundApply:
         previous: StateWriter,
         entries: Entries,
         level: int,
-        long_reads: LongReads,
     ) -> None:
         self._path, self._new_writer, self._entries = path, new_writer, list(entries)
-        self._previous, self._long_reads = previous, long_reads
+        self._previous, self.last_index = previous, entries[-1][0]
         self.level = level
         """The feature level that the entries enable; 0 if they are only large."""
         self._is_cancelled = False
@@ -62,7 +60,7 @@ class BackgroundApply:
     def _run(self) -> Applied:
         if self.level:
             _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self.level)
-        with self._long_reads.running(), ExitStack() as on_failure:
+        with ExitStack() as on_failure:
             try:
                 db = storage.connect(self._path)
                 on_failure.callback(db.close)

@@ -68,7 +68,7 @@ class Machine:
     """
 
     is_save_urgent = False
-    """Whether a WAL checkpoint needs the write lock, so that no entry may be left unsaved."""
+    """Whether a `writer_paused` block needs the write lock, so that no apply batch may start."""
 
     def __init__(
         self,
@@ -102,6 +102,7 @@ class Machine:
         self.pause_reason: str | None = None
         """If set, `Machine.apply` applies no log entries and raises CannotApply with this message."""
         self.on_resumed: Callable[[], None] = lambda: None
+        self._pauses = 0
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
         self._disk_lock = threading.Lock()
@@ -268,10 +269,10 @@ class Machine:
         """
         if self.pause_reason:
             raise CannotApply(self.pause_reason)
-        if self.is_save_urgent:
-            raise storage.Checkpointing
         if self.background is not None:
             self._held_results += self._finish_background(self.background)
+        if self.is_save_urgent and len(entries) > len(self._held_results):
+            raise storage.Checkpointing
         if self._view_request is None and not self._held_results:
             return self._apply(entries)
         if self._view_request is not None:
@@ -289,7 +290,7 @@ class Machine:
 
         The request replaces an earlier one. Call it on the thread that calls `apply`.
         """
-        if index < self.applied_index or self.is_applying:
+        if index < (self.background.last_index if self.background else self.applied_index):
             return False
         self._view_request = _ViewRequest(index, receive)
         self._serve_view_request()
@@ -336,7 +337,7 @@ class Machine:
         except Applying as due:
             self._writer.begin_read()
             self.background = BackgroundApply(
-                self._place.path, self._new_writer, self._writer, entries, due.args[0], self._long_reads
+                self._place.path, self._new_writer, self._writer, entries, due.args[0]
             )
             raise
 
@@ -364,9 +365,7 @@ class Machine:
             self.background = None
 
     def save(self) -> None:
-        """Commit the applied entries, on the thread that calls `apply`. Raises CannotApply; may be
-        retried.
-        """
+        """Commit the applied entries, on the thread that calls `apply`. Raises CannotApply; retryable."""
         self._writer.save()
 
     def try_save(self) -> str | None:
@@ -407,19 +406,21 @@ class Machine:
             yield
             self.extend_wal()
 
-    def can_restart_wal(self) -> bool:
-        return not (self._long_reads.count or self.is_applying)
+    def has_long_reads(self) -> bool:
+        return self._long_reads.count > 0
 
     @contextmanager
     def writer_paused(self) -> Iterator[None]:
-        """Release the write lock: `apply` raises Checkpointing, and its caller may then set `on_resumed`."""
+        """`apply` finishes a running thread, then raises Checkpointing; its caller may set `on_resumed`."""
         self.try_save()  # A failed save releases it too, and the checkpoint may free the space for a retry.
-        self.is_save_urgent, self.on_resumed = True, lambda: None
+        self.is_save_urgent, self._pauses = True, self._pauses + 1
         try:
             yield
         finally:
-            self.is_save_urgent = False
-            self.on_resumed()
+            self._pauses -= 1
+            self.is_save_urgent = self._pauses > 0
+            resume, self.on_resumed = self.on_resumed, lambda: None
+            resume()
 
     def checkpoint(self, *, restart: bool = False) -> int:
         """Run `storage.checkpoint`; call it on a thread. Raises CannotApply."""

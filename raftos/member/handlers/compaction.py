@@ -92,12 +92,13 @@ class CompactionService:
     async def _replace_state(self) -> None:
         machine, name = self._member.machine, self._member.config.name
         deadline = time.monotonic() + WAIT_S
-        while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
-            await asyncio.sleep(0.05)
-        if machine.is_applying:
-            raise NotReady(f"{name} is applying a migration or a large change; compact it afterwards")
+        with machine.writer_paused():
+            while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+                await asyncio.sleep(0.05)
+            if machine.is_applying:
+                raise NotReady(f"{name} is applying a migration or a large change; compact it afterwards")
+            machine.pause_reason = "this member is compacting its state, and resumes automatically"
         copy = machine.folder / db_files.COMPACTED_NAME
-        machine.pause_reason = "this member is compacting its state, and resumes automatically"
         try:
             machine.save()
             await asyncio.to_thread(machine.copy_to, copy)

@@ -14,6 +14,7 @@ from raftos.errors import Denied
 from raftos.levels import LEVEL
 from raftos.member.member import Member
 from raftos.member.policy.etcd import check_lease
+from raftos.node.checkpoints import checkpoint
 from raftos.rpc.base import Identity
 from raftos.state import dedup
 from raftos.state.background_apply import BackgroundApply
@@ -23,9 +24,11 @@ from raftos.state.domains import etcd, kv, members, tasks
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.tasks import queries
 from raftos.state.machine import Applying
+from raftos.state.storage import Checkpointing
 from raftos.state.writer import MAX_UNSAVED_ROWS
 from tests.unit.consensus.test_driver import config, leading
 from tests.unit.enabling import enabled
+from tests.unit.node.test_checkpoints import wal_header
 
 KEYS = MAX_LOOP_ROWS + 200
 ARRAY = tasks.Submit(tasks.Spec(("true",)), count=1_000)
@@ -74,6 +77,8 @@ BULK = {
     "smaller delete": ([txn(etcd.Remove(b"k", b"k02000"))], 100),
     "revoke": ([etcd.Revoke(7)], 100),
     "range": ([txn(etcd.Find(b"k", b"l"), etcd.Put(b"a"))], 100),
+    "high limit": ([txn(etcd.Find(b"k", b"l", limit=KEYS), etcd.Put(b"a"))], 100),
+    "many counts": ([txn(etcd.Find(b"k", b"l", limit=1), etcd.Put(b"a"))] * 10, 100),
     "comparison": ([txn(etcd.Put(b"a"), compare=(etcd.Compare(b"k", range_end=b"l"),))], 100),
     "large result": ([txn(etcd.Put(b"a", bytes(2**20))), txn(*[etcd.Find(b"a")] * 8)], 100),
     "arrays": ([ARRAY] * 8, MAX_LOOP_ROWS + 1_000),
@@ -145,8 +150,10 @@ def test_cancelling_does_not_scan_the_cancelled_tasks(feeder):
     assert costs[-1] < 1.05 * costs[0]
 
 
-def test_round_of_cancellations_is_bounded_and_starts_with_the_smallest(feeder, monkeypatch):
+@pytest.mark.parametrize("limit", [2, 100])
+def test_round_of_cancellations_is_bounded_and_starts_with_the_smallest(feeder, monkeypatch, limit):
     monkeypatch.setattr(queries, "ENDED_AT_ONCE", 1_500)
+    monkeypatch.setattr(queries, "SETTLED_AT_ONCE", limit)
     enabled(feeder.machine)
     arrays = []
     for count in (1_000, 1_000, 1):
@@ -215,3 +222,72 @@ async def test_bulk_work_does_not_count_as_a_lost_leader(tmp_path, monkeypatch):
             may_end.set()
             await submitting
     assert within_grace_ms == 0 < after_grace_ms
+
+
+async def test_wal_restart_does_not_count_as_a_lost_leader(tmp_path, monkeypatch):
+    async with leading(tmp_path) as (driver, machine):
+        with closing(Member(config(tmp_path), driver, machine)) as member:
+            await member.submit_own(kv.Put("a", b""), time.monotonic() + 30)
+            monkeypatch.setattr(member.reads, "age_ms", lambda: 6_000)
+            with machine.writer_paused():
+                assert member.reads.out_of_contact_ms() == 0
+            assert member.reads.out_of_contact_ms() == 6_000
+
+
+async def test_end_of_bulk_work_is_noticed_without_a_tick(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftos.state.domain.MAX_LOOP_ROWS", 50)
+    async with leading(tmp_path) as (driver, machine):
+        with closing(Member(config(tmp_path), driver, machine)) as member:
+            await member.submit_own(members.Register("m1", "n1", "", "", "", LEVEL), time.monotonic() + 30)
+            driver._timer.cancel()
+            before = machine._db
+            await asyncio.wait_for(member.submit_own(ARRAY, time.monotonic() + 30), 30)
+            assert machine._db is not before
+
+
+@pytest.mark.parametrize("options", [{"limit": 1}, {"count_only": True}])
+def test_range_that_mostly_counts_stays_on_the_loop(feeder, options):
+    fill(feeder)
+    as_member(feeder)
+    feeder.ok(txn(etcd.Find(b"k", b"l", **options), etcd.Put(b"a")))
+    assert not feeder.machine.is_applying
+
+
+def start_two_batches(feeder):
+    """Returns two bulk entries. The first is on the thread."""
+    enabled(machine := feeder.machine)
+    as_member(feeder)
+    entries = [(machine.applied_index + at, entry(feeder, *[ARRAY] * 4)) for at in (1, 2)]
+    with pytest.raises(Applying):
+        machine.apply(entries[:1])
+    wait([machine.background.outcome], 30)
+    return entries
+
+
+async def test_wal_is_restarted_between_consecutive_batches(feeder, monkeypatch):
+    monkeypatch.setattr("raftos.state.storage.wal_limit_bytes", lambda _: 1)
+    machine, entries = feeder.machine, start_two_batches(feeder)
+    before, running = wal_header(machine), asyncio.create_task(checkpoint(machine))
+    while not (machine.is_save_urgent or running.done()):
+        await asyncio.wait([running], timeout=0.001)
+    with machine.writer_paused():  # The end of an overlapping pause must not resume the writer.
+        pass
+    with pytest.raises(Checkpointing):
+        machine.apply(entries)
+    await running
+    assert wal_header(machine) != before
+    with pytest.raises(Applying):
+        machine.apply(entries)
+    wait([machine.background.outcome], 30)
+    assert [len(each) for each in machine.apply(entries)] == [4, 4]
+
+
+def test_view_is_opened_between_consecutive_batches(feeder):
+    machine, entries, views = feeder.machine, start_two_batches(feeder), []
+    assert machine.request_view(entries[0][0], views.append)
+    with pytest.raises(Applying):
+        machine.apply(entries)
+    wait([machine.background.outcome], 30)
+    with closing(views[0]) as view:
+        assert view.digest() == digest_of(machine._db)
+    machine.apply(entries)

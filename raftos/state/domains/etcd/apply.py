@@ -71,6 +71,8 @@ from raftos.state.domains.etcd.types import (
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 SMALL_RESULT_BYTES = 16 * 1024
+COUNTED_PER_ROW = 10
+"""This many keys that a range counts, but does not return, weigh as much as one changed row."""
 RESULT_BYTES_PER_ROW = 2_048
 """Returning this much takes about as long as changing a row."""
 
@@ -125,16 +127,18 @@ class _Writer:
             return MAX_DELETED
         return max(MAX_DELETED, MAX_BULK_DELETED - self.context.bulk_deleted)
 
-    def count_keys(self, rows: str, values: Mapping[str, object]) -> None:
+    def count_keys(self, rows: str, values: Mapping[str, object], max_read: int | None = None) -> None:
         """Count the rows of `TABLE WHERE CONDITION` against the event loop's limit, before reading them."""
-        select = f"SELECT count(*) FROM (SELECT 1 FROM {rows} LIMIT {MAX_LOOP_ROWS + 1})"  # noqa: S608
-        self.context.count_rows(self.db.execute(select, values).fetchone()[0])
+        per_row = 1 if max_read is None else COUNTED_PER_ROW
+        select = f"SELECT count(*) FROM (SELECT 1 FROM {rows} LIMIT {per_row * (MAX_LOOP_ROWS + 1)})"  # noqa: S608
+        [count] = self.db.execute(select, values).fetchone()
+        self.context.count_rows(max(count // per_row, min(count, max_read or 0)))
 
     def count_ranges(self, parts: Sequence[Compare | Step]) -> None:
         for part in parts:
             if isinstance(part, _RANGED) and part.range_end:
                 where, values = within(part.key, part.range_end)
-                self.count_keys(f"{self.layout.current} WHERE {where} AND {CURRENT}", values)
+                self.count_keys(f"{self.layout.current} WHERE {where} AND {CURRENT}", values, _max_read(part))
             if isinstance(part, Find) and part.revision > 0:
                 self.count_keys(f"etcd_rows WHERE until > :at AND until < {NEWEST}", {"at": part.revision})
 
@@ -196,6 +200,15 @@ class _Writer:
 
 
 # Functions that evaluate and apply etcd transactions
+
+
+def _max_read(part: Compare | Step) -> int | None:
+    """How many keys of its range an operation reads, if it only counts the others."""
+    if not isinstance(part, Find) or part.sort_target != "key":
+        return None
+    if part.count_only:
+        return 0
+    return part.limit if part.limit > 0 else None
 
 
 def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected | None:
