@@ -77,9 +77,12 @@ def test_more_writes_are_admitted_for_slow_disks_but_not_for_congested_links(syn
         with cluster.network.delayed(cluster.members, cluster.members, delay_s, PEER_PORT):
             async with cluster.client(leader) as client:
                 load = asyncio.gather(*(client.kv.put("a", bytes(1_000_000)) for _ in range(8)))
-                await asyncio.sleep(2.5)
-                assert (writes.capacity > admission.MIN_WRITES) is is_raised
+                limits = []
+                while not load.done():
+                    await asyncio.sleep(0.05)
+                    limits.append(writes.capacity)
                 await load
+                assert (max(limits) > admission.MIN_WRITES) is is_raised
 
     simulate(scenario, trace=False)
 
