@@ -47,6 +47,7 @@ class Scenario:
     on_etcd: bool = False
     may_reject: bool = False
     """Whether calls of the load may fail, though never as `no_quorum` or `unreachable`."""
+    min_elections: int = 0
     max_elections: int = 0
     is_outage: bool = False
     """The bystanders use `--on-disconnect pause` if the members have it, and light writes may fail."""
@@ -73,7 +74,9 @@ SCENARIOS = {
     "etcd-delete": Scenario(lambda s: loads.etcd_delete(s, 200_000), on_etcd=True),
     "etcd-expiry": Scenario(lambda s: loads.etcd_expiry(s, 200_000), on_etcd=True),
     "quorum-outage": Scenario(lambda s: loads.quorum_outage(s, 8), max_elections=2, is_outage=True),
-    "slow-leader-disk": Scenario(lambda s: loads.slow_syncs(s, 300, 1), on_etcd=True, max_elections=1),
+    "slow-leader-disk": Scenario(
+        lambda s: loads.slow_syncs(s, 300, 1), on_etcd=True, min_elections=1, max_elections=1
+    ),
     "slow-disks": Scenario(lambda s: loads.slow_syncs(s, 700), on_etcd=True),
     "stalled-disks": Scenario(lambda s: loads.slow_syncs(s, 2_000), on_etcd=True),
 }
@@ -111,6 +114,7 @@ class Run:
         forbidden = self.errors.keys() & {"no_quorum", "unreachable"} if scenario.may_reject else self.errors
         bounds = {
             f"at most {scenario.max_elections} elections": self.elections <= scenario.max_elections,
+            "a new leader": self.elections >= scenario.min_elections,
             "no task killed": not self.killed,
             "lock held": not self.is_lock_lost,
             f"no {' or '.join(sorted(forbidden))}": not forbidden,
