@@ -44,26 +44,28 @@ LOCK_RETRY_S = 0.005
 LOCK_WITHIN_S = 10.0
 LAST_GUARD = """
 read -r _
-level=$$: groups= stopped=
-while [ "$level" ]; do
-    parents=$level level=
-    for each in $parents; do
-        pid=${each%:*} parent_group=${each#*:} stat=
-        while read -r line; do stat=$line; done <"/proc/$pid/stat"
-        [ "$stat" ] || continue
-        set -- ${stat##*) }
-        state=$1 group=$3
-        [ "$state" = T ] && stopped="$stopped $group "
-        [ "$group" = "${parent_group:-$group}" ] || groups="$group $groups"
-        for file in /proc/$pid/task/*/children; do
-            children=
-            read -r children <"$file"
-            for child in $children; do level="$level $child:$group"; done
+for _ in 1 2 3; do
+    level=$$: groups= stopped=
+    while [ "$level" ]; do
+        parents=$level level=
+        for each in $parents; do
+            pid=${each%:*} parent_group=${each#*:} stat=
+            while read -r line; do stat=$line; done <"/proc/$pid/stat"
+            [ "$stat" ] || continue
+            set -- ${stat##*) }
+            state=$1 group=$3
+            [ "$state" = T ] && stopped="$stopped $group "
+            [ "$group" = "${parent_group:-$group}" ] || groups="$group $groups"
+            for file in /proc/$pid/task/*/children; do
+                children=
+                read -r children <"$file"
+                for child in $children; do level="$level $child:$group"; done
+            done
         done
+    done 2>/dev/null
+    for group in $groups; do
+        case $stopped in *" $group "*) [ "$group" -gt 1 ] && kill -9 "-$group" ;; esac
     done
-done 2>/dev/null
-for group in $groups; do
-    case $stopped in *" $group "*) [ "$group" -gt 1 ] && kill -9 "-$group" ;; esac
 done
 for _ in 1 2 3 4 5 6 7 8 9 10; do
     left=
@@ -75,7 +77,9 @@ done
 """
 """The shell script of the outer watchdog ("last guard"). It waits until the inner watchdog and the supervisor
 have exited, which closes its pipe, then kills their orphans. Stopped process groups go first, from the
-deepest up, for the reason given in `kill_stopped`. `teardown.py` recognizes the script by its first line.
+deepest up, for the reason given in `kill_stopped`. It scans three times, because the pipe closes before the
+orphans are reparented, and each of the two exits can hide them from one scan.
+`teardown.py` recognizes the script by its first line.
 """
 
 
