@@ -145,8 +145,13 @@ def test_port_stays_open_from_bootstrap_to_serving(tmp_path):
     with (
         log.open("wb") as output,
         subprocess.Popen((RAFTOS, "start"), env=environment, stderr=output) as process,
+        socket.socket() as reserved,
     ):
         try:
+            # Or one of the many probes may take the member's peer port as its source port.
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            with suppress(OSError):  # The member listens there already.
+                reserved.bind(("127.0.0.1", port + 1))
             deadline, opened = time.monotonic() + 30, False
             while "serving" not in log.read_text():
                 assert time.monotonic() < deadline, log.read_text()
@@ -154,7 +159,7 @@ def test_port_stays_open_from_bootstrap_to_serving(tmp_path):
                     socket.create_connection(("127.0.0.1", port), 10).close()
                     opened = True
                 except ConnectionRefusedError:
-                    assert not opened
+                    assert not opened, (process.wait(10), log.read_text())
                 time.sleep(0.001)
             with socket.create_connection(("127.0.0.1", port), 10) as plain:
                 trust.wrap_socket(plain, server_hostname="db.example").close()
