@@ -10,6 +10,7 @@ import os
 import re
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -25,6 +26,7 @@ API_PORT, PEER_PORT = 4001, 4002
 EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - used for comparison; bound only if configured
 """Wildcard hosts, which mean every interface."""
 _PORT = re.compile("[0-9]{1,5}")
+_ENDPOINT = re.compile(r"https?://(\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\]|[\w.-]+):([0-9]{1,5})")
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE | re.ASCII)
 MIN_ETCD_HISTORY_S = 60
 TEMPORARY_DIR = Path("/var/tmp")  # noqa: S108 - ownership is checked before use
@@ -153,6 +155,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """How long file contents must stay unread before they move to `cold_dir`."""
     etcd_client_certificates: bool = False
     """Ask etcd clients for a certificate from `raftos token create --certificate`, and reject any other."""
+    advertised_etcd_endpoint: str | None = None
+    """The URL in etcd's member list, if clients cannot use the address of `etcd_listen`."""
     hold_level: bool = False
     """Keep the cluster at its feature level after an upgrade, until `raftos level enable`."""
 
@@ -162,10 +166,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def told_etcd_endpoint(self) -> str:
-        """The advertised URL of the etcd listener: the API's host with the port of `etcd_listen`."""
-        scheme, _, rest = self.told_endpoint.partition("://")
-        port = (self.etcd_listen or "").rpartition(":")[2]
-        return f"{scheme}://{rest.rpartition(':')[0]}:{port}"
+        """The advertised URL of the etcd listener. The API's host replaces a wildcard."""
+        if self.advertised_etcd_endpoint:
+            return self.advertised_etcd_endpoint
+        host, port = split_address(self.etcd_listen or ":0")
+        if host in EVERYWHERE:
+            host = urlsplit(self.told_endpoint).hostname or ""
+        return f"{'https' if self.tls else 'http'}://{with_port(host, port)}"
 
     @property
     def told_peer_address(self) -> str:
@@ -394,6 +401,14 @@ def _check_addresses(config: Config) -> None:
 
 
 def _check_etcd(config: Config) -> None:
+    if url := config.advertised_etcd_endpoint:
+        found = _ENDPOINT.fullmatch(url)
+        host, port = (found[1].strip("[]"), int(found[2])) if found else ("", 0)
+        if host in EVERYWHERE or not is_host(host) or not 0 < port <= MAX_PORT:
+            raise StartupError(
+                f"advertised_etcd_endpoint {url!r} is not a URL that clients can connect to; write it like "
+                "https://db1:2379"
+            )
     if config.etcd_listen is None or is_loopback(config.etcd_listen):
         return
     if config.etcd_open:

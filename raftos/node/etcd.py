@@ -66,9 +66,8 @@ async def served(
     gateway = Gateway(
         member, AccessService(member, pin), refusals, config.told_etcd_endpoint, is_open=config.etcd_open
     )
-    server = Server(
-        gateway, listener, context, partial(DualConnection, gateway.answer, GrpcGateway(gateway.service))
-    )
+    grpc = GrpcGateway(gateway.service, gateway.locks)
+    server = Server(gateway, listener, context, partial(DualConnection, gateway.answer, grpc))
     server.start()
     chores = asyncio.create_task(_maintain(member, gateway.service), name="etcd")
     try:
@@ -76,6 +75,7 @@ async def served(
     finally:
         chores.cancel()
         await server.close()
+        await gateway.locks.close()
 
 
 async def _maintain(member: Member, service: EtcdService) -> None:
@@ -85,7 +85,7 @@ async def _maintain(member: Member, service: EtcdService) -> None:
     """
     while True:
         try:
-            service.announce()
+            service.endpoints.announce()
         except RaftosError as error:
             _log.warning("cannot announce this member's etcd endpoint; retrying later", reason=error.message)
         try:

@@ -26,6 +26,8 @@ def certificate_names(config: Config) -> Iterator[str]:
     advertised = urlsplit(config.told_endpoint).hostname or ""
     for name in (*config.names, config.name, advertised, socket.gethostname()):
         yield from dns_forms(name, resolv_conf)
+    if config.etcd_listen:
+        yield from dns_forms(urlsplit(config.told_etcd_endpoint).hostname or "", resolv_conf)
     host, _ = split_address(config.api_address)
     if host in EVERYWHERE:
         for addresses in psutil.net_if_addrs().values():

@@ -129,8 +129,8 @@ def partitioned(members: Members, name: str) -> Iterator[None]:
 
 
 def documented(text: str) -> str:
-    """The last shell block of the how-to that contains `text`."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/howto/etcd.md").read_text(), re.DOTALL)
+    """The last code block of the how-to that contains `text`."""
+    blocks = re.findall(r"```(?:sh|yaml)\n(.*?)```", (ROOT / "docs/howto/etcd.md").read_text(), re.DOTALL)
     return str([each for each in blocks if text in each][-1])
 
 
@@ -223,6 +223,29 @@ def churn(members: Members, cluster: Kubernetes, record: Record) -> list[list[in
         samples.append(members.memory_mib())
         print(f"{time.monotonic() - began:5.0f} s, {len(record.writes):6} writes, MiB:", *samples[-1])
     return samples
+
+
+def test_kubeadm_preflight_accepts_the_members(members: Members, tmp_path: Path) -> None:
+    """A dry run without a PATH or a container runtime, so kubeadm changes nothing on the host."""
+    assert members.tried(documented("raftos policy set")).returncode == 0
+    config = documented("ClusterConfiguration").replace("/etc/kubernetes/raftos/", f"{tmp_path}/pki/")
+    config = re.sub(r"\bdb\d(?=:2379)", lambda name: members.switch.address(name[0]), config)
+    init = {
+        "apiVersion": "kubeadm.k8s.io/v1beta4",
+        "kind": "InitConfiguration",
+        "localAPIEndpoint": {"advertiseAddress": members.switch.address(CONTROL)},
+        "nodeRegistration": {"name": "localhost", "criSocket": f"unix://{tmp_path}/none"},
+    }
+    (tmp_path / "kubeadm.yaml").write_text(f"{config}kubernetesVersion: v1.34.0\n---\n{json.dumps(init)}")
+    options = ("--config=kubeadm.yaml", "--dry-run", "--ignore-preflight-errors=all", "--v=1")
+    with inside(members.switch.namespace(CONTROL)):
+        done = subprocess.run(
+            (program("kubeadm"), "init", "phase", "preflight", *options), cwd=tmp_path,
+            env={"KUBEADM_INIT_DRYRUN_DIR": str(tmp_path)}, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+    assert done.returncode == 0, done.stderr
+    assert "validating the external etcd version" in done.stderr
+    assert not re.findall(r".*ExternalEtcd.*", done.stdout + done.stderr)
 
 
 def test_deployment_rolls_and_nothing_is_lost_while_the_leader_fails(

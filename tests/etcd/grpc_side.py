@@ -25,6 +25,13 @@ METHODS = {
     "keepalive": ("Lease/LeaseKeepAlive", "LeaseRequest", "LeaseResponse"),
     "alarm": ("Maintenance/Alarm", "AlarmRequest", "AlarmResponse"),
     "watch": ("Watch/Watch", "WatchRequest", "WatchResponse"),
+    "lock": ("/v3lockpb.Lock/Lock", "LockRequest", "LockResponse"),
+    "unlock": ("/v3lockpb.Lock/Unlock", "UnlockRequest", "HeaderResponse"),
+    "campaign": ("/v3electionpb.Election/Campaign", "CampaignRequest", "CampaignResponse"),
+    "proclaim": ("/v3electionpb.Election/Proclaim", "ProclaimRequest", "HeaderResponse"),
+    "resign": ("/v3electionpb.Election/Resign", "ResignRequest", "HeaderResponse"),
+    "leader": ("/v3electionpb.Election/Leader", "LeaderRequest", "LeaderResponse"),
+    "observe": ("/v3electionpb.Election/Observe", "LeaderRequest", "LeaderResponse"),
 }
 TIMEOUT_S = 30
 OPTIONS = [
@@ -33,6 +40,10 @@ OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 200),
     ("grpc.max_reconnect_backoff_ms", 200),
 ]
+
+
+def _path(name):
+    return name if name.startswith("/") else f"/etcdserverpb.{name}"
 
 
 def _encode(kind, fields):
@@ -56,7 +67,7 @@ class GrpcSide(Side):
         if path.endswith("keepalive"):
             return 0, next(self._responses(path, [body]))
         name, request, response = METHODS[path.rpartition("/")[2]]
-        method = self._channel.unary_unary(f"/etcdserverpb.{name}")
+        method = self._channel.unary_unary(_path(name))
         try:
             return 0, _decode(response, method(_encode(request, body), TIMEOUT_S, self._metadata))
         except grpc.RpcError as error:
@@ -67,7 +78,9 @@ class GrpcSide(Side):
         requests = queue.SimpleQueue()
         for each in messages:
             requests.put(_encode(request, each))
-        method = self._channel.stream_stream(f"/etcdserverpb.{name}")
+        if path.endswith("observe"):
+            requests.put(None)
+        method = self._channel.stream_stream(_path(name))
         call = method(iter(requests.get, None), TIMEOUT_S, self._metadata)
         try:
             for data in call:

@@ -19,7 +19,7 @@ from typing import Any
 from tests.cluster.harness.daemons import wait_until
 
 IGNORED_FIELDS = {"cluster_id", "member_id", "raft_term", "TTL"}
-REVISIONS = {"revision", "mod_revision", "create_revision", "compact_revision"}
+REVISIONS = {"rev", "revision", "mod_revision", "create_revision", "compact_revision"}
 FIRST_READ_BYTES = 512
 """etcd reads this much of a stream at once, and may discard the rest when it sends its first response."""
 
@@ -32,8 +32,8 @@ def text(value: str | bytes) -> str:
 class Side:
     """A client of either server. In requests, `@3` means the server's initial revision plus 3."""
 
-    def __init__(self, port: int, token: str = "") -> None:
-        self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+    def __init__(self, port: int, token: str = "", timeout_s: float = 10) -> None:
+        self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
         self._headers = {"Content-Type": "application/json", **({"authorization": token} if token else {})}
         self._zero = 0
         self._zero = self._begin()

@@ -208,6 +208,46 @@ def test_several_messages_in_one_body_get_the_same_responses(sides: tuple[Side, 
     assert answers(ours) == answers(peer)
 
 
+def test_locks_and_elections_get_the_same_responses(sides: tuple[Side, Side]) -> None:
+    name = {"name": text("vote")}
+    leader = {**name, "key": text("vote/ab"), "rev": "@1", "lease": 0xAB}
+    requests: list[Request] = [
+        *(("lease/grant", {"ID": each, "TTL": 600}) for each in (0xAB, -0xCD)),
+        ("election/leader", name),
+        ("election/campaign", {**name, "lease": 404}),
+        ("election/campaign", {**name, "lease": 0xAB, "value": text("a")}),
+        ("election/proclaim", {"leader": leader, "value": text("b")}),
+        *(
+            (f"election/{method}", body)
+            for method in ("proclaim", "resign")
+            for body in ({}, {"leader": leader | {"rev": "@2"}}, {"leader": {"lease": 0xAB}})
+        ),
+        ("election/leader", name),
+        ("election/resign", {"leader": leader}),
+        ("election/proclaim", {"leader": leader}),
+        ("lock/lock", {**name, "lease": 404}),
+        ("lock/lock", {**name, "lease": -0xCD}),
+        ("lock/lock", {"lease": 0xAB}),
+        *(("lock/unlock", {"key": text(each)}) for each in ("/ab", "/ab", "")),
+    ]
+    peer, ours = sides
+    for path, body in requests:
+        assert ours.call(f"/v3/{path}", body) == peer.call(f"/v3/{path}", body), (path, body)
+    assert ours.stream("/v3/election/observe", [name], 1) == peer.stream("/v3/election/observe", [name], 1)
+
+
+def test_lock_needs_a_grant_for_its_prefix(cluster: Cluster, sides: tuple[Side, Side]) -> None:
+    assert cluster.cli("policy", "set", "locks", "--write", "etcd:own/", "--read", "etcd:zz").exit_code == 0
+    token = cluster.cli("token", "create", "--role", "user", "--policy", "locks").stdout.strip()
+    with closing(type(sides[1])(cluster.leader().etcd_port, token)) as side:
+        for path in ("/v3/lock/lock", "/v3/election/leader"):
+            assert side.call(path, {"name": text("own")})[0] in {0, 200}
+            assert side.call(path, {"name": text("other")})[0] in {7, 403}
+        assert side.call("/v3/election/campaign", {"name": text("zz")})[0] in {7, 403}
+        key = side.call("/v3/election/leader", {"name": text("own")})[1]["kv"]["key"]
+        assert side.call("/v3/lock/unlock", {"key": key})[0] in {0, 200}
+
+
 def random_request(random: Random, run: str) -> Request:
     """Generate a random request on a few keys, some of which are not valid UTF-8."""
 

@@ -24,12 +24,13 @@ from raftos.errors import (
 )
 from raftos.state.domains import etcd
 
+UNKNOWN, DEADLINE_EXCEEDED = 2, 4
 INVALID, NOT_FOUND, DENIED, EXHAUSTED, FAILED, OUT_OF_RANGE = 3, 5, 7, 8, 9, 11
 UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 12, 13, 14, 16
 
 _STATUS = {
     INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 429, FAILED: 412, OUT_OF_RANGE: 400,
-    UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503, UNAUTHENTICATED: 401,
+    UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503, UNAUTHENTICATED: 401, UNKNOWN: 500,
 }  # fmt: skip
 NO_LEADER, TIMED_OUT = "etcdserver: no leader", "etcdserver: request timed out"
 NOT_STARTED = "there is no connection available"
@@ -57,6 +58,10 @@ class NoLeader(Unavailable):
     """This member knows no leader, so it did not start the request."""
 
 
+class LockFailed(Conflict):
+    """An error of the Lock or Election service, for which etcd has no specific code."""
+
+
 def status_of(error: RaftosError) -> tuple[int, str]:
     """Return the gRPC status. clientv3 recognizes an error by its whole message."""
     code = code_of(error)
@@ -70,6 +75,8 @@ def status_of(error: RaftosError) -> tuple[int, str]:
 
 
 def code_of(error: RaftosError) -> int:
+    if isinstance(error, LockFailed):
+        return UNKNOWN
     if error.message in _OUT_OF_RANGE:
         return OUT_OF_RANGE
     return next((code for kind, code in _KINDS if isinstance(error, kind)), INTERNAL)

@@ -1,7 +1,7 @@
 """The JSON codec of the etcd API: HTTP requests in the form of etcd's grpc-gateway.
 
 **Deadlines.** etcd's JSON clients fail over to another member after a few seconds, so the gateway always
-responds before that.
+responds before that, except to the calls that wait for a lock or an election.
 """
 
 from __future__ import annotations
@@ -15,13 +15,24 @@ from functools import partial
 import msgspec
 import structlog
 
+from raftos.api.http.buffered_body import SMALL_BYTES
 from raftos.api.http.connection import Request, Shortcut, chunk
 from raftos.api.http.responses import Outlet, Response, StreamResponse
-from raftos.errors import Denied, Fault, InvalidInput, NotFound, RaftosError, Unauthorized, Unavailable
+from raftos.errors import (
+    Denied,
+    Fault,
+    InvalidInput,
+    NotFound,
+    RaftosError,
+    TooLarge,
+    Unauthorized,
+    Unavailable,
+)
 from raftos.gateways.etcd import wire
-from raftos.gateways.etcd.errors import refusal
+from raftos.gateways.etcd.errors import body_of, refusal
+from raftos.gateways.etcd.locks import LockService, oldest_key
 from raftos.gateways.etcd.responses import Message, Paged, encoded
-from raftos.gateways.etcd.service import VERSION, EtcdService, Handler
+from raftos.gateways.etcd.service import CLUSTER_VERSION, VERSION, EtcdService, Handler
 from raftos.gateways.etcd.watch import RANGE
 from raftos.member.auth.access import AccessService
 from raftos.member.member import Member
@@ -34,8 +45,10 @@ LOST_S = 2.0
 """A watch ends when this member has had no leader for this long, so that the client fails over."""
 FULL_BYTES = 1024 * 1024
 PREFIXES = ("/v3/", "/v3beta/", "/v3alpha/")
-STREAMS = {"watch", "lease/keepalive"}
-"""The routes that accept several messages in one body."""
+STREAMS = {"watch", "lease/keepalive", "election/observe"}
+"""The routes that respond with several messages."""
+WAITING = {"lock/lock", "election/campaign", "election/observe"}
+"""These accept only bodies that need no memory reservation, which they would hold while they wait."""
 OPEN = {"cluster/member/list", "auth/authenticate"}
 """Routes that ignore the token. Patroni lists members before it logs in, and after an outage it does so with
 an expired token.
@@ -54,6 +67,7 @@ class Gateway:
         self.repeated: Shortcut | None = None
         self.bodies = member.admission.bodies
         self.service = service = EtcdService(member, access, refusals, url, is_open=is_open)
+        self.locks = locks = LockService(service)
         self._member = member
         self._routes: dict[str, tuple[type[msgspec.Struct], Handler]] = {
             "kv/range": (wire.RangeRequest, service.range),
@@ -66,6 +80,13 @@ class Gateway:
             "maintenance/status": (wire.Nothing, service.status),
             "cluster/member/list": (wire.Nothing, service.serving_members),
             "auth/authenticate": (wire.Authenticate, service.authenticate),
+            "auth/status": (wire.Nothing, service.auth_status),
+            "lock/lock": (wire.LockRequest, locks.lock),
+            "lock/unlock": (wire.UnlockRequest, locks.unlock),
+            "election/campaign": (wire.CampaignRequest, locks.campaign),
+            "election/proclaim": (wire.ProclaimRequest, locks.proclaim),
+            "election/resign": (wire.ResignRequest, locks.resign),
+            "election/leader": (wire.LeaderRequest, locks.leader),
         }
         for name, handler in (
             ("revoke", service.revoke),
@@ -92,17 +113,20 @@ class Gateway:
         if request.rejection is not None:
             raise request.rejection
         deadline = time.monotonic() + DEADLINE_S
-        if request.path == "/version":
-            return _json({"etcdserver": VERSION, "etcdcluster": VERSION})
-        if request.path == "/health":
-            await self._member.consensus.read_barrier(deadline)
-            return _json({"health": "true"})
+        if request.path in {"/version", "/livez", "/readyz", "/health"}:
+            return await self._probe(request.path, deadline)
         prefix = next((each for each in PREFIXES if request.path.startswith(each)), None)
         name = request.path.removeprefix(prefix or "")
         if prefix is None or (name not in STREAMS and name not in self._routes):
             raise NotFound("Not Found")
         who = request.who = await self._identify(request, name, deadline)
         self._member.rate_limiter.admit(who)
+        if name in WAITING and len(request.body) > SMALL_BYTES:
+            raise TooLarge(f"{etcd.TOO_LARGE}: the limit for {name} is {SMALL_BYTES} bytes")
+        if name == "election/observe":
+            election = wire.read(request.body, wire.LeaderRequest).name
+            self._member.allow(who, RANGE, oldest_key(election))
+            return StreamResponse(200, b"", run=partial(self._observe, election, who))
         if name == "watch":
             run = await self._watch(wire.read_stream(request.body, wire.WatchRequest), who, deadline)
             return StreamResponse(200, b"", run=run)
@@ -118,6 +142,21 @@ class Gateway:
             if isinstance(result, Paged)
             else Response(200, await encoded(wire.encode, result))
         )
+
+    async def _probe(self, path: str, deadline: float) -> Response:
+        if path == "/version":
+            return _json({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})
+        if path != "/livez":
+            await self.service.current_revision(deadline)
+        return _json({"health": "true"}) if path == "/health" else Response(200, b"ok\n", "text/plain")
+
+    async def _observe(self, name: bytes, who: Identity, outlet: Outlet) -> None:
+        try:
+            async for leader in self.locks.observe(name, who):
+                outlet.write(chunk(_line(leader)))
+                await outlet.drained()
+        except RaftosError as error:
+            outlet.write(chunk(msgspec.json.encode({"error": body_of(error)}) + b"\n"))
 
     async def _identify(self, request: Request, name: str, deadline: float) -> Identity:
         """Authenticate a request. Raises InvalidInput if it has no token, Unauthorized or Denied."""

@@ -7,9 +7,6 @@ Software that cannot log in needs `etcd_open`, which is limited to loopback.
 
 **Retries.** Until the deadline, a write with an unknown outcome is retried under the same request id. So it
 is applied once, and the client does not notice an election.
-
-**Discovery.** Each member announces its etcd listener in a beacon, because listeners are not part of the
-replicated state.
 """
 
 from __future__ import annotations
@@ -19,6 +16,7 @@ import hashlib
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, TypeVar
 
@@ -36,6 +34,7 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.gateways.etcd import ranges, responses, wire
+from raftos.gateways.etcd.endpoints import Endpoints
 from raftos.gateways.etcd.errors import NoLeader, NoToken
 from raftos.gateways.etcd.responses import Message, Paged
 from raftos.gateways.etcd.watch import RANGE, WatchHub
@@ -48,17 +47,20 @@ from raftos.rpc.cluster import TRANSFER, Transfer
 from raftos.security.throttle import AuthThrottle
 from raftos.state.command import Command, Query, new_request_id
 from raftos.state.domains import etcd
+from raftos.state.domains.access import CHANGES
 from raftos.state.domains.access.policies import ANONYMOUS
 from raftos.state.domains.etcd.queries import read_transaction
 
-VERSION = "3.4.31"
-"""The etcd version reported to clients, which choose features by it. Kubernetes serves consistent lists from
-its cache only from this version, the first whose progress requests are reliable.
+VERSION, CLUSTER_VERSION = "3.5.24", "3.5.0"
+"""The etcd version reported to clients, which choose features by it. kubeadm 1.34 accepts no older one. From
+3.5.13, Kubernetes serves consistent lists from its cache, which needs reliable progress requests.
 """
+MIN_SIZE_BYTES = 4_096
+"""etcdctl 3.6 divides by the reported size."""
+BARRIER_S = 0.5
 RETRY_S = 0.05
 PAGE_S = 60.0
 """The deadline of each further page of a range, whose response has begun."""
-TOPIC, BEACON_MS = "raftos/etcd", 60_000
 ALARMS = {NO_SPACE: 1, CORRUPT: 2}
 """The alarms that etcd has under the same names, mapped to its enum values."""
 OPEN_IDENTITY = Identity("etcd", "user", principal=ANONYMOUS)
@@ -80,19 +82,13 @@ class EtcdService:
         self.member = member
         self.refusals = refusals
         self.is_open = is_open
-        self.watches = WatchHub(member, self._header)
+        self.watches = WatchHub(member, self.header)
         self._access = access
-        self._url = url
-        self._known_urls: dict[str, str] = {}
+        self.endpoints = Endpoints(member, url)
         self._has_caught_up = False
         """Whether a linearizable read has succeeded since startup. Until then, as in etcd, no stale reads."""
         self._term = 0
         member.consensus.on_applied(self._forget_term)
-
-    def announce(self) -> None:
-        """Announce this listener's URL to the other members. Call this at least once a minute."""
-        self._known_urls |= self._urls()
-        self.member.beacons.announce(TOPIC, self.member.config.name, self._url, BEACON_MS)
 
     async def identify(self, token: str, deadline: float) -> Identity:
         """Raises InvalidInput without a token, Unauthorized, Unavailable."""
@@ -111,7 +107,7 @@ class EtcdService:
         await self.member.consensus.read_barrier(deadline)
         return self.watches.latest
 
-    async def _commit(self, who: Identity, command: Command, kind: type[Answer], deadline: float) -> Answer:
+    async def commit(self, who: Identity, command: Command, kind: type[Answer], deadline: float) -> Answer:
         """Commit a command and return its result, retrying under one request id until the deadline."""
         consensus = self.member.consensus
         request_id, is_first = new_request_id(consensus.cluster_time_ms()), True
@@ -136,7 +132,7 @@ class EtcdService:
                     request_id = new_request_id(consensus.cluster_time_ms())
             is_first, doubt = False, outcome if isinstance(outcome, OutcomeUnknown) else doubt
 
-    async def _query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
+    async def query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
         is_stale = stale and self._has_caught_up
         [found] = await self.member.query(who, [query], "stale" if is_stale else "linearizable", deadline)
         if isinstance(found, RaftosError):
@@ -147,7 +143,7 @@ class EtcdService:
     def _forget_term(self, _applied_index: int) -> None:
         self._term = 0
 
-    def _header(self, revision: int) -> Message:
+    def header(self, revision: int) -> Message:
         config = self.member.config
         self._term = self._term or self.member.consensus.status().term
         return {
@@ -161,12 +157,12 @@ class EtcdService:
 
     async def range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Message | Paged:
         query = ranges.paged(etcd.Range(**wire.range_fields(request)))
-        found = await self._query(who, query, deadline, stale=request.serializable)
+        found = await self.query(who, query, deadline, stale=request.serializable)
 
         async def read(page: Query) -> Any:
-            return await self._query(who, page, time.monotonic() + PAGE_S, stale=True)
+            return await self.query(who, page, time.monotonic() + PAGE_S, stale=True)
 
-        return await ranges.response(query, found, self._header, read, self.member)
+        return await ranges.response(query, found, self.header, read, self.member)
 
     async def put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Message:
         return await self._run_single_op(who, wire.put_step(request), deadline)
@@ -178,14 +174,14 @@ class EtcdService:
     async def _run_single_op(self, who: Identity, step: etcd.Put | etcd.Remove, deadline: float) -> Message:
         """Run a put or delete as a one-operation transaction, and return that operation's response."""
         txn = etcd.Txn((etcd.Branch(success=(step,)),), alone=True)
-        done = await self._commit(who, txn, etcd.Done, deadline)
+        done = await self.commit(who, txn, etcd.Done, deadline)
         outcome: Any = done.branches[0].outcomes[0]
-        return responses.outcome(outcome, self._header(done.revision))[1]
+        return responses.outcome(outcome, self.header(done.revision))[1]
 
     async def txn(self, request: wire.TxnRequest, who: Identity, deadline: float) -> Message:
         txn = wire.transaction(request)
         if any(isinstance(step, etcd.Put | etcd.Remove) for step in txn.steps):
-            done = await self._commit(who, txn, etcd.Done, deadline)
+            done = await self.commit(who, txn, etcd.Done, deadline)
         else:
             self.member.allow(who, RANGE)
             for part in (*txn.steps, *(each for branch in txn.branches for each in branch.compare)):
@@ -195,32 +191,32 @@ class EtcdService:
             await self.current_revision(deadline)
             async with self.member.admission.scanning(who, deadline):
                 _, done = await self.member.read_at_once(partial(read_transaction, txn=txn))
-        return responses.transaction(done, self._header(done.revision))
+        return responses.transaction(done, self.header(done.revision))
 
     async def compact(self, request: wire.CompactionRequest, who: Identity, deadline: float) -> Message:
-        done = await self._commit(who, etcd.Compact(request.revision), etcd.Reached, deadline)
-        return {"header": self._header(done.revision)}
+        done = await self.commit(who, etcd.Compact(request.revision), etcd.Reached, deadline)
+        return {"header": self.header(done.revision)}
 
     # Leases
 
     async def grant(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
-        lease = request.ID or secrets.randbelow(2**62) + 1
-        made = await self._commit(who, etcd.Grant(lease, request.TTL), etcd.Lease, deadline)
-        return {"header": self._header(made.revision), "ID": made.id, "TTL": made.ttl_s}
+        lease = request.ID or new_lease_id()
+        made = await self.commit(who, etcd.Grant(lease, request.TTL), etcd.Lease, deadline)
+        return {"header": self.header(made.revision), "ID": made.id, "TTL": made.ttl_s}
 
     async def renew(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
-        lease = await self._commit(who, etcd.Renew(request.ID), etcd.Lease, deadline)
-        return {"header": self._header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s}
+        lease = await self.commit(who, etcd.Renew(request.ID), etcd.Lease, deadline)
+        return {"header": self.header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s}
 
     async def revoke(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
-        done = await self._commit(who, etcd.Revoke(request.ID), etcd.Reached, deadline)
-        return {"header": self._header(done.revision)}
+        done = await self.commit(who, etcd.Revoke(request.ID), etcd.Reached, deadline)
+        return {"header": self.header(done.revision)}
 
     async def lease(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
         now_ms = self.member.consensus.cluster_time_ms()
-        lease: etcd.Lease = await self._query(who, etcd.ShowLease(request.ID, now_ms), deadline)
+        lease: etcd.Lease = await self.query(who, etcd.ShowLease(request.ID, now_ms), deadline)
         return {
-            "header": self._header(lease.revision),
+            "header": self.header(lease.revision),
             "ID": lease.id,
             "TTL": lease.ttl_s,
             "grantedTTL": lease.granted_s,
@@ -228,9 +224,9 @@ class EtcdService:
         }
 
     async def leases(self, _: object, who: Identity, deadline: float) -> Message:
-        found: etcd.Leases = await self._query(who, etcd.ListLeases(), deadline)
+        found: etcd.Leases = await self.query(who, etcd.ListLeases(), deadline)
         leases = responses.Repeated(lambda each: {"ID": each}, found.ids)
-        return {"header": self._header(found.revision), "leases": leases}
+        return {"header": self.header(found.revision), "leases": leases}
 
     # Maintenance and membership
 
@@ -239,9 +235,9 @@ class EtcdService:
         status = self.member.consensus.status()
         if status.leader_id is None:
             raise NoLeader("etcdserver: no leader")
-        size_bytes = self.member.machine.tallies["state.bytes"]
+        size_bytes = max(MIN_SIZE_BYTES, self.member.machine.tallies["state.bytes"])
         return {
-            "header": self._header(self.watches.latest),
+            "header": self.header(self.watches.latest),
             "version": VERSION,
             "dbSize": size_bytes,
             "leader": _etcd_id(status.leader_id),
@@ -265,7 +261,7 @@ class EtcdService:
     async def defragment(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
         """Succeed, since the state reuses its free pages. `raftos node compact` shrinks the file."""
         self.member.allow(who, "status")
-        return {"header": self._header(self.watches.latest)}
+        return {"header": self.header(self.watches.latest)}
 
     async def move_leader(self, request: wire.MoveLeaderRequest, who: Identity, deadline: float) -> Message:
         self.member.allow(who, TRANSFER.name)
@@ -274,20 +270,23 @@ class EtcdService:
             raise Conflict("etcdserver: bad leader transferee")
         await self.member.roster.transfer(target, deadline)
         self.member.writes.done(who, TRANSFER.name, Transfer(target), None)
-        return {"header": self._header(self.watches.latest)}
+        return {"header": self.header(self.watches.latest)}
 
-    async def serving_members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Message:
+    async def serving_members(self, _: wire.Nothing, _who: Identity, deadline: float) -> Message:
         """List this member and all others that have recently announced an etcd listener."""
         members = [
             {"ID": self._member_id(name), "name": name, "peerURLs": [url], "clientURLs": [url]}
-            for name, url in sorted(self._urls().items())
+            for name, url in sorted((await self.endpoints.current(deadline)).items())
         ]
-        return {"header": self._header(0), "members": members}
+        return {"header": self.header(0), "members": members}
 
-    async def all_members(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
+    async def all_members(self, _: wire.Nothing, who: Identity, deadline: float) -> Message:
         """List the cluster's members, each with the last etcd listener that it announced, if any."""
         self.member.allow(who, "status")
-        urls = self._known_urls | self._urls()
+        if self.member.consensus.status().has_quorum:
+            with suppress(Unavailable):  # Clients of 3.5 expect a current list, and older ones any list.
+                await self.member.consensus.read_barrier(min(deadline, time.monotonic() + BARRIER_S))
+        urls = self.endpoints.last_known | await self.endpoints.current(deadline)
         members = [
             {
                 "ID": _etcd_id(member_id),
@@ -297,15 +296,19 @@ class EtcdService:
             }
             for member_id, each in sorted(self.member.roster.records().items(), key=lambda item: item[1].name)
         ]
-        return {"header": self._header(0), "members": members}
-
-    def _urls(self) -> dict[str, str]:
-        announced = {each.name: each.state for each in self.member.beacons.listed(TOPIC)}
-        return announced | {self.member.config.name: self._url}
+        return {"header": self.header(0), "members": members}
 
     def _member_id(self, name: str) -> int:
         ids = {record.name: member_id for member_id, record in self.member.roster.records().items()}
         return _etcd_id(ids.get(name, name))
+
+    async def auth_status(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
+        self.member.allow(who, "status")
+        return {
+            "header": self.header(self.watches.latest),
+            "enabled": not self.is_open,
+            "authRevision": self.member.machine.tallies[CHANGES] + 1,
+        }
 
     async def authenticate(
         self, request: wire.Authenticate, who: Identity, deadline: float, *, is_shared: bool = False
@@ -324,7 +327,11 @@ class EtcdService:
             self.refusals.note("credential", who.address, error.message)
             raise InvalidInput("etcdserver: authentication failed, invalid user ID or password") from None
         self.member.writes.done(who, LOGIN.name, login, None)
-        return {"header": self._header(self.watches.latest), "token": str(token)}
+        return {"header": self.header(self.watches.latest), "token": str(token)}
+
+
+def new_lease_id() -> int:
+    return secrets.randbelow(2**62) + 1
 
 
 @lru_cache

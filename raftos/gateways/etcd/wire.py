@@ -147,6 +147,36 @@ class MoveLeaderRequest(msgspec.Struct):
     targetID: int = 0  # noqa: N815 - etcd's name
 
 
+class LockRequest(msgspec.Struct):
+    name: bytes = b""
+    lease: int = 0
+
+
+class UnlockRequest(msgspec.Struct):
+    key: bytes = b""
+
+
+class CampaignRequest(LockRequest):
+    value: bytes = b""
+
+
+class LeaderRequest(msgspec.Struct):
+    name: bytes = b""
+
+
+class LeaderKey(LockRequest):
+    key: bytes = b""
+    rev: int = 0
+
+
+class ResignRequest(msgspec.Struct):
+    leader: LeaderKey | None = None
+
+
+class ProclaimRequest(ResignRequest):
+    value: bytes = b""
+
+
 # Decoding requests
 
 

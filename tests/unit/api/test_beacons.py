@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftos.gateways.etcd.service import TOPIC
+from raftos.gateways.etcd.endpoints import TOPIC
 from tests.unit.api.harness import Api, run
 
 ADA = {"topic": "chat/general", "name": "ada", "state": "typing", "ttl_ms": 5_000}

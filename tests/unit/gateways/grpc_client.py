@@ -80,7 +80,7 @@ class Client:
             ":method": "POST",
             ":scheme": "http",
             ":authority": "x",
-            ":path": f"/etcdserverpb.{method}",
+            ":path": method if method.startswith("/") else f"/etcdserverpb.{method}",
         }
         self.h2.send_headers(
             stream, [*(headers | {"content-type": "application/grpc", "token": token} | more).items()]
@@ -139,7 +139,9 @@ class Listener:
         self.gateway, sock = gateway_of(api, name), socket.create_server(("127.0.0.1", 0))
         sock.setblocking(False)
         self.port, self.clients = sock.getsockname()[1], []
-        protocol = partial(DualConnection, self.gateway.answer, GrpcGateway(self.gateway.service))
+        protocol = partial(
+            DualConnection, self.gateway.answer, GrpcGateway(self.gateway.service, self.gateway.locks)
+        )
         self.server = Server(self.gateway, sock, None, protocol)
         self.server.start()
 
@@ -159,6 +161,7 @@ async def listening(api, name="n1"):
         yield listener
     finally:
         await listener.server.close()
+        await listener.gateway.locks.close()
         for client in listener.clients:
             client.task.cancel()
             client.writer.close()

@@ -166,7 +166,9 @@ def test_viewer_may_run_a_read_only_transaction(served):
 def test_every_method_rejects_a_token_that_may_only_join(served):
     async def scenario(client, listener, api):
         joining = await token_of(api, "member")
-        for name, method in gateway.GrpcGateway(listener.gateway.service).methods.items():
+        for name, method in gateway.GrpcGateway(
+            listener.gateway.service, listener.gateway.locks
+        ).methods.items():
             if name != "Auth/Authenticate":
                 key = {"key": b"k"} if name in {"KV/Range", "KV/Put", "KV/DeleteRange"} else {}
                 await client.send(

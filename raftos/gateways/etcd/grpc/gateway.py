@@ -1,11 +1,11 @@
-"""The gRPC codec of the etcd API: routes, authentication, deadlines and the two streaming methods."""
+"""The gRPC codec of the etcd API: routes, authentication, deadlines and the methods that stream or wait."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
 from typing import Any, NamedTuple
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 from google.protobuf.message import DecodeError
 
+from raftos.api.http.buffered_body import SMALL_BYTES
 from raftos.common.fair_queue import FairQueue, Ticket
 from raftos.errors import Denied, InvalidInput, RaftosError, TooLarge, Unauthorized
 from raftos.gateways.etcd import errors, wire
@@ -20,6 +21,7 @@ from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, No
 from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
 from raftos.gateways.etcd.grpc.messages import MESSAGES
 from raftos.gateways.etcd.grpc.parse_queue import ITERATION_S, ParseQueue
+from raftos.gateways.etcd.locks import LockService
 from raftos.gateways.etcd.responses import Message, Paged, encoded
 from raftos.gateways.etcd.service import EtcdService, Handler
 from raftos.gateways.etcd.watch import WatchStream
@@ -44,6 +46,7 @@ MAX_RENEWALS = 128
 """How many renewals of one stream are in flight."""
 
 _PACKAGE = "/etcdserverpb."
+_LOCK, _ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
 _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNITS_S = {b"H": 3_600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _INSTEAD = {
@@ -70,12 +73,22 @@ class Method(NamedTuple):
 class GrpcGateway:
     """The gRPC API, as an application for `Http2Connection`."""
 
-    def __init__(self, service: EtcdService) -> None:
+    def __init__(self, service: EtcdService, locks: LockService) -> None:
+        self._locks = locks
         self._service = service
         self._member = service.member
         self.parse_queue = ParseQueue()
         self._next_check_s = 0.0
-        self._streams = {"Watch/Watch": self._watch, "Lease/LeaseKeepAlive": self._keep_alive}
+        self._streams: dict[str, Callable[[Call, Identity], Awaitable[None]]] = {
+            "Watch/Watch": self._watch,
+            "Lease/LeaseKeepAlive": self._keep_alive,
+            f"{_LOCK}Lock": partial(self._wait, Method("LockRequest", "LockResponse", locks.lock)),
+            f"{_ELECTION}Campaign": partial(
+                self._wait, Method("CampaignRequest", "CampaignResponse", locks.campaign)
+            ),
+            f"{_ELECTION}Observe": self._observe,
+        }
+        """The calls that may last indefinitely, and so hold no slot."""
         self.methods = {
             "KV/Range": Method("RangeRequest", "RangeResponse", service.range),
             "KV/Put": Method("PutRequest", "PutResponse", service.put),
@@ -91,6 +104,11 @@ class GrpcGateway:
             "Maintenance/Alarm": Method("AlarmRequest", "AlarmResponse", service.alarms),
             "Maintenance/Defragment": Method("Nothing", "HeaderResponse", service.defragment),
             "Maintenance/MoveLeader": Method("MoveLeaderRequest", "HeaderResponse", service.move_leader),
+            f"{_LOCK}Unlock": Method("UnlockRequest", "HeaderResponse", locks.unlock),
+            f"{_ELECTION}Proclaim": Method("ProclaimRequest", "HeaderResponse", locks.proclaim),
+            f"{_ELECTION}Resign": Method("ResignRequest", "HeaderResponse", locks.resign),
+            f"{_ELECTION}Leader": Method("LeaderRequest", "LeaderResponse", locks.leader),
+            "Auth/AuthStatus": Method("Nothing", "AuthStatusResponse", service.auth_status),
             "Auth/Authenticate": Method(
                 "Authenticate", "AuthenticateResponse", partial(service.authenticate, is_shared=True)
             ),
@@ -100,7 +118,7 @@ class GrpcGateway:
         name = call.headers.get(b":path", b"").decode("latin-1").removeprefix(_PACKAGE)
         if name not in self.methods and name not in self._streams:
             raise StatusError(UNIMPLEMENTED, _not_implemented(name))
-        deadline = call.arrived_s + _timeout_s(call)
+        deadline = call.arrived_s + min(MAX_DEADLINE_S, _timeout_s(call, DEADLINE_S))
         try:
             if _requires_leader(call) and self._has_lost_leader():
                 raise NoLeader(errors.NO_LEADER)
@@ -160,13 +178,7 @@ class GrpcGateway:
             held_bytes = min(size_bytes, WINDOW_BYTES)
             return admission.bodies.request(who.principal, who.connection, size_bytes, deadline, held_bytes)
 
-        try:
-            async with asyncio.timeout(RECEIVE_S):
-                data = await call.receive(max_bytes, reserve)
-        except TimeoutError:
-            raise StatusError(UNAVAILABLE, errors.TIMED_OUT) from None
-        if data is None:
-            raise StatusError(INTERNAL, "the request has no message")
+        data = await _receive_one(call, max_bytes, reserve)
         if call.queued_s > max(ITERATION_S, deadline - time.monotonic()):
             raise admission.rejection()  # It has waited for the parser for longer than it has left.
         request, encode = _decode(method.request, data), partial(_encode, method.response)
@@ -184,6 +196,29 @@ class GrpcGateway:
                 call.send(await encoded(encode, result))
             del result
             await call.drained(WINDOW_BYTES)
+
+    async def _receive_small(self, call: Call, kind: str) -> Any:
+        request = _decode(kind, await _receive_one(call, SMALL_BYTES))
+        if self._cannot_serve(request):
+            raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
+        return request
+
+    async def _wait(self, method: Method, call: Call, who: Identity) -> None:
+        request = await self._receive_small(call, method.request)
+        deadline = call.arrived_s + _timeout_s(call, etcd.MAX_TTL_S)
+        try:
+            async with asyncio.timeout(deadline - time.monotonic()):
+                result = await method.handler(request, who, deadline)
+        except TimeoutError:
+            raise StatusError(errors.DEADLINE_EXCEEDED, "context deadline exceeded") from None
+        assert not isinstance(result, Paged)
+        call.send(_encode(method.response, result))
+
+    async def _observe(self, call: Call, who: Identity) -> None:
+        request = await self._receive_small(call, "LeaderRequest")
+        async for leader in self._locks.observe(request.name, who):
+            call.send(_encode("LeaderResponse", leader))
+            await call.drained()
 
     async def _watch(self, call: Call, who: Identity) -> None:
         with closing(self._service.watches.open(_Sink(call), who)) as stream:
@@ -249,6 +284,17 @@ class _Sink:
 def _end_with(call: Call, ended: asyncio.Future[RaftosError | None]) -> None:
     if error := ended.result():
         call.end(*errors.status_of(error))
+
+
+async def _receive_one(call: Call, max_bytes: int, reserve: Callable[[int], Ticket] | None = None) -> bytes:
+    try:
+        async with asyncio.timeout(RECEIVE_S):
+            data = await call.receive(max_bytes, reserve)
+    except TimeoutError:
+        raise StatusError(UNAVAILABLE, errors.TIMED_OUT) from None
+    if data is None:
+        raise StatusError(INTERNAL, "the request has no message")
+    return data
 
 
 async def _receive_batch(call: Call) -> list[bytes]:
@@ -322,9 +368,9 @@ def _may_return_much(request: object) -> bool:
             return False
 
 
-def _timeout_s(call: Call) -> float:
+def _timeout_s(call: Call, default_s: float) -> float:
     found = _TIMEOUT.fullmatch(call.headers.get(b"grpc-timeout", b""))
-    return min(MAX_DEADLINE_S, int(found[1]) * _UNITS_S[found[2]]) if found else DEADLINE_S
+    return int(found[1]) * _UNITS_S[found[2]] if found else default_s
 
 
 def _requires_leader(call: Call) -> bool:

@@ -1,6 +1,6 @@
 """etcd's protobuf messages, built at import from their field numbers, so that no generated code is needed.
 
-The numbers and types are those of etcd 3.4's `rpc.proto` and `kv.proto`. A field is `NUMBER NAME TYPE`, and
+The numbers and types are those of etcd 3.5's proto files. A field is `NUMBER NAME TYPE`, and
 `[]` after the type repeats it. Fields that the gateway does not use are left out, and so are ignored.
 """
 
@@ -71,6 +71,18 @@ FIELDS = {
     "MoveLeaderRequest": "1 targetID uint64",
     "Authenticate": "1 name string, 2 password string",
     "AuthenticateResponse": f"{_HEADER}, 2 token string",
+    "AuthStatusResponse": f"{_HEADER}, 2 enabled bool, 3 authRevision uint64",
+    # Locks and elections
+    "LockRequest": "1 name bytes, 2 lease int64",
+    "LockResponse": f"{_HEADER}, 2 key bytes",
+    "UnlockRequest": "1 key bytes",
+    "LeaderKey": "1 name bytes, 2 key bytes, 3 rev int64, 4 lease int64",
+    "CampaignRequest": "1 name bytes, 2 lease int64, 3 value bytes",
+    "CampaignResponse": f"{_HEADER}, 2 leader LeaderKey",
+    "ProclaimRequest": "1 leader LeaderKey, 2 value bytes",
+    "ResignRequest": "1 leader LeaderKey",
+    "LeaderRequest": "1 name bytes",
+    "LeaderResponse": f"{_HEADER}, 2 kv KeyValue",
 }
 
 
