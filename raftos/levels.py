@@ -231,6 +231,9 @@ CHECK_HOST_SINCE = 6
 BUCKET_TAGS_SINCE = 6
 """The feature level from which an S3 bucket can have tags."""
 
+VERIFIED_SINCE = 6
+"""Members verify their snapshots, and report whether their state is an unverified copy."""
+
 PAUSE_SINCE = 6
 """The feature level from which an attempt can be frozen, instead of stopped, when its lease ends."""
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 import msgspec
 
-from raftos.backup.rejoin import REQUEST_FILE, VOLUMES
+from raftos.backup.rejoin import CONFIG_RESTORED, REQUEST_FILE, VOLUMES, restore_config
 from raftos.common.durable import write_file
 from raftos.common.home import home
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
@@ -133,7 +133,7 @@ def start(
     if not (through or home.folder.exists()):
         raise _without_member(home)
     with home.exclusively():
-        _check_name(home, name)
+        _check_member(run, home, name)
         role: Role = "learner" if learner else "voter"
         if rejoin:
             _begin_rejoin(run, through, home, role, port, purge=purge)
@@ -281,7 +281,9 @@ def host_name() -> str:
     return re.sub(r"[^!-~]", "", socket.gethostname().partition(".")[0]) or "member"
 
 
-def _check_name(home: Home, name: str | None) -> None:
+def _check_member(run: Invocation, home: Home, name: str | None) -> None:
+    if restore_config(home.config_file):
+        run.output.warn(CONFIG_RESTORED)
     known = home.plan() or home.config()
     if known is not None and name not in {None, known.name}:
         raise InvalidInput(f"{home.folder} contains the member {known.name}, not {name}; omit --name")

@@ -43,6 +43,7 @@ from raftos.member.handlers.compaction import CompactionService
 from raftos.member.handlers.contracts import ContractService
 from raftos.member.handlers.definitions import DefinitionService
 from raftos.member.handlers.membership import MembershipService
+from raftos.member.handlers.repair_permits import RepairPermits
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.handlers.users import UserService
 from raftos.member.handlers.workload_signer import WorkloadSigner
@@ -108,6 +109,7 @@ def build_routes(
         *MembershipService(member).served,
         *SnapshotService(member).served,
         *CompactionService(member).served,
+        *RepairPermits(member).served,
         *ContractService(member).served,
         *BeaconService(member).served,
         *DefinitionService(member).served,

@@ -7,23 +7,31 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from raftos.common.durable import sync_folder, write_file
-from raftos.config import FIRST_ID_SUFFIX, Config, load, storage_id
-from raftos.config.env import ADDRESSES, IDENTITY
+from raftos.config import FIRST_ID_SUFFIX, Config, Voter, load, storage_id
+from raftos.config.env import ADDRESSES, IDENTITY, apply_overrides
 from raftos.encryption import fscrypt
 from raftos.errors import UNDECODABLE, StartupError
+
+if TYPE_CHECKING:
+    from raftos.rpc.cluster import Membership
 
 CHUNKS, VOLUMES = "files", "agent/volumes"
 REQUEST_FILE = "rejoin"
 """Beside `member.json`: a member with seeds rejoins at its next start."""
 FORMER_CONFIG = "member.was.json"
 """The old configuration, until the new one is saved."""
+CONFIG_COPY = "member.copy.json"
+"""In the data directory: the configuration at the last start."""
+CONFIG_RESTORED = "the configuration was missing, and was restored from its copy in the data directory"
 _REPLACED = (*IDENTITY, *ADDRESSES, "cluster", "name", "data_dir", "secret_file")
 SETTINGS_FILE = "storage.json"
 """Where version 0.4.0 stored `SETTINGS` instead."""
@@ -48,9 +56,10 @@ def delete(data: Path, names: Iterable[str]) -> None:
     sync_folder(data)
 
 
-def set_aside(data: Path, old_id: str) -> None:
+def set_aside(data: Path, old_id: str, only: Sequence[str] = ()) -> None:
     """Move all but the chunks and volumes into `data.was-ID`, encrypted as `data` is. Raises OSError."""
-    entries = _without_volumes(data, sorted({each.name for each in data.iterdir()} - {CHUNKS, "lost+found"}))
+    found = {each.name for each in data.iterdir()} - {CHUNKS, "lost+found"}
+    entries = _without_volumes(data, [name for name in only or sorted(found) if name in found])
     if not entries:
         return
     names = (f"data.was-{old_id}" + (f".{number}" if number > 1 else "") for number in count(1))
@@ -68,14 +77,41 @@ def set_aside(data: Path, old_id: str) -> None:
     sync_folder(data)
 
 
+def keep_storage_id(config: Config, data: Path) -> None:
+    """Let the next member id find this one's task directories. Raises OSError, StartupError."""
+    if not (first_id := Path(f"{data}{FIRST_ID_SUFFIX}")).exists():
+        write_file(first_id, storage_id(config).encode())
+
+
+def restore_config(config_file: Path) -> bool:
+    """Put a lost configuration back from its copy in `data/`. Returns whether it did."""
+    data = config_file.with_name("data")
+    with suppress(OSError, StartupError):  # The caller reports the missing file.
+        signs = (config_file, config_file.with_name(FORMER_CONFIG), data / "removed.json")
+        if not any(map(os.path.lexists, signs)):
+            config = apply_overrides(load(data / CONFIG_COPY))
+            if config.auto_repair and config.member_id.encode() in (data / "identity.json").read_bytes():
+                write_file(config_file, (data / CONFIG_COPY).read_bytes())
+                return True
+    return False
+
+
 def drop_config(config_file: Path, data: Path) -> None:
     """Move a configuration aside; `data` is the next data directory. Raises OSError, StartupError."""
     if config_file.exists():
-        config = load(config_file)
-        if not (first_id := Path(f"{data}{FIRST_ID_SUFFIX}")).exists():
-            write_file(first_id, storage_id(config).encode())
+        keep_storage_id(load(config_file), data)
+        (data / CONFIG_COPY).unlink(missing_ok=True)
         config_file.replace(config_file.with_name(FORMER_CONFIG))
         sync_folder(config_file.parent)
+
+
+def peers_of(membership: Membership, own_id: str) -> tuple[Voter, ...]:
+    """The setting `voters` of a member that has just joined."""
+    return tuple(
+        Voter(each.id, each.name, each.peer_address, each.endpoint)
+        for each in membership.items
+        if each.role != "none" and each.peer_address and each.id != own_id
+    )
 
 
 def with_former_settings(config: Config, folder: Path) -> Config:

@@ -159,6 +159,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The URL in etcd's member list, if clients cannot use the address of `etcd_listen`."""
     hold_level: bool = False
     """Keep the cluster at its feature level after an upgrade, until `raftos level enable`."""
+    auto_repair: bool = True
+    """Rebuild a damaged state, or rejoin after damage to the journal, if a majority is healthy."""
+    remove_dead_voters: bool = False
+    """Once this new member votes, remove one voter that has been down since it joined."""
 
     @property
     def cold_after_s(self) -> int:

@@ -39,7 +39,7 @@ from raftos.consensus.raft.replica import Replica
 from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S
 from raftos.consensus.saves import SaveSchedule
 from raftos.consensus.snapshots import Stored
-from raftos.consensus.snapshots.manager import HeldSnapshot, Policy, SnapshotManager
+from raftos.consensus.snapshots.manager import Copier, HeldSnapshot, Policy, SnapshotManager
 from raftos.consensus.snapshots.worker import Worker
 from raftos.consensus.startup import Opened, first_configuration
 from raftos.consensus.sync_times import SyncTimes
@@ -91,7 +91,8 @@ class Driver:
         self._journal, self._snapshots, self._machine = opened.journal, opened.snapshots, opened.machine
         self._timings = Timings(config.heartbeat_ms / 1000, config.election_timeout_ms / 1000)
         self._replica: Replica
-        self._snapshot_manager: SnapshotManager
+        self.snapshot_manager: SnapshotManager
+        self.copier: Copier | None = None
         self._transport: Transport
         self._loop: asyncio.AbstractEventLoop
         self._disk: Disk
@@ -150,7 +151,7 @@ class Driver:
         self._disk = Disk(self._loop.call_soon_threadsafe)
         self._removals = Removals(self._disk, self._journal.writer.remove, self._on_removal_failed)
         self._worker = Worker(self._fail)
-        self._snapshot_manager = SnapshotManager(
+        self.snapshot_manager = SnapshotManager(
             self,
             self._snapshots,
             self._journal,
@@ -163,6 +164,7 @@ class Driver:
             ),
             first=None if config.joined else encode(first_configuration(config)),
             version=self._version,
+            copier=self.copier,
         )
         self._machine.extend_wal()
         await self._transport.start()
@@ -196,7 +198,7 @@ class Driver:
         return merge_results(await asyncio.gather(*calls, return_exceptions=True))
 
     async def read_barrier(self, deadline: float, *, applied: bool = True) -> int:
-        trouble = self._replica.core.trouble or self._snapshot_manager.trouble
+        trouble = self._replica.core.trouble or self.snapshot_manager.trouble
         if trouble is not None:
             raise NotReady(f"this member cannot catch up: {trouble}; try another member")
         call = self._calls.new()
@@ -224,7 +226,7 @@ class Driver:
             else:
                 result.set_result(stored)
 
-        self._snapshot_manager.request(self._machine.applied_index, done)
+        self.snapshot_manager.request(self._machine.applied_index, done)
         try:
             async with asyncio.timeout_at(self._loop.time() + deadline - time.monotonic()):
                 stored = await result
@@ -251,7 +253,7 @@ class Driver:
 
     def distrust(self, reason: str) -> None:
         if self._started:
-            self._snapshot_manager.distrust(reason)
+            self.snapshot_manager.distrust(reason)
             self._set_trouble("distrust", reason)
         else:
             # The member has not started, so store the error; `start` passes it to the new Raft core.
@@ -268,7 +270,7 @@ class Driver:
 
     def status(self) -> Status:
         status = self._replica.status()
-        trouble = status.trouble or self._snapshot_manager.trouble
+        trouble = status.trouble or self.snapshot_manager.trouble
         return status if trouble is None else msgspec.structs.replace(status, trouble=trouble)
 
     # Input handlers: peer connection events, received messages and timer ticks.
@@ -302,7 +304,7 @@ class Driver:
                 elif isinstance(message, Answered):
                     self._router.rpc.handle_response(message)
                 elif isinstance(message, SnapshotWanted | SnapshotPiece):
-                    self._snapshot_manager.received(peer, generation, message)
+                    self.snapshot_manager.received(peer, generation, message)
                 elif self._replica.received(now, peer, generation, message):
                     self._schedule_step()
         except Malformed:
@@ -318,7 +320,7 @@ class Driver:
             self._replica.tick(now)
             if self._saves.is_due(now):
                 self._set_trouble("save", self._machine.try_save())
-            self._snapshot_manager.tick()
+            self.snapshot_manager.tick()
             if self._machine.sync_trouble and not self.failed.done():
                 self._fail(CannotApply(self._machine.sync_trouble))
         except Exception as failure:  # noqa: BLE001 - any bug must stop the member
@@ -380,7 +382,7 @@ class Driver:
         self._write_and_acknowledge()
         self._calls.end(output.done)
         if output.offers:
-            self._snapshot_manager.offered(output.offers)
+            self.snapshot_manager.offered(output.offers)
         if output.committed:
             self._unapplied.extend(output.committed)
         if self._unapplied and "apply" not in self._troubles:

@@ -1,59 +1,76 @@
-"""Rebuilds the state from a snapshot and the journal, as a second opinion for a member without peers."""
+"""Rebuilds the state from a snapshot and the journal, as a second opinion on the live one."""
 
 from __future__ import annotations
 
 import asyncio
 import shutil
+import sqlite3
 import threading
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
+from raftos.consensus.journal import JournalFailed
 from raftos.consensus.raft.proposals import entry_payload
 from raftos.consensus.snapshots import Stored
 from raftos.consensus.snapshots.manager import extract
 from raftos.consensus.startup import Opened
+from raftos.errors import RaftosError
 from raftos.state import db_files
-from raftos.state.machine import Applying, Machine
+from raftos.state.machine import Applying, CannotApply, Machine
 from raftos.state.space import require_room
 from raftos.state.view import StateView, Viewed
 
 BATCH_ENTRIES, BATCH_BYTES = 256, 64 * 1024
-REST_SHARE = 9
-"""The replay competes for the interpreter's lock, so it rests nine times as long as it works."""
 CHECKPOINT_BATCHES = 64
 POLL_S = 0.02
+FAILURES = (RaftosError, JournalFailed, CannotApply, OSError, sqlite3.Error)
 
 
-def scratch_folder(opened: Opened) -> Path:
-    return opened.machine.folder / "replay"
+class Replayed(NamedTuple):
+    digest: bytes
+    is_verified: bool
+    """Whether the replay began at the first log entry, or at a verified snapshot."""
 
 
-async def replayed_digest(opened: Opened, cluster_id: str, index: int) -> bytes | None:
+def mismatch(index: int) -> str:
+    return f"at entry {index} its rows differ from those that its snapshot and journal give"
+
+
+def scratch_folder(opened: Opened, name: str = "replay") -> Path:
+    return opened.machine.folder / name
+
+
+async def replayed_digest(
+    opened: Opened, cluster_id: str, index: int, *, scratch: str = "replay", rest_share: int = 1
+) -> Replayed | None:
     """The digest that the state should have at `index`; None if the log was compacted meanwhile.
 
-    Raises RaftosError, JournalFailed, CannotApply, OSError and sqlite3.Error if it cannot be rebuilt.
+    While the member serves writes, the replay rests `rest_share` times as long as it works. Raises one of
+    `FAILURES` if the state cannot be rebuilt.
     """
-    folder, first_index = scratch_folder(opened), opened.journal.first_index
-    # The oldest base is the least likely to have been made after the damage.
+    folder, first_index = scratch_folder(opened, scratch), opened.journal.first_index
     bases = [each for each in opened.snapshots.all() if first_index - 1 <= each.header.index <= index]
     if first_index > 1 and not bases:
         return None
+    # Of unverified bases, the oldest is the least likely to have been made after the damage.
+    base = next((each for each in bases if each.header.is_verified), bases[-1] if first_index > 1 else None)
     stopped = threading.Event()
     try:
-        machine = await asyncio.to_thread(_open, opened, bases[-1] if first_index > 1 else None, cluster_id)
+        machine = await asyncio.to_thread(_open, opened, folder, base, cluster_id)
         try:
-            if not await _replay(opened, machine, index):
+            if not await _replay(opened, machine, index, rest_share):
                 return None
-            return await asyncio.to_thread(_digest, machine, stopped)
+            digest = await asyncio.to_thread(_digest, machine, stopped)
+            return Replayed(digest, base is None or base.header.is_verified)
         finally:
             stopped.set()
             await asyncio.to_thread(machine.close)  # Closing syncs the file.
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
 
 
-def _open(opened: Opened, base: Stored | None, cluster_id: str) -> Machine:
-    folder = scratch_folder(opened)
+def _open(opened: Opened, folder: Path, base: Stored | None, cluster_id: str) -> Machine:
     shutil.rmtree(folder, ignore_errors=True)
     if base is not None:
         require_room(folder.parent, base.header.raw_bytes)
@@ -63,7 +80,7 @@ def _open(opened: Opened, base: Stored | None, cluster_id: str) -> Machine:
     return machine
 
 
-async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
+async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int) -> bool:
     loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
     machine.applies_in_background = True
     while (start := machine.applied_index + 1) <= index:
@@ -73,7 +90,7 @@ async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
         require_room(machine.folder, 0)
         entries = journal.entries(start, min(index + 1, start + BATCH_ENTRIES), BATCH_BYTES)
         await _apply(machine, [(at, entry_payload(payload)) for payload, at, _ in entries])
-        await asyncio.sleep(REST_SHARE * (loop.time() - started_s))
+        await asyncio.sleep(rest_share * (loop.time() - started_s) if journal.last_index > index else 0)
         if batches % CHECKPOINT_BATCHES == 0:
             await asyncio.to_thread(machine.checkpoint, restart=True)
     return True

@@ -27,6 +27,7 @@ import structlog
 from raftos.config import Config
 from raftos.consensus.configuration import Configuration, Peer, decode
 from raftos.consensus.journal import DiskFull, FileStorage, Identity, Journal, JournalFailed
+from raftos.consensus.journal.errors import LogLost
 from raftos.consensus.journal.journal import SEGMENT_BYTES
 from raftos.consensus.journal.writer import GROWTH_BYTES
 from raftos.consensus.snapshots import CorruptSnapshot, SnapshotFailed, SnapshotStore, Stored
@@ -64,7 +65,7 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
     journal = Journal.open(storage, Identity(cluster_id, member_id), segment_bytes=segment_bytes)
     if begun and journal.is_new:
         journal.close()
-        raise StartupError(
+        raise LogLost(
             f"the journal of this member is missing from {folder}, and with it entries and votes that other "
             "members depend on; mount its volume, or let this member rejoin under a new id (`raftos dev "
             "rejoin`, `raftos start --rejoin`); do not restore an older copy, which can lose committed writes"
@@ -146,7 +147,7 @@ def _verify_snapshot(snapshots: SnapshotStore, newest: Stored) -> None:
     try:
         snapshots.check(newest.name)
     except (CorruptSnapshot, SnapshotFailed) as error:
-        raise StartupError(
+        raise _failure_for(error)(
             f"the snapshot {newest.name} has to be installed and is damaged: {error.message}; put a good "
             "copy in its place, or remove it, and this member starts with its remaining data"
         ) from error
@@ -182,7 +183,7 @@ def write_now(journal: Journal) -> None:
 
 def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, min_index: int) -> None:
     if newest is None or newest.header.index < min_index:
-        raise StartupError(
+        raise LogLost(
             f"the log begins after entry {min_index}, but the state ends at {machine.applied_index} and no "
             "snapshot covers the gap; remove this member and let it rejoin under a new id with an empty "
             "data directory"
@@ -201,7 +202,11 @@ def _restoring() -> Iterator[None]:
             f"the state cannot be restored from a snapshot: {error}; free some space"
         ) from error
     except (CorruptSnapshot, SnapshotFailed) as error:
-        raise StartupError(f"the state cannot be restored: {error.message}") from error
+        raise _failure_for(error)(f"the state cannot be restored: {error.message}") from error
+
+
+def _failure_for(error: CorruptSnapshot | SnapshotFailed) -> type[StartupError]:
+    return LogLost if isinstance(error, CorruptSnapshot) else StartupError
 
 
 def _require_readable(journal: Journal) -> None:
@@ -217,7 +222,7 @@ def _require_readable(journal: Journal) -> None:
 
 def _require_complete_log(journal: Journal, machine: Machine) -> None:
     if journal.last_index < machine.applied_index:
-        raise StartupError(
+        raise LogLost(
             f"the journal ends at entry {journal.last_index}, but the state has applied "
             f"{machine.applied_index}: log entries are missing; remove this member and let it "
             "rejoin under a new id with an empty data directory"

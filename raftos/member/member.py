@@ -33,6 +33,7 @@ from raftos.member.health.quarantine import Quarantine
 from raftos.member.health.reports import Machines, Report, encode_report
 from raftos.member.health.shared_uids import shared_uid_alarms
 from raftos.member.health.trust import StateTrust
+from raftos.member.health.witness import Witness
 from raftos.member.policy.rate import RateLimiter
 from raftos.member.reads import Consistency, StateReads
 from raftos.member.requests.checked_writes import in_order
@@ -81,6 +82,7 @@ class Member:
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
         self.content_check = content_check.ContentCheck(consensus, machine)
+        self.witness = Witness(consensus, machine, self.content_check)
         self.trust = StateTrust(trust or Quarantine(), consensus, machine, self.content_check.digests)
         self.distrust = self.trust.distrust
         self.disk_guard = disk_guard.DiskGuard(consensus, machine)
@@ -146,6 +148,7 @@ class Member:
             ASK_REPORT: self._handle_report_request,
             TELL_VERDICT: self.trust.receive_verdict,
             content_check.REQUEST: self.content_check.receive,
+            **self.witness.handlers,
             disk_guard.NOTICE: self.disk_guard.receive,
             upgrades.REQUEST: self.upgrades.receive,
             beacons.ASK: self.beacons.receive,
@@ -225,7 +228,9 @@ class Member:
             trouble=status.trouble or self._fault(),
             state_hash=StateHash(self.machine.applied_index, self.machine.state_hash.hex()),
             level=LEVEL,
-            lost=self.lost,
+            lost=self.trust.with_remedy(self.lost),
+            journal_damage=self.trust.with_remedy(self.trust.journal_damage),
+            is_copy=self.witness.is_copy(),
             wall_ms=wall_ms(),
             stamps=list(self.machine.stamps),
             lagging=dict(self.monitor.lag_tracker.lagging),
@@ -320,6 +325,7 @@ class Member:
 
     def close(self) -> None:
         self.content_check.close()
+        self.witness.close()
         self.beacons.close()
         self.agent_relay.close()
         self.reads.close()

@@ -11,6 +11,7 @@
     renew         renew the TLS certificate, since browsers reject those older than a year
     wrap          while there are two cluster secrets: wrap the secret store's key under both
     scan          check the state for damage (`scan.py`)
+    repair        request the repair of damage, and remove a replaced voter (`repair/watcher.py`)
     space         measure the disk, and notify the peers when only its reserve is left
     admission     measure the event loop's lag, and adapt the limit on writes in flight
     jobs          on the leader: delete the expired files of jobs
@@ -60,6 +61,7 @@ REGISTER_RETRY_S = 0.25
 REFUSED_RETRY_S = 10.0
 """The retry interval after a rejected registration, whose cause is rarely transient. Each is logged."""
 VERDICT_RETRY_S = 1.0
+REPAIR_S = 0.5
 WRAP_S = 0.25
 AUDIT_SUMMARY_S = 60.0
 RENEW_S = 24 * 3600.0
@@ -94,7 +96,7 @@ class Background:
         self._tasks: list[asyncio.Task[None]] = []
         member.consensus.on_role(self._follow_role)
 
-    def start(self) -> None:
+    def start(self, repair: Callable[[], Awaitable[None]] | None = None) -> None:
         hear_interval_s = self._member.config.down_after_ms / 1000 / REPORTS_PER_LEASE
         self._control.start()
         self._scheduler.start()
@@ -111,6 +113,8 @@ class Background:
             asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
             asyncio.create_task(_every(lifecycle.INTERVAL_S, self.expire_objects), name="lifecycle"),
         ]
+        if repair is not None:
+            self._tasks.append(asyncio.create_task(_every(REPAIR_S, repair), name="repair"))
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
         self._tasks.append(
             asyncio.create_task(_every(AUDIT_SUMMARY_S, self._audit.record_rejections), name="refusals")

@@ -19,12 +19,14 @@ from typing import Self
 
 import msgspec
 
+from raftos.client.contexts import Target
 from raftos.common.durable import make_folder, write_file
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import Config
 from raftos.consensus.base import Expelled
 from raftos.errors import UNDECODABLE, InvalidInput, StartupError
 from raftos.levels import BASE_FORMAT, FIRST_LEVEL, unreadable
+from raftos.security.keys import administrator, pin_of
 
 SECRET_BYTES = 32
 MAX_SECRETS = 2
@@ -56,6 +58,11 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
             f"the secret file {path} has to hold {SECRET_BYTES} bytes as hex, or two such lines, nothing else"
         )
     return secrets
+
+
+def own_access(endpoints: tuple[str, ...], secret: bytes, authority: str) -> Target:
+    """How a member calls the API of its cluster. `authority` is the CA's certificate; empty without TLS."""
+    return Target(endpoints, str(administrator(secret, pin_of(authority))), authority=authority)
 
 
 class Identity(msgspec.Struct, frozen=True):

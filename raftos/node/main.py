@@ -7,7 +7,7 @@
 Startup order: data directory (encryption key, lock, identity), API port, state, consensus, API. Checks run as
 early as possible, before anything is written, and fail with a message on stderr and exit code 1. On SIGTERM
 or SIGINT a leader first transfers leadership; then the parts stop in reverse order: background jobs, requests
-in flight, consensus, state.
+in flight, consensus, state. After a repair (`repair/`), the process executes itself again.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from raftos.agent.supervisor_client import stop_supervisor
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
+from raftos.backup.rejoin import CONFIG_RESTORED, restore_config
 from raftos.client import lan
 from raftos.client.contexts import Target
 from raftos.common.documents import warn_about_repeated_keys
@@ -47,7 +48,8 @@ from raftos.config import Config, Start, is_loopback, load, load_agent
 from raftos.config.env import apply_overrides
 from raftos.consensus.base import Expelled, Role
 from raftos.consensus.driver import Driver
-from raftos.consensus.startup import open_data
+from raftos.consensus.journal.errors import LogLost
+from raftos.consensus.startup import Opened, open_data
 from raftos.encryption import fscrypt
 from raftos.encryption.storage import NodeStorage, unlock_node
 from raftos.errors import Fault, RaftosError, StartupError
@@ -62,17 +64,22 @@ from raftos.node.agent import serve_tasks
 from raftos.node.background import Background
 from raftos.node.bootstrap.discovery import find_cluster
 from raftos.node.bootstrap.folder import Folder
-from raftos.node.directory import DataDirectory, read_secrets
+from raftos.node.directory import DataDirectory, own_access, read_secrets
 from raftos.node.encryption import protect_cold, protected
 from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
 from raftos.node.logs import configure_logs
+from raftos.node.repair.record import RepairRecord
+from raftos.node.repair.steps import Repairer
+from raftos.node.repair.watcher import RepairWatcher
 from raftos.node.scan import Scanner
-from raftos.security.keys import administrator, pin_of
+from raftos.node.verifier import SnapshotVerifier
+from raftos.security.keys import pin_of
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import members
 from raftos.state.machine import Machine
+from raftos.state.storage import StateDamaged
 
 if TYPE_CHECKING:
     from raftos.security.certificates import Certificates
@@ -137,9 +144,12 @@ def _find_and_serve(start: Start) -> None:
     require_sqlite()
     folder = Folder(start)
     key = NodeStorage(folder.data, NodeStorage.of(folder.config_file).source).unlock()
+    was_restored = restore_config(folder.config_file)
     preview = folder.preview()
     user_of(preview)  # Reject an unknown user before joining a cluster.
     configure_logs(preview.log_level, start.name)
+    if was_restored:
+        _log.warning(CONFIG_RESTORED)
     with closing(Port(start.listen)) as port:
         config = uvloop.run(find_cluster(start, folder, port))
         if config is not None:
@@ -154,8 +164,19 @@ def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Fo
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
     _check_trust_store()
+    record, damage = RepairRecord(file, config), None
     with protected(file, config, key):
-        uvloop.run(run(config, JournalMarker(file, config), port, folder, key))
+        try:
+            if not record.pending and uvloop.run(
+                run(config, JournalMarker(file, config), port, folder, key, record)
+            ):
+                return
+        except (StateDamaged, LogLost) as error:
+            damage = error
+        if not uvloop.run(Repairer(record).run(damage)):
+            return
+    sys.stderr.flush()
+    os.execv(sys.executable, sys.orig_argv)  # noqa: S606
 
 
 def _check_trust_store() -> None:
@@ -177,10 +198,12 @@ async def run(
     port: Port,
     folder: Folder | None = None,
     key: bytes | None = None,
-) -> None:
-    """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault if continuing could lose data.
+    record: RepairRecord | None = None,
+) -> bool:
+    """Serve until SIGTERM or SIGINT, and return True; or until a repair is pending, and return False.
 
-    `folder` is given for a member started with seeds. `key` is the data key of an encrypted node.
+    `folder` is given for a member started with seeds. `key` is the data key of an encrypted node. Raises
+    StartupError, or Fault if continuing could lose data.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -189,14 +212,14 @@ async def run(
     user_of(config)  # Reject an invalid task user before anything is written.
     with DataDirectory(config) as directory, port.take() as listener:
         directory.claim()
-        async with running(config, secrets, directory, listener, begun, key, folder) as driver:
+        async with running(config, secrets, directory, listener, begun, key, folder, record) as driver:
             gc.freeze()  # Startup objects are permanent, so exclude them from Python's GC.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
             belonging = (
                 asyncio.create_task(_record_membership(driver, folder.record_incarnation)) if folder else None
             )
             try:
-                await _wait_for_stop(stop, driver.failed)
+                await _wait_for_stop([stop, record.is_due] if record else [stop], driver.failed)
             except Expelled as removed:
                 # This member was removed, so stop its tasks: service instances would otherwise run forever.
                 stop_supervisor(directory.path / "agent")
@@ -206,6 +229,7 @@ async def run(
                 if belonging is not None:
                     belonging.cancel()
             _log.info("stopping")
+    return stop.is_set()
 
 
 def _open_files(member: Member, folder: Path, access: Target, key: bytes | None) -> Files:
@@ -225,6 +249,7 @@ async def running(
     begun: JournalMarker,
     key: bytes | None = None,
     folder: Folder | None = None,
+    record: RepairRecord | None = None,
 ) -> AsyncIterator[Driver]:
     """Start all parts of a member in order, and stop them in reverse when the block ends."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
@@ -235,6 +260,8 @@ async def running(
         machine = opened.machine
         stack.callback(machine.close)
         directory.record_format()
+        if record:
+            record.note_start(is_first=not begun.is_remembered() and opened.journal.last_index == 0)
         begun.remember()
         driver = Driver(
             config,
@@ -259,32 +286,37 @@ async def running(
         stack.callback(member.close)
         member.restore_problem = lambda: folder.restore_problem if folder else None
         renew, audit = certificates.renew if certificates else None, Audit(member, refusals.counts)
-        background = Background(member, probe, renew, audit, Scanner(member, opened))
+        background = Background(member, probe, renew, audit, _checks(stack, member, driver, opened))
         await driver.start()
         stack.push_async_callback(driver.stop)
+        stack.callback(member.witness.close)
         authority = certificates.authorities_pem if certificates else ""
-        token = str(administrator(secrets[0], pin_of(authority)))
-        access = Target((member.endpoint,), token, authority=authority)
+        access = own_access((member.endpoint,), secrets[0], authority)
         own = LocalAgent(config, path, access, probe, member.agent_caller.run)
-        gate = Gate(host, port, tls=config.tls)
         files = _open_files(member, path / "files", access, key)
-        s3 = Gateway(member, files, refusals)
+        gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
-        api_tls = certificates.api if certificates else None
-        server = Server(app, listener, api_tls)
+        server = Server(app, listener, certificates.api if certificates else None)
         server.start()
         stack.push_async_callback(server.close)
         files.start()
         stack.push_async_callback(files.stop)
         await stack.enter_async_context(etcd.served(member, foreign, refusals, certificates))
         await stack.enter_async_context(_dns(member))
-        background.start()
+        background.start(RepairWatcher(member, record).step if record else None)
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running())
         announcing = asyncio.create_task(_announce(config, member.endpoint, pin_of(authority)))
         stack.callback(announcing.cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
+
+
+def _checks(stack: AsyncExitStack, member: Member, driver: Driver, opened: Opened) -> Scanner:
+    """Set up the verification of snapshots, and return the periodic scan."""
+    verifier = SnapshotVerifier(member, driver, opened)
+    stack.push_async_callback(verifier.close)
+    return Scanner(member, opened, verifier.replace_unverified)
 
 
 def _dns(member: Member) -> AbstractAsyncContextManager[None]:
@@ -317,8 +349,15 @@ def _certificates(config: Config, secrets: tuple[bytes, ...]) -> Certificates | 
 
 def _addresses(machine: Machine) -> dict[str, str]:
     """The last registered peer address of each member, by id."""
-    with closing(machine.reader()) as reader:
-        known: members.Members = reader.query(members.List())
+    try:
+        with closing(machine.reader()) as reader:
+            known: members.Members = reader.query(members.List())
+    except RaftosError as error:
+        if machine.known_damage:
+            raise StateDamaged(
+                f"the state in {machine.folder} cannot be used: {machine.known_damage}"
+            ) from error
+        raise
     return {member.id: member.peer_address for member in known.items if member.peer_address}
 
 
@@ -335,12 +374,13 @@ async def _record_membership(driver: Driver, belongs: Callable[[], None]) -> Non
         )
 
 
-async def _wait_for_stop(stop: asyncio.Event, failed: asyncio.Future[None]) -> None:
+async def _wait_for_stop(stops: list[asyncio.Event], failed: asyncio.Future[None]) -> None:
     """Wait for a stop signal or a consensus failure. Raises Expelled, or Fault for any other failure."""
-    stopped = asyncio.ensure_future(stop.wait())
-    ends: list[asyncio.Future[Any]] = [stopped, failed]
+    waits = [asyncio.ensure_future(each.wait()) for each in stops]
+    ends: list[asyncio.Future[Any]] = [*waits, failed]
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-    stopped.cancel()
+    for each in waits:
+        each.cancel()
     if failed.done() and (failure := failed.exception()):
         if isinstance(failure, Expelled):
             raise failure

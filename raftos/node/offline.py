@@ -242,6 +242,7 @@ def _convert_snapshot(file: Path, config: Config, work: Path, *, paused: bool) -
         configuration=encode(first_configuration(config)),
         state_format=copied(state).format,
         raw_bytes=state.stat().st_size,
+        is_disputed=False,  # The new cluster has no other state.
     )
     store = snapshots.SnapshotStore(FileStorage(work), config.cluster_id)
     try:

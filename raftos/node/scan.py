@@ -1,4 +1,4 @@
-"""The periodic check of a member's state: first its structure, then its contents.
+"""The periodic check of a member's data: its journal, the state's structure, then the state's contents.
 
 The leader starts the comparison of contents (`member/health/content_check.py`). A member that has just
 started does so too, because its disk may have changed while it was stopped. A member without peers compares
@@ -9,31 +9,35 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import sqlite3
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 import structlog
 
 from raftos.consensus.base import Role
-from raftos.consensus.journal import JournalFailed
-from raftos.consensus.replay import replayed_digest, scratch_folder
+from raftos.consensus.journal.scrub import find_damage
+from raftos.consensus.replay import FAILURES, mismatch, replayed_digest, scratch_folder
 from raftos.consensus.snapshots import CorruptSnapshot
 from raftos.consensus.startup import Opened
 from raftos.errors import RaftosError
 from raftos.member.health.low_priority import Pacer, run_in_background
 from raftos.member.member import Member
-from raftos.state.machine import CannotApply
 
 FIRST_SCAN_S = 30.0
 RETRY_S = 60.0
 SNAPSHOT_S = 600.0
+REST_SHARE = 9
+"""The replay competes for the interpreter's lock, so it rests nine times as long as it works."""
 
 _log = structlog.get_logger(__name__)
 
 
 class Scanner:
-    def __init__(self, member: Member, opened: Opened | None = None) -> None:
+    def __init__(
+        self, member: Member, opened: Opened | None = None, on_scanned: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_scanned = on_scanned
         self._member = member
         self._opened = opened
         if opened is not None:
@@ -47,6 +51,7 @@ class Scanner:
             await asyncio.sleep(delay_s)
             try:
                 is_complete = await self.scan()
+                self._on_scanned()
             except Exception as error:  # noqa: BLE001 - damage can raise anything, and scans must go on
                 _log.error("the scan failed", reason=repr(error))
                 self._member.content_check.problem, is_complete = str(error), False
@@ -57,6 +62,12 @@ class Scanner:
         member, check = self._member, self._member.content_check
         if member.lost:
             return True
+        if self._opened is not None:
+            journal, pace = (
+                member.machine.folder.with_name("journal"),
+                Pacer(lambda: member.machine.applied_index),
+            )
+            member.trust.journal_damage = await run_in_background(find_damage, journal, pace)
         first, *others = await run_in_background(member.machine.tables)
         pacer = Pacer(lambda: member.machine.applied_index)
         if damage := await run_in_background(lambda: member.machine.damage(first, *others, pace=pacer)):
@@ -79,13 +90,13 @@ class Scanner:
             return False
         index, digest = check.digests[-1]
         try:
-            expected = await replayed_digest(opened, member.config.cluster_id, index)
-        except (RaftosError, JournalFailed, CannotApply, OSError, sqlite3.Error) as error:
+            expected = await replayed_digest(opened, member.config.cluster_id, index, rest_share=REST_SHARE)
+        except FAILURES as error:
             check.problem = f"cannot replay its snapshot and journal: {error}"
             if isinstance(error, CorruptSnapshot):
                 with suppress(RaftosError), await member.consensus.snapshot(time.monotonic() + SNAPSHOT_S):
                     await asyncio.to_thread(opened.snapshots.keep, 1)
             return False
-        if expected not in {None, digest}:
-            member.distrust(f"at entry {index} its rows differ from those that its snapshot and journal give")
+        if expected and expected.digest != digest:
+            member.distrust(mismatch(index))
         return expected is not None

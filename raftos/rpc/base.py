@@ -114,6 +114,8 @@ class Verb(Generic[Wanted, Given]):
     """Whether responses are large, and are gzipped for clients that accept it."""
     patience_s: float | None = None
     """How long a client waits for one member before it tries another; None uses the client's default."""
+    default_timeout_ms: int = 0
+    """The member's timeout for a request without one, if that is longer than `request_timeout_ms`."""
 
     @property
     def route(self) -> str:

@@ -335,6 +335,22 @@ class CompactedMember(msgspec.Struct, frozen=True):
     after_bytes: int
 
 
+class RequestRepair(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Get the leader's permission for a damaged member to repair itself. Members send this.
+
+    `busy` while another member is being repaired, and `conflict` without a healthy majority.
+    """
+
+    id: Annotated[str, described("The damaged member's id.", minLength=1, maxLength=64)]
+    rejoins: Annotated[bool, described("Whether it takes the others' data, instead of replaying its own.")]
+
+
+class RepairPermit(msgspec.Struct, frozen=True):
+    """The role that the member has, and keeps if it rejoins."""
+
+    role: Literal["voter", "learner"]
+
+
 class ShowSeed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Get this member's bootstrap state: waiting for a cluster, or part of one.
 
@@ -401,7 +417,15 @@ COMPACT = Verb(
     raises=(NotFound, Busy, NoSpace, NotReady),
     patience_s=CHANGE_S,
 )
+REPAIR = Verb(
+    name="cluster.repair",
+    request=RequestRepair,
+    answer=RepairPermit,
+    raises=(NotFound, Busy, Conflict, NoQuorum),
+    patience_s=CHANGE_S,
+)
 
 VERBS = (
-    STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT, SHOW_LEVEL, ENABLE_LEVEL, BUSIEST
+    STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT, SHOW_LEVEL, ENABLE_LEVEL,
+    BUSIEST, REPAIR,
 )  # fmt: skip

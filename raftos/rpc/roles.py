@@ -65,7 +65,7 @@ _ADDED: dict[Role, str] = {
         access.default_policy access.set_limits access.policies access.check
         services.chown triggers.chown volumes.chown
         access.belongings access.release_name access.set_secret_scope access.hash_password
-        stores.has stores.keep stores.read stores.inspect stores.promote
+        stores.has stores.keep stores.read stores.inspect stores.promote cluster.repair
         secrets.rotate secrets.unlock secrets.export_keys
     """,
     "member": "cluster.join",
@@ -107,7 +107,7 @@ _NOT_AUDITED = {
     "access.policies", "access.check", "access.belongings", "access.hash_password", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
-    "stores.promote", "cluster.level", "cluster.busiest",
+    "stores.promote", "cluster.level", "cluster.busiest", "cluster.repair",
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED

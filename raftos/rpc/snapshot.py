@@ -36,6 +36,7 @@ SAVE: Verb[Save, Any] = Verb(
     method="GET",
     media="application/octet-stream",
     raises=(LimitReached, NoQuorum, NotReady),
+    default_timeout_ms=55_000,  # A replay may have to verify it. Clients wait for 60 s.
 )
 
 VERBS = (SAVE,)

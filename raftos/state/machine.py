@@ -438,7 +438,7 @@ class Machine:
                 self._note_error(error)
                 raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
 
-    def copy_to(self, path: Path) -> Copied:
+    def copy_to(self, path: Path, *, pinned: bool = False) -> Copied:
         """Write a consistent copy of the state to `path`. Call it on a thread; `apply` may run meanwhile.
 
         Returns the position recorded in the copy. Raises CannotApply, and leaves no file, on a disk error.
@@ -446,13 +446,13 @@ class Machine:
         state's directory is removed when the state is opened.
         """
         with self._copy_lock, self._long_reads.running():
-            return self._copy(path)
+            return self._copy(path, pinned=pinned)
 
-    def _copy(self, path: Path) -> Copied:
+    def _copy(self, path: Path, *, pinned: bool) -> Copied:
         while True:
             source = self._place.path
             try:
-                return snapshot.copy_state(source, path)
+                return snapshot.copy_state(source, path, pinned=pinned)
             except (sqlite3.Error, OSError) as error:
                 # If the database file was replaced during the copy, the old file is gone: copy the new one.
                 if source != self._place.path:

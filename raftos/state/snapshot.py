@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -24,6 +24,7 @@ from raftos.errors import StartupError
 from raftos.levels import unknown, unreadable
 from raftos.state import db_files
 from raftos.state.clock import wall_of
+from raftos.state.digest import digest_of
 from raftos.state.erasure import erase_removed_words
 from raftos.state.integrity import find_damage
 from raftos.state.space import page_usage, require_room
@@ -48,6 +49,8 @@ class Copied(NamedTuple):
     format: int
     cluster_id: str
     size_bytes: int
+    is_verified: bool = False
+    is_disputed: bool = False
 
 
 def copied(path: Path) -> Copied:
@@ -74,14 +77,14 @@ class DamagedState(sqlite3.DatabaseError):
     sqlite_errorcode = sqlite3.SQLITE_CORRUPT
 
 
-def copy_state(source: Path, target: Path) -> Copied:
+def copy_state(source: Path, target: Path, *, pinned: bool = False) -> Copied:
     """Check a live state database and copy it to `target`, replacing any file there.
 
-    Raises sqlite3.Error or OSError, and then leaves no copy.
+    With `pinned`, it copies what `StateView.pin` holds. Raises sqlite3.Error or OSError, and leaves no copy.
     """
     db_files.remove(target)
     try:
-        with closing(connect_reader(source)) as state:
+        with closing(connect_reader(source, shared=pinned)) as state:
             size_bytes, unused_bytes = page_usage(state)
             require_room(target.parent, size_bytes - unused_bytes)
             _require_intact(state)
@@ -94,6 +97,12 @@ def copy_state(source: Path, target: Path) -> Copied:
     except BaseException:  # Never leave a partial copy of the database on disk.
         db_files.remove(target)
         raise
+
+
+def digest_of_copy(path: Path, between_batches: Callable[[], None]) -> bytes:
+    """Hash the rows of a closed state file. Raises sqlite3.Error, and what the callback raises."""
+    with closing(_connect_closed(path)) as db:
+        return digest_of(db, between_batches)
 
 
 def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_hash: bytes) -> Path:

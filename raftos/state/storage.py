@@ -82,7 +82,11 @@ _DETERMINISTIC = frozenset(
 )
 
 
-class StateIncomplete(StartupError):
+class StateDamaged(StartupError):
+    """The state cannot be opened, and must be rebuilt from the newest snapshot and the journal."""
+
+
+class StateIncomplete(StateDamaged):
     """The state restored from a snapshot is incomplete; the snapshot must be extracted again."""
 
 
@@ -152,9 +156,9 @@ def wal_limit_bytes(path: Path) -> int:
     return min(WAL_KEEP_BYTES, shutil.disk_usage(path.parent).total // 32 or WAL_KEEP_BYTES)
 
 
-def connect_reader(path: Path, cache_kib: int = CACHE_KIB) -> sqlite3.Connection:
-    """A connection that can only read."""
-    uri = f"{path.resolve().as_uri()}?mode=ro"
+def connect_reader(path: Path, cache_kib: int = CACHE_KIB, *, shared: bool = False) -> sqlite3.Connection:
+    """A connection that can only read. All `shared` ones see the oldest read transaction among them."""
+    uri = f"{path.resolve().as_uri()}?mode=ro{'&cache=shared' if shared else ''}"
     db = sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
     try:
         db.execute("PRAGMA query_only = ON")
@@ -186,8 +190,8 @@ def as_startup_errors(path: Path) -> Iterator[None]:
         raise _damaged(path, error) from error
 
 
-def _damaged(path: Path, error: Exception) -> StartupError:
-    return StartupError(
+def _damaged(path: Path, error: Exception) -> StateDamaged:
+    return StateDamaged(
         f"the state in {path} is damaged: {error}; move the directory `state` aside, and the next start "
         "rebuilds it from the newest snapshot and the journal"
     )

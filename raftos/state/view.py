@@ -34,21 +34,30 @@ class LongReads:
 class StateView:
     """A read transaction on a state file, whose write-ahead log grows until `close`. Raises sqlite3.Error."""
 
-    def __init__(self, path: Path, long_reads: LongReads) -> None:
-        self._folder = path.parent
+    def __init__(self, path: Path, long_reads: LongReads, *, shared: bool = False) -> None:
+        self._path, self._long_reads = path, long_reads
         with ExitStack() as stack:
             stack.enter_context(long_reads.running())
-            self._db = stack.enter_context(closing(storage.connect_reader(path, storage.SCAN_CACHE_KIB)))
+            self._db = stack.enter_context(
+                closing(storage.connect_reader(path, storage.SCAN_CACHE_KIB, shared=shared))
+            )
             self._db.execute("BEGIN")
             self._db.execute("SELECT 1 FROM machine").fetchone()
             self.close = stack.pop_all().close
+
+    def pin(self) -> StateView:
+        """Hold the saved state for `copy_state`, whose `VACUUM INTO` cannot run inside a transaction.
+
+        Call it before anything else is saved, and hold one pin at a time.
+        """
+        return StateView(self._path, self._long_reads, shared=True)
 
     def digest(self, between_batches: Callable[[], None] = lambda: None) -> bytes:
         """Hash the rows. Raises sqlite3.Error, and OSError before the log fills the disk."""
 
         def check() -> None:
             between_batches()
-            require_room(self._folder, 0)
+            require_room(self._path.parent, 0)
 
         return digest_of(self._db, check)
 

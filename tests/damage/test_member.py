@@ -130,7 +130,7 @@ def run_cases(killed, tmp_path, kind, members, seeds):
 @pytest.fixture(autouse=True)
 def _no_waiting(monkeypatch):
     monkeypatch.setattr(content_check, "SAMPLE_S", 0.0)
-    monkeypatch.setattr(replay, "REST_SHARE", 0)
+    monkeypatch.setattr("raftos.node.scan.REST_SHARE", 0)
 
 
 @pytest.mark.parametrize("members", [1, 3])

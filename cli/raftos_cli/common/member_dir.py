@@ -463,18 +463,13 @@ class Home:
             endpoint=plan.endpoint,
             role=plan.role,
         )
-        others = tuple(
-            Voter(each.id, each.name, each.peer_address, each.endpoint)
-            for each in joined.items
-            if each.role != "none" and each.peer_address and each.id != plan.id
-        )
         if self._shared_secret is None:
             write_file(self.private(self.secret_file), f"{joined.secret}\n".encode())
         return self.configure(
             plan,
             cluster=joined.cluster,
             cluster_id=joined.cluster_id,
-            voters=others,
+            voters=rejoin.peers_of(joined, plan.id),
             joined=True,
         )
 

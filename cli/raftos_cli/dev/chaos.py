@@ -1,7 +1,7 @@
 """`raftos dev chaos`: injects faults into a local cluster under load and verifies acknowledged writes.
 
 One writer per member posts unique messages to a room and records the acknowledgements. Meanwhile one member
-at a time is killed, paused, restarted or given leadership, so a quorum always remains. Afterwards the room is
+at a time gets one of the faults in `faults.py`, so a quorum always remains. Afterwards the room is
 read from every member. Each acknowledged message must appear once at its sequence number, each writer's
 messages must be in order, and all members must agree.
 """
@@ -12,8 +12,8 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
@@ -23,18 +23,18 @@ import msgspec
 from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Command, Duration, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.dev.faults import DEFAULT_FAULTS, FAULTS, RECOVERY_TIMEOUT_S, require_possible
 from raftos_cli.dev.location import locked_cluster
-from raftos_cli.dev.members import client_of, require_running
+from raftos_cli.dev.members import require_running
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos_cli.dev.cluster import DevCluster, Member
+    from raftos_cli.dev.cluster import DevCluster
 
 MIN_MEMBERS = 3
 REST_S = (0.5, 2.0)
 """The range of the pause between faults, in seconds, which lets the cluster recover."""
 FAULT_DURATION_S = (0.3, 4.0)
-RECOVERY_TIMEOUT_S = 30.0
 COLUMNS = (
     Column("FAULT"),
     Column("TIMES", number=True),
@@ -91,6 +91,8 @@ class Writer(threading.Thread):
     examples="""
         raftos dev chaos --duration 60s
         raftos dev chaos --duration 10m --seed 7
+        raftos dev chaos --fault all
+        raftos dev chaos --fault damage --fault slow-disk
     """,
 )
 @click.option(
@@ -106,22 +108,35 @@ class Writer(threading.Thread):
     metavar="N",
     help="Random seed, to repeat the same faults.  [default: random]",
 )
+@click.option(
+    "--fault",
+    "chosen",
+    type=click.Choice([*(each.replace(" ", "-") for each in FAULTS), "all"]),
+    multiple=True,
+    metavar="KIND",
+    help="kill, pause, restart, hand-over, damage, slow-disk, overload or all; repeatable.  [default: the "
+    "first four]",
+)
 @pass_invocation
-def chaos(run: Invocation, duration: float, seed: int | None) -> int:
+def chaos(run: Invocation, duration: float, seed: int | None, chosen: tuple[str, ...]) -> int:
     """Inject faults under load and verify acknowledged writes.
 
-    Kills, pauses and restarts members, and transfers leadership. Exits 1 if a message is missing, duplicated
-    or out of order on any member.
+    Kills, pauses and restarts members, and transfers leadership. `damage` corrupts a member's journal or
+    state and waits for its repair, which can restart its tasks. `slow-disk` needs strace. Exits 1 if a
+    message is missing, duplicated or out of order on any member.
     """
+    kinds = [each for each in FAULTS if {"all", each.replace(" ", "-")} & set(chosen)] or DEFAULT_FAULTS
     seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311 - not security-sensitive
     with locked_cluster(run) as cluster:
         require_running(cluster)
         if len(cluster.active) < MIN_MEMBERS or len(cluster.living()) < len(cluster.machines):
             raise Conflict(f"this needs at least {MIN_MEMBERS} members, all running; see `raftos dev status`")
+        require_possible(cluster, kinds)
         room = f"chaos-{seed}-{int(time.time())}"
         run.output.remark(f"Seed {seed}; the messages are in the room {room}.")
         with _writing(cluster, room) as writers:
-            faults = list(_inject_faults(run, cluster, time.monotonic() + duration, random.Random(seed)))  # noqa: S311
+            rng = random.Random(seed)  # noqa: S311
+            faults = list(_inject_faults(run, cluster, kinds, time.monotonic() + duration, rng))
         broken = list(_verify(cluster, room, writers))
     posts = sorted((post for writer in writers for post in writer.posts), key=lambda post: post.at_s)
     value = {
@@ -171,59 +186,17 @@ def _writing(cluster: DevCluster, room: str) -> Iterator[list[Writer]]:
 
 
 def _inject_faults(
-    run: Invocation, cluster: DevCluster, until_s: float, rng: random.Random
+    run: Invocation, cluster: DevCluster, kinds: Sequence[str], until_s: float, rng: random.Random
 ) -> Iterator[Fault]:
     """Inject random faults until `until_s`. Each member recovers before the next fault."""
-    kinds: dict[str, Callable[[DevCluster, Member, float], None]] = {
-        "kill": _kill, "pause": _pause, "restart": _restart, "hand over": _transfer_leadership
-    }  # fmt: skip
     while time.monotonic() < until_s:
-        kind, member = rng.choice(list(kinds)), rng.choice(cluster.active)
+        kind, member = rng.choice(kinds), rng.choice(cluster.active)
         duration_s = rng.uniform(*FAULT_DURATION_S)
         run.output.remark(f"{time.strftime('%H:%M:%S')} {kind} {member.name}")
         began_s = time.monotonic()
-        kinds[kind](cluster, member, duration_s)
+        FAULTS[kind](cluster, member, duration_s)
         yield Fault(kind, began_s, time.monotonic())
         time.sleep(rng.uniform(*REST_S))
-
-
-def _kill(cluster: DevCluster, member: Member, duration_s: float) -> None:
-    cluster.kill([member])
-    time.sleep(duration_s)
-    _start(cluster, member)
-
-
-def _pause(cluster: DevCluster, member: Member, duration_s: float) -> None:
-    cluster.pause(member)
-    try:
-        time.sleep(duration_s)
-    finally:
-        cluster.resume(member)
-    _wait_back(cluster, member)
-
-
-def _restart(cluster: DevCluster, member: Member, _lasts_s: float) -> None:
-    cluster.stop([member], keep_tasks=True)
-    _start(cluster, member)
-
-
-def _transfer_leadership(cluster: DevCluster, member: Member, _lasts_s: float) -> None:
-    with (
-        client_of(cluster, None, RECOVERY_TIMEOUT_S) as client,
-        suppress(RaftosError),
-    ):  # Ignore a failed transfer: the member may already be the leader.
-        client.leader.transfer(member.name)
-
-
-def _start(cluster: DevCluster, member: Member) -> None:
-    cluster.spawn(member)
-    _wait_back(cluster, member)
-
-
-def _wait_back(cluster: DevCluster, member: Member) -> None:
-    from raftos_cli.dev.startup import wait_until_back
-
-    wait_until_back(cluster, member, RECOVERY_TIMEOUT_S)
 
 
 # Verifying the acknowledged writes after the run.

@@ -9,7 +9,7 @@
 Invariants:
 
 - A process is signalled only if its pid, start time and command line match the record, as pids are reused.
-- Ids never change. Ports can, but a restarted cluster keeps those that are still free.
+- Ids change only in a rejoin. Ports can change, but a restarted cluster keeps those that are still free.
 - The record is saved after each process starts, so that `stop` can always find it.
 - A member that has lost its data never starts under its old id, as it would have forgotten its votes and log.
 """
@@ -38,6 +38,7 @@ import psutil
 from raftos.client import contexts
 from raftos.common.durable import DRAFT, write_file, write_json
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
+from raftos.config import load
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.security.keys import administrator, pin_of
 from raftos_cli.common.member_dir import Home, MemberAddress, make_private_folder
@@ -147,7 +148,19 @@ class DevCluster:
                 f"restoring a snapshot into {directory} was interrupted; `raftos snapshot restore FILE "
                 f"--data-dir {directory}` restarts the restore"
             )
-        return cls(directory, record)
+        cluster = cls(directory, record)
+        cluster.follow_repairs()
+        return cluster
+
+    def follow_repairs(self) -> None:
+        """Adopt the new ids of members that have rejoined automatically."""
+        for member in self.members:
+            home = self.home(member)
+            with contextlib.suppress(StartupError):
+                config = load(home.config_file)
+                is_rejoined = config.joined and config.cluster_id == self.record.cluster_id
+                if is_rejoined and config.member_id != member.id and not home.is_joining:
+                    member.id, member.joined, member.begun = config.member_id, True, False
 
     @property
     def members(self) -> list[Member]:
@@ -339,7 +352,9 @@ class DevCluster:
             process = psutil.Process(member.pid)
             same_start = abs(process.create_time() - member.started_s) < START_TIME_TOLERANCE_S
             ended = process.status() in {psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD}
-            ours = same_start and not ended and str(self.home(member).config_file) in process.cmdline()
+            # The command line is empty for a moment when a repaired member executes itself again.
+            words = process.cmdline() if same_start and not ended else None
+            ours = words is not None and (not words or str(self.home(member).config_file) in words)
         except (psutil.NoSuchProcess, psutil.AccessDenied):
             return None
         return process if ours else None

@@ -283,6 +283,7 @@ def _catches_up(cluster: DevCluster, member: Member) -> bool:
 
 def has_caught_up(cluster: DevCluster, member: Member) -> bool:
     """Whether the member is ready, and every running member sees it alive and at the commit index."""
+    cluster.follow_repairs()
     running = [each for each in cluster.active if cluster.state(each) == "running"]
     return is_ready(cluster, member) and all(_sees_caught_up(cluster, each, member) for each in running)
 

@@ -47,7 +47,7 @@ def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler
         if not verb.is_open:
             member.allow(request.who, verb.name)
         arguments, kind = _read(request, verb)
-        until = deadline(request, member.config.request_timeout_ms)
+        until = deadline(request, max(member.config.request_timeout_ms, verb.default_timeout_ms))
         if not verb.is_open:
             await member.authorizer.authorize(request.who, verb.name, arguments, until)
         if isinstance(arguments, CompareDefinition) and kind == MSGPACK:

@@ -8,6 +8,7 @@ connection, and the Content-Length lets the client detect the truncation.
 from __future__ import annotations
 
 import asyncio
+import time
 from functools import partial
 
 import structlog
@@ -45,7 +46,8 @@ class SnapshotService:
     async def _begin(self, consistency: str, until: float) -> StreamResponse:
         consensus = self._member.consensus
         if consistency == "linearizable":
-            await consensus.read_barrier(until)
+            quorum_s = self._member.config.request_timeout_ms / 1000
+            await consensus.read_barrier(min(until, time.monotonic() + quorum_s))
         snapshot = await consensus.snapshot(until)
 
         def close() -> None:

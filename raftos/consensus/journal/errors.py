@@ -9,7 +9,11 @@ from __future__ import annotations
 from raftos.errors import StartupError
 
 
-class CorruptJournal(StartupError):
+class LogLost(StartupError):
+    """Entries or votes are missing or damaged, so the member must rejoin under a new id."""
+
+
+class CorruptJournal(LogLost):
     """Durable journal data failed validation. The files were not modified."""
 
     def __init__(self, name: str, offset: int, what: str) -> None:

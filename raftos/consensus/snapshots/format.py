@@ -71,6 +71,10 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     """The version of raftos that created the snapshot."""
     created_ms: int
     """The wall-clock time of creation, for display only."""
+    is_verified: bool = False
+    """Whether other members or a replay of the log have confirmed its rows."""
+    is_disputed: bool = False
+    """Whether another member had different rows, and it is unknown which are right."""
 
 
 class Summary(msgspec.Struct, frozen=True):

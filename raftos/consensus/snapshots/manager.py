@@ -1,8 +1,9 @@
 """Creates snapshots, compacts the log, and installs snapshots received from the leader.
 
 Creation starts when the log has grown enough. A thread copies a consistent view of the state while writes
-continue, writes and syncs the snapshot file, and syncs the state. Only entries that are durable in both are
-compacted. A tail of the log is retained, so that a briefly offline follower needs no snapshot.
+continue. Once the copy is verified (`node/verifier.py`), the thread writes and syncs the snapshot file, and
+syncs the state. Only entries that are durable in both are compacted. A tail of the log is retained, so that a
+briefly offline follower needs no snapshot.
 
 Installation (InstallSnapshot, Raft section 7) has these steps:
 
@@ -47,7 +48,11 @@ RETRY_S = 5.0
 """The delay before retrying after a snapshot could not be created or installed, as on a full disk."""
 RECLAIM_SHARE = 64
 """On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk's capacity."""
+NEARLY_DUE_SHARE = 0.5
 _REMEDY = "run a version that can, or stop this member and remove that file"
+
+Copier = Callable[[Path, Callable[[Copied | RaftosError], None]], None]
+"""Copies the saved state to a path, and later calls back on the event loop."""
 
 log = structlog.get_logger("raftos.consensus")
 
@@ -158,6 +163,7 @@ class SnapshotManager:
         first: bytes | None = b"",
         version: str = "",
         piece_bytes: int = PIECE_BYTES,
+        copier: Copier | None = None,
     ) -> None:
         """`world` provides the clock, messaging and background I/O, either real or simulated.
 
@@ -173,6 +179,7 @@ class SnapshotManager:
             piece_bytes=piece_bytes,
         )
         self._io = world
+        self._copier = copier or (lambda path, done: world.work(lambda: machine.copy_to(path), done))
         self._snapshots = snapshots
         self._journal = journal
         self._machine = machine
@@ -272,7 +279,19 @@ class SnapshotManager:
 
     # Methods that decide when a snapshot is due, copy the state and write the snapshot file.
 
-    def _is_due(self, now: float) -> bool:
+    def create(self) -> bool:
+        """Start a snapshot even if none is due. Returns False if that is not possible now."""
+        if self._creating or self._io.now() < self._not_before or self._replica.core.trouble is not None:
+            return False
+        self._create()
+        return True
+
+    @property
+    def is_nearly_due(self) -> bool:
+        """Whether a snapshot now would be worth it, to share its verification with another member's."""
+        return self._is_due(self._io.now(), NEARLY_DUE_SHARE)
+
+    def _is_due(self, now: float, share: float = 1.0) -> bool:
         newest = self._snapshots.newest
         index = newest.header.index if newest else 0
         if self._machine.applied_index <= index or self._replica.core.trouble is not None:
@@ -281,13 +300,13 @@ class SnapshotManager:
             return False
         if index < self._journal.first_index - 1:
             return True  # No snapshot covers the compacted entries, so followers could not catch up.
-        late = 0 < self._policy.interval_s <= now - self._created_at
+        late = 0 < share * self._policy.interval_s <= now - self._created_at
         size_bytes = newest.size_bytes if newest else 0
         enough_bytes = max(self._policy.log_bytes, self._policy.least_growth * size_bytes)
         if (space := self._machine.space.latest) and self._machine.space.should_reclaim:
             enough_bytes = min(enough_bytes, max(space.capacity_bytes // RECLAIM_SHARE, size_bytes // 4))
             late = late or (newest is not None and 2 * space.live_bytes < newest.header.raw_bytes)
-        return late or self._journal.bytes_since(index) >= enough_bytes
+        return late or self._journal.bytes_since(index) >= share * enough_bytes
 
     def _configuration_at(self, index: int) -> bytes | None:
         """The encoded configuration at `index`; None if this member has not received one yet."""
@@ -299,7 +318,7 @@ class SnapshotManager:
             self._on_create_failed(NotReady(problem))
             return
         self._creating = True
-        self._io.work(lambda: self._machine.copy_to(self._copy), self._on_copied)
+        self._copier(self._copy, self._on_copied)
 
     def _on_copied(self, copied: Copied | RaftosError) -> None:
         trouble = self._replica.core.trouble
@@ -332,6 +351,8 @@ class SnapshotManager:
             raw_bytes=copied.size_bytes,
             version=self._version,
             created_ms=time.time_ns() // 1_000_000,
+            is_verified=copied.is_verified,
+            is_disputed=copied.is_disputed,
         )
         self._io.work(lambda: self._write(header), self._on_written)
 

@@ -4,7 +4,7 @@
 |--------------|--------------------------------------------------------------------------------------|
 | `NOSPACE`    | the state has reached its size quota                                                 |
 | `SPACE_LOW`  | the state has reached 90 % of its size quota                                         |
-| `CORRUPT`    | a member's state is corrupt, or states differ and none has a majority                |
+| `CORRUPT`    | a member's state or journal is corrupt, or states differ and none has a majority     |
 | `DISK_FULL`  | a member's disk has only its reserve left, or cannot be written because it is full   |
 | `DISK_LOW`   | a member's disk is close to its reserve                                              |
 | `SLOW_DISK`  | a member's journal syncs of 100 ms or more took 3 s of the last 30 s                 |
@@ -125,6 +125,8 @@ def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
     for name, report in inputs.reports():
         if report.lost is not None:
             yield Alarm(CORRUPT, report.lost, name)
+        elif report.journal_damage:
+            yield Alarm(CORRUPT, report.journal_damage, name)
     for member_id, verdict in inputs.judgement.wrong.items():
         name = inputs.name(member_id)
         yield Alarm(
@@ -135,8 +137,9 @@ def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
         names = " and ".join(sorted(map(inputs.name, suspects)))
         yield Alarm(
             CORRUPT,
-            f"{names} have different states at entry {min(suspects.values())}, and no state has a majority: "
-            "stop writing, and compare them with a backup",
+            f"{names} have different states at entry {min(suspects.values())}, and no state has a majority. "
+            "Each checks itself, and none is overwritten. If this persists, stop writing, compare them with "
+            "a backup, and let the wrong ones rejoin; see docs/operations/repair.md",
         )
 
 
@@ -202,7 +205,9 @@ def _quorum(inputs: AlarmInputs) -> Iterable[Alarm]:
         yield Alarm(NO_QUORUM, f"{message}; start the others")
     elif reached == majority < voters:
         message = f"{reached} of {voters} voters can be reached: one more failure stops all writes"
-        yield Alarm(NO_SPARE, f"{message}; start the others, or replace them")
+        missing = sorted(inputs.name(each) for each in inputs.voters if each not in inputs.readings)
+        remedy = f"if a host is gone, add another and run `raftos node remove {missing[0]}`"
+        yield Alarm(NO_SPARE, f"{message}; start {' and '.join(missing)}; {remedy}")
 
 
 def _down(inputs: AlarmInputs) -> Iterable[Alarm]:

@@ -105,6 +105,9 @@ class ContentCheck:
             _log.error("the content check failed", reason=self.problem)
             return
         self.problem = None
+        self.record(index, digest)
+
+    def record(self, index: int, digest: bytes) -> None:
         if self.digests and self.digests[-1][0] == index:
             self.digests.pop()
         self.digests.append((index, digest))

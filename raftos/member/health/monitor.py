@@ -5,7 +5,8 @@ time as `unreachable`, or as `down` once the replicated state says so. Condition
 tracked only by the leader, which polls continuously (`receive`) and shares them in its report.
 
 The leader also compares state hashes (`reports.judge`), and sends a verdict to a member whose state has
-diverged. The verdict names an index and the majority's hash there, so the member can verify it.
+diverged. The verdict names an index and the majority's hash there, so the member can verify it. Without
+a majority it notifies the suspects, which check themselves.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, Literal
 
@@ -21,7 +23,7 @@ import structlog
 
 from raftos.config import Config
 from raftos.consensus import base
-from raftos.consensus.base import Consensus, Role
+from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import UNDECODABLE, RaftosError, Unavailable
 from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised
 from raftos.member.health.reports import (
@@ -41,6 +43,7 @@ from raftos.state.machine import Machine
 ASK_TIMEOUT_S = 0.3
 ASK_REPORT = b"report"
 TELL_VERDICT = b"verdict"
+TELL_SUSPECT = b"suspect"
 
 _log = structlog.get_logger(__name__)
 
@@ -77,6 +80,7 @@ class ClusterMonitor:
         self._on_verdict = heed
         self._last_judgement = Judgement({}, {})
         self.lag_tracker = LagTracker(config)
+        self.on_suspected: Handler | None = None
 
     # Polling.
 
@@ -251,7 +255,15 @@ class ClusterMonitor:
         self._last_judgement = judgement
         for member_id, verdict in judgement.wrong.items():
             await self._notify(member_id, verdict)
+        await asyncio.gather(*map(self._notify_suspect, judgement.suspects))
         return reports
+
+    async def _notify_suspect(self, member_id: str) -> None:
+        if member_id != self._config.member_id:
+            with suppress(RaftosError):  # The next poll repeats it.
+                await self._consensus.ask(member_id, TELL_SUSPECT, ASK_TIMEOUT_S)
+        elif self.on_suspected:
+            await self.on_suspected(member_id, b"")
 
     async def _notify(self, member_id: str, verdict: Verdict) -> None:
         if member_id == self._config.member_id:

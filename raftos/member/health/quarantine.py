@@ -1,7 +1,7 @@
 """Records durably that this member's state is corrupt and must not be served.
 
 A state that differs from the majority's, or is damaged on disk, cannot recover: the member stops serving
-until it is replaced. The reason is stored in the data directory so that it survives a restart:
+until it is repaired. The reason is stored in the data directory so that it survives a restart:
 
     corrupt.json    {"reason"}
 
@@ -21,8 +21,8 @@ from raftos.common.durable import write_file
 
 FILE_NAME = "corrupt.json"
 REMEDY = (
-    "stop it and let it rejoin under a new id, with `raftos dev rejoin N` or `raftos start --rejoin`; the "
-    "other members have all the data. Without healthy members, see CORRUPT in docs/operations/alarms.md"
+    "unless it repairs itself, rebuild its state, or let it rejoin with `raftos dev rejoin N` or `raftos "
+    "start --rejoin`; see docs/operations/repair.md"
 )
 
 _log = structlog.get_logger(__name__)

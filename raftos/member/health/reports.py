@@ -12,16 +12,20 @@ rows are compared in the same way:
 | all hashes are equal                       | none                                                  |
 | a majority of the voters share a hash      | members with another hash are **wrong**, i.e. corrupt |
 | hashes differ, and none has a majority     | all are **suspect**: the correct state is unknown     |
+
+A majority counts only independent states, and needs at least two. One that was copied from an unverified
+snapshot may have its source's damage.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec
 
 from raftos.consensus.base import Role
+from raftos.levels import VERIFIED_SINCE
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, LoadForecast, StateHash
 from raftos.state.space import DiskSpace
@@ -80,6 +84,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """The commands and queries per second of the member's busiest principals."""
     slow_sync_ms: int = 0
     """The longest recent journal sync if the disk is slow, otherwise 0."""
+    is_copy: bool = False
+    """Whether its state comes from an unverified snapshot. Older versions do not know."""
+    journal_damage: str | None = None
+    """Damage that the running member has found in its journal, and that would prevent its next start."""
 
 
 encode_report = msgspec.msgpack.Encoder().encode
@@ -122,19 +130,29 @@ def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:
     corrupt.
     """
     trusted = {member_id: report for member_id, report in reports.items() if report.lost is None}
-    by_hash = _compare({each: _stamps(report) for each, report in trusted.items()}, voters, is_digest=False)
+    independent = {
+        each for each, report in trusted.items() if report.level >= VERIFIED_SINCE and not report.is_copy
+    }
+
+    def is_majority(member_ids: list[str]) -> bool:
+        votes = independent.intersection(member_ids)
+        return len(votes) > 1 and 2 * len(votes.intersection(voters)) > len(voters)
+
+    by_hash = _compare(
+        {each: _stamps(report) for each, report in trusted.items()}, is_majority, is_digest=False
+    )
     by_rows = _compare(
-        {each: dict(report.digests) for each, report in trusted.items()}, voters, is_digest=True
+        {each: dict(report.digests) for each, report in trusted.items()}, is_majority, is_digest=True
     )
     return Judgement(by_rows.wrong | by_hash.wrong, by_rows.suspects | by_hash.suspects)
 
 
 def _compare(
-    stamps: Mapping[str, Mapping[int, bytes]], voters: Collection[str], *, is_digest: bool
+    stamps: Mapping[str, Mapping[int, bytes]], is_majority: Callable[[list[str]], bool], *, is_digest: bool
 ) -> Judgement:
     wrong: dict[str, Verdict] = {}
     for index, sides in _differences(stamps):
-        right = _majority(sides, voters)
+        right = next((each for each, member_ids in sides.items() if is_majority(member_ids)), None)
         if right is not None:
             for member_id in _others(sides, right):
                 wrong.setdefault(member_id, Verdict(index, right, is_digest))
@@ -160,13 +178,6 @@ def _differences(stamps: Mapping[str, Mapping[int, bytes]]) -> Iterator[tuple[in
     for index in sorted(sides):
         if len(sides[index]) > 1:
             yield index, sides[index]
-
-
-def _majority(sides: Mapping[bytes, list[str]], voters: Collection[str]) -> bytes | None:
-    for state_hash, member_ids in sides.items():
-        if 2 * sum(member_id in voters for member_id in member_ids) > len(voters):
-            return state_hash
-    return None
 
 
 def _others(sides: Mapping[bytes, list[str]], right: bytes | None) -> list[str]:

@@ -29,6 +29,9 @@ class StateTrust:
         self._consensus = consensus
         self._machine = machine
         self._digests = digests
+        self.journal_damage: str | None = None
+        self.repair_status = ""
+        """Why the damage has not been repaired automatically."""
         if quarantine.lost is not None:
             consensus.distrust(quarantine.lost)
 
@@ -38,6 +41,9 @@ class StateTrust:
         if self._quarantine.lost is None and (damage := self._machine.known_damage):
             self.distrust(damage)
         return self._quarantine.lost
+
+    def with_remedy(self, damage: str | None) -> str | None:
+        return f"{damage}. {self.repair_status}" if damage and self.repair_status else damage
 
     def require(self) -> None:
         """Raises NotReady if the state cannot be trusted."""

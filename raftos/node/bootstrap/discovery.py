@@ -30,6 +30,7 @@ import structlog
 from raftos.agent.teardown import stop_tasks
 from raftos.api.bootstrap import BootstrapApp
 from raftos.api.server import Port, Server
+from raftos.backup.rejoin import peers_of
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import Config, Start, Voter
@@ -37,8 +38,9 @@ from raftos.errors import Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.node.bootstrap import decision
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.bootstrap.seeds import SeedClient
-from raftos.node.directory import read_secrets
+from raftos.node.directory import own_access, read_secrets
 from raftos.node.hostnames import certificate_names
+from raftos.node.repair.mounts import unmounted
 from raftos.rpc.cluster import (
     JOIN,
     MEMBERS,
@@ -52,7 +54,6 @@ from raftos.rpc.cluster import (
     ShowMembers,
     ShowStatus,
 )
-from raftos.security.keys import administrator, pin_of
 
 if TYPE_CHECKING:
     from raftos.security.certificates import Certificates
@@ -96,11 +97,7 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
     from raftos.security.certificates import Certificates  # Slow to import.
 
     certificates = Certificates(secrets, certificate_names(folder.preview()))
-    access = Target(
-        (start.endpoint,),
-        str(administrator(secrets[0], pin_of(certificates.authorities_pem))),
-        authority=certificates.authorities_pem,
-    )
+    access = own_access((start.endpoint,), secrets[0], certificates.authorities_pem)
     if folder.config() is None:  # It gets a new id, under which it could not stop the tasks of an old one.
         await asyncio.to_thread(stop_tasks, folder.data)
     if folder.must_rejoin:
@@ -272,23 +269,24 @@ class Bootstrapper:
             return None
         finally:
             await core.close()
-        others = tuple(
-            Voter(each.id, each.name, each.peer_address, each.endpoint)
-            for each in joined.items
-            if each.role != "none" and each.peer_address and each.id != self._own_id
-        )
+        others = peers_of(joined, self._own_id)
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:
         """Whether the joining member may replace `other`, an existing member with the same name.
 
-        `other` must have the joining member's peer address, or none. It must also be marked down or, if it is
-        not recorded as alive, have been unresponsive for `SILENT_S` seconds.
+        `other` must have the joining member's peer address or none, unless `remove_dead_voters` is set. It
+        must also be marked down or, if not recorded as alive, have been unresponsive for `SILENT_S` seconds.
         """
         name = self._start.name
-        if other.peer_address not in {"", self._start.peer_address}:
+        if mount := unmounted(self._folder.data):
+            self._wait(f"the data of {name} is missing, and {mount} is not mounted; mount it, and restart")
+            return False
+        has_moved = other.peer_address not in {"", self._start.peer_address}
+        if has_moved and not (other.state == "down" and self._folder.preview().remove_dead_voters):
             self._wait(
-                f"the name {name} belongs to the member at {other.peer_address}; choose another --name"
+                f"the name {name} belongs to the member at {other.peer_address}; choose another --name, or "
+                f"run `raftos node remove {name}` if that host is gone"
             )
             return False
         if other.state == "down":

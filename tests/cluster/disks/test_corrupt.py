@@ -1,4 +1,4 @@
-"""A member whose state differs from the others' is detected, and stops serving permanently."""
+"""A member whose state differs from the others' is detected, and without repairs stops serving."""
 
 from __future__ import annotations
 
@@ -16,6 +16,11 @@ from tests.cluster.harness.writers import Writers
 from tests.unit.damaging import overwrite
 
 pytestmark = pytest.mark.nightly
+
+
+@pytest.fixture(autouse=True)
+def _no_repairs(monkeypatch):
+    monkeypatch.setenv("RAFTOS_AUTO_REPAIR", "false")
 
 
 def corrupt_state_hash(cluster: Cluster, member: Member) -> None:

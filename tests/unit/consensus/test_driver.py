@@ -497,7 +497,7 @@ def test_configuration_from_a_snapshot_is_logged_and_in_status(tmp_path: Path) -
             await driver.start()
             try:
                 await _configurations(logs, 1)
-                driver._snapshot_manager._on_downloaded(
+                driver.snapshot_manager._on_downloaded(
                     stored(parts.snapshots, tmp_path / "giver", Configuration.of(["m1", "m4"]))
                 )
                 assert await _configurations(logs, 2) == [("m1", "m2", "m3"), ("m1", "m4")]

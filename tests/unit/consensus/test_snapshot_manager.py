@@ -161,7 +161,7 @@ def test_failed_snapshot_does_not_block_writes(tmp_path: Path) -> None:
             assert member.snapshots.newest is None
             assert member.parts.journal.first_index == 1
             member.snapshots.write = write  # type: ignore[method-assign]
-            member.driver._snapshot_manager._not_before = 0.0
+            member.driver.snapshot_manager._not_before = 0.0
             await member.write(1)
             await member.until(lambda: member.parts.journal.first_index > 1)
 
@@ -209,7 +209,7 @@ def test_snapshot_failure_after_the_caller_timed_out_does_not_stop_the_member(tm
             member.snapshots.write = full  # type: ignore[method-assign,assignment]
             with pytest.raises(NotReady, match="timed out"):
                 await member.driver.snapshot(time.monotonic())
-            await member.until(lambda: failed and not member.driver._snapshot_manager._creating)
+            await member.until(lambda: failed and not member.driver.snapshot_manager._creating)
             assert not member.driver.failed.done()
             await member.write(1)
 
@@ -433,7 +433,7 @@ def test_failed_install_shows_in_status_and_rejects_reads(tmp_path: Path) -> Non
         driver = Driver(config(tmp_path, others=["m2"]), (bytes(32),), parts)
         await driver.start()
         header = Header("test", 30, 1, b"", 0, 0, b"", 1, 1, "", 0)
-        driver._snapshot_manager._on_extract_failed(Stored("", header, 1), NotReady("free some space"))
+        driver.snapshot_manager._on_extract_failed(Stored("", header, 1), NotReady("free some space"))
         assert driver.status().trouble == "the leader's snapshot cannot be installed: free some space"
         with pytest.raises(NotReady, match="cannot be installed"):
             await driver.read_barrier(time.monotonic() + 5)
@@ -455,13 +455,13 @@ def test_joined_member_creates_no_snapshot_without_a_configuration(tmp_path: Pat
         parts.machine.apply([(1, b"")])
         await driver.start()
         await asyncio.sleep(0.2)
-        assert driver._snapshot_manager._not_before < time.monotonic(), "none was tried"
+        assert driver.snapshot_manager._not_before < time.monotonic(), "none was tried"
         with pytest.raises(NotReady, match="not received the membership"):
             await driver.snapshot(time.monotonic() + 5)
         assert not parts.snapshots.all()
         parts.journal.append(encode(Configuration.of("ab")), 2, 0)
         parts.machine.apply([(2, b"")])
-        driver._snapshot_manager._not_before = 0.0
+        driver.snapshot_manager._not_before = 0.0
         (await driver.snapshot(time.monotonic() + 5)).__exit__(None, None, None)
         newest = parts.snapshots.newest
         assert newest is not None
@@ -487,7 +487,7 @@ def test_damaged_snapshot_is_replaced_immediately(tmp_path: Path) -> None:
             newest = member.snapshots.newest
             assert newest is not None
             request = SnapshotWanted(newest.header.index, newest.header.term, 0)
-            manager = member.driver._snapshot_manager
+            manager = member.driver.snapshot_manager
             manager.received("b", 1, request)
             await member.until(lambda: manager.snapshot_transfer._serving["b"].is_sent)
             manager.received("b", 1, request)

@@ -199,7 +199,7 @@ async def test_member_and_its_replay_delete_on_a_thread(tmp_path, monkeypatch):
         with closing(Member(config(tmp_path), driver, machine)) as member:
             for command in commands:
                 await member.submit_own(command, time.monotonic() + 30)
-            digest = await replayed_digest(opened[0], member.config.cluster_id, machine.applied_index)
+            digest, _ = await replayed_digest(opened[0], member.config.cluster_id, machine.applied_index)
             assert digest == digest_of(machine._db)
     assert len(threads) == 2
     assert threading.get_ident() not in threads

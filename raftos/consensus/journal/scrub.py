@@ -1,0 +1,41 @@
+"""Verifies the checksums of a journal that is in use, so that damage is found before the next start."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+
+from raftos.consensus.journal.errors import CorruptJournal
+from raftos.consensus.journal.records import segment_number
+from raftos.consensus.journal.segment import SegmentReader
+from raftos.consensus.journal.storage import FileStorage
+
+CONFIRM_S = 0.5
+PACE_RECORDS = 256
+
+
+def find_damage(folder: Path, pace: Callable[[], None]) -> str | None:
+    """Describe the first damaged record, or return None. Call it on a thread. Raises OSError."""
+    if not (names := sorted(each.name for each in folder.glob("*") if segment_number(each.name))):
+        return f"the journal is missing from {folder}"
+    for name in names:
+        # A record that is being written can look damaged, but not twice at one offset.
+        if (offset := _damaged_offset(folder, name, pace, is_last=name == names[-1])) is not None:
+            time.sleep(CONFIRM_S)
+            if _damaged_offset(folder, name, pace, is_last=name == names[-1]) == offset:
+                return f"the journal is damaged ({name}, byte {offset}), so this member could not start again"
+    return None
+
+
+def _damaged_offset(folder: Path, name: str, pace: Callable[[], None], *, is_last: bool) -> int | None:
+    try:
+        with closing(FileStorage(folder)) as storage, suppress(FileNotFoundError):  # It was compacted.
+            reader = SegmentReader(storage, name, is_last=is_last)
+            if reader.preamble() is not None:
+                while all(reader.next() for _ in range(PACE_RECORDS)):
+                    pace()
+    except CorruptJournal as error:
+        return error.offset
+    return None

@@ -1,0 +1,97 @@
+"""`cluster.repair`: the leader lets one damaged member at a time repair itself.
+
+A rebuild takes the member offline, so the other voters must be able to commit without it. A rejoin also
+replaces its data by theirs, so they must be a healthy majority that agrees on the state. A new leader does
+not know the last permit, but a member in repair does not count as a voter either way.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from raftos.consensus.base import Role
+from raftos.errors import Busy, Conflict, NoQuorum, NotFound
+from raftos.member.health.reports import Report, judge
+from raftos.member.member import APPLY_LAG_ENTRIES, Member
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import REPAIR, RepairPermit, RequestRepair
+
+REQUEST = b"repair"
+REQUEST_TIMEOUT_S = 5.0
+PERMIT_S = 600.0
+"""A repair that has not ended after this long no longer holds up the others."""
+
+
+class _Permit(NamedTuple):
+    name: str
+    request: RequestRepair
+    until_s: float
+
+
+async def request_permit(member: Member, request: RequestRepair) -> RepairPermit:
+    """Raises Busy, Conflict, NotFound, Unavailable, and InvalidInput if the leader runs an older version."""
+    leader_id, body = member.roster.leader().id, msgspec.msgpack.encode(request)
+    if leader_id == member.config.member_id:
+        response = await member.peer_handlers[REQUEST](leader_id, body)
+    else:
+        response = await member.consensus.ask(leader_id, b"%s %s" % (REQUEST, body), REQUEST_TIMEOUT_S)
+    return msgspec.msgpack.decode(response, type=RepairPermit)
+
+
+class RepairPermits:
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._permit: _Permit | None = None
+        self.served = (REPAIR.by(self._forward),)
+        member.peer_handlers[REQUEST] = self._grant
+
+    async def _forward(self, request: RequestRepair, _who: Identity, _deadline: float) -> RepairPermit:
+        return await request_permit(self._member, request)
+
+    async def _grant(self, _peer_id: str, content: bytes) -> bytes:
+        member, request = self._member, msgspec.msgpack.decode(content, type=RequestRepair)
+        index = await member.consensus.read_barrier(time.monotonic() + REQUEST_TIMEOUT_S)
+        reports, status = await member.reports(), member.consensus.status()
+        if status.role != Role.LEADER:
+            raise NoQuorum("the leader has changed; try again")
+        if request.id not in member.monitor.member_ids():
+            raise NotFound("it is not a member of this cluster")
+        others = {each: report for each, report in reports.items() if each != request.id}
+        healthy = _healthy(reports, status.voters, index) - {request.id}
+        name = member.roster.name_of(request.id)
+        if busy := self._in_repair(healthy - set(status.joining), name):
+            raise Busy(f"{busy} is being repaired first")
+        if joining := [each for each in status.joining if each in others and not others[each].lost]:
+            raise Busy(f"{member.roster.name_of(min(joining))} is still joining")
+        storing = {
+            each for each, report in others.items() if report.synced_index >= index - APPLY_LAG_ENTRIES
+        }
+        count = len((healthy if request.rejoins else storing).intersection(status.voters))
+        if 2 * count <= len(status.voters):
+            raise Conflict(
+                f"it needs a healthy majority, and has {count} of {len(status.voters)} voters beside it"
+            )
+        self._permit = _Permit(name, request, time.monotonic() + PERMIT_S)
+        votes = request.id in (*status.voters, *status.joining)
+        return msgspec.msgpack.encode(RepairPermit("voter" if votes else "learner"))
+
+    def _in_repair(self, healthy: set[str], but: str) -> str | None:
+        permit = self._permit
+        if permit is None or permit.name == but or time.monotonic() > permit.until_s:
+            return None
+        repaired = healthy - {permit.request.id} if permit.request.rejoins else healthy
+        return None if permit.name in map(self._member.roster.name_of, repaired) else permit.name
+
+
+def _healthy(reports: Mapping[str, Report], voters: tuple[str, ...], index: int) -> set[str]:
+    judgement = judge(reports, voters)
+    return {
+        each
+        for each, report in reports.items()
+        if not (report.lost or report.journal_damage or each in judgement.wrong or each in judgement.suspects)
+        and report.applied_index >= index - APPLY_LAG_ENTRIES
+    }

@@ -1,0 +1,164 @@
+"""Has the members hash their rows at the index of a new snapshot, as a second opinion on it.
+
+The leader starts each **round**, at its last log index. Its request travels ahead of all later entries, so a
+member has rarely passed that index. Members whose snapshots are due together share one round, and hash only
+their copies. Nothing enters the log, and older versions take no part.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sqlite3
+import threading
+import time
+from collections.abc import AsyncGenerator, Callable
+from contextlib import closing, suppress
+
+import msgspec
+import structlog
+
+from raftos.consensus.base import Consensus, Handler, Role
+from raftos.errors import NotFound, NotReady, RaftosError, Unreachable
+from raftos.member.health.content_check import ContentCheck
+from raftos.state.machine import Machine
+from raftos.state.view import StateView, Viewed
+
+START, HASH, OPINION = b"round", b"hash", b"opinion"
+REQUEST_TIMEOUT_S = 2.0
+POLL_S, WAIT_S = 0.05, 0.5
+MAX_HASHING, KEPT_ROUNDS = 2, 16
+
+Digest = asyncio.Future[bytes | None]
+"""Its result is None if the rows could not be hashed."""
+
+_log = structlog.get_logger(__name__)
+
+
+class Opinion(msgspec.Struct, frozen=True):
+    digest: bytes
+    is_copy: bool
+
+
+class Witness:
+    def __init__(self, consensus: Consensus, machine: Machine, check: ContentCheck) -> None:
+        self._consensus, self._machine, self._check = consensus, machine, check
+        self._digests: dict[int, Digest] = {}
+        self._index, self._started_s = 0, -math.inf
+        self._notices: set[asyncio.Task[None]] = set()
+        self._closed = threading.Event()
+        self.is_copy: Callable[[], bool] = lambda: False
+        """Whether the state comes from an unverified snapshot, and so may share another member's damage."""
+        self.join: Callable[[int, StateView], Digest | None] = lambda _index, _view: None
+        """Offers a round to this member's own snapshot, which then provides the digest."""
+        self.handlers: dict[bytes, Handler] = {START: self._start, HASH: self._hash, OPINION: self._answer}
+
+    @property
+    def is_round_ahead(self) -> bool:
+        """Whether this member has yet to apply the entries up to the last round."""
+        return self._machine.applied_index < self._index
+
+    async def request_round(self) -> None:
+        """Raises RaftosError without a leader, or if the leader runs an older version."""
+        status, seen = self._consensus.status(), b"%d" % self._index
+        if status.leader_id is None or not status.has_quorum:
+            raise NotReady("no leader is known")
+        if status.leader_id == status.member_id:
+            await self._start(status.member_id, seen)
+        else:
+            await self._consensus.ask(status.leader_id, b"%s %s" % (START, seen), REQUEST_TIMEOUT_S)
+
+    async def _start(self, _peer_id: str, seen: bytes) -> bytes:
+        status = self._consensus.status()
+        is_on_its_way = int(seen) < self._index and time.monotonic() - self._started_s < WAIT_S
+        if status.role == Role.LEADER and not is_on_its_way:
+            self._started_s, index = time.monotonic(), b"%d" % status.last_index
+            for peer in status.connected:
+                self._notices.add(notice := asyncio.create_task(self._notify(peer, index)))
+                notice.add_done_callback(self._notices.discard)
+            await self._hash(status.member_id, index)
+        return b""
+
+    async def _notify(self, peer: str, index: bytes) -> None:
+        with suppress(RaftosError):  # Then it has no opinion.
+            await self._consensus.ask(peer, b"%s %s" % (HASH, index), REQUEST_TIMEOUT_S)
+
+    async def _hash(self, _peer_id: str, content: bytes) -> bytes:
+        self._index = index = int(content)
+        if self._consensus.status().trouble is None:
+            self._machine.request_view(index, lambda view: self._on_view(index, view))
+        return b""
+
+    def _on_view(self, index: int, view: Viewed) -> None:
+        if not isinstance(view, StateView):  # A state that cannot be saved or read has its own alarm.
+            return
+        if (digest := self.join(index, view)) is not None:
+            view.close()
+        elif sum(not each.done() for each in self._digests.values()) < MAX_HASHING:
+            digest = asyncio.get_running_loop().run_in_executor(None, self._digest_of, view)
+        else:
+            view.close()
+            return
+        self._digests[index] = digest
+        digest.add_done_callback(lambda done: self._report(index, done))
+        for old in sorted(self._digests)[:-KEPT_ROUNDS]:
+            del self._digests[old]
+
+    def _digest_of(self, view: StateView) -> bytes | None:
+        try:
+            with closing(view):
+                return view.digest(self.raise_if_closed)
+        except (sqlite3.Error, OSError, ValueError) as error:
+            _log.warning("cannot hash the state for a peer's snapshot", reason=str(error))
+            return None
+
+    def _report(self, index: int, done: Digest) -> None:
+        if not done.cancelled() and (digest := done.result()):
+            self._check.record(index, digest)
+
+    async def _answer(self, _peer_id: str, content: bytes) -> bytes:
+        """The encoded opinion, or nothing if it is not known yet. Raises NotFound if there will be none."""
+        index = int(content)
+        if self._consensus.status().trouble is None:
+            if (digest := self._digests.get(index)) is None:
+                if self._machine.applied_index <= index and self._index <= index:
+                    return b""
+            elif not (await asyncio.wait([digest], timeout=WAIT_S))[0]:
+                return b""
+            elif found := digest.result():
+                return msgspec.msgpack.encode(Opinion(found, self.is_copy()))
+        raise NotFound(f"this member has no digest at entry {index}")
+
+    async def opinions(self, peers: set[str], index: int, deadline: float) -> AsyncGenerator[Opinion]:
+        """Yield the peers' opinions as they arrive. Close the iterator to stop early."""
+        polls = [asyncio.create_task(self._poll(peer, index, deadline)) for peer in sorted(peers)]
+        try:
+            while polls:
+                await asyncio.wait(polls, return_when=asyncio.FIRST_COMPLETED)
+                polls.remove(done := next(each for each in polls if each.done()))
+                if opinion := done.result():
+                    yield opinion
+        finally:
+            for poll in polls:
+                poll.cancel()
+
+    async def _poll(self, peer: str, index: int, deadline: float) -> Opinion | None:
+        while time.monotonic() < deadline and peer in self._consensus.status().connected:
+            try:
+                if body := await self._consensus.ask(peer, b"%s %d" % (OPINION, index), REQUEST_TIMEOUT_S):
+                    return msgspec.msgpack.decode(body, type=Opinion)
+            except RaftosError as error:
+                if not isinstance(error, Unreachable):
+                    break
+            await asyncio.sleep(POLL_S)
+        return None
+
+    def raise_if_closed(self) -> None:
+        """Ends the hashing of a large state, for which the process's exit would wait."""
+        if self._closed.is_set():
+            raise InterruptedError("the member is stopping")
+
+    def close(self) -> None:
+        self._closed.set()
+        for notice in self._notices:
+            notice.cancel()

@@ -1,0 +1,1 @@
+"""Automatic repair of a damaged member: see docs/decisions/repair.md."""

@@ -1,0 +1,147 @@
+"""`CONFIG.repairs`: what a member must know to repair itself, stored outside its data directory.
+
+A repair is recorded before its first step, and marked done after its last, so the next start finishes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+import time
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+import structlog
+
+from raftos.backup.rejoin import CONFIG_COPY
+from raftos.common.durable import write_file, write_json
+from raftos.config import Config
+from raftos.errors import UNDECODABLE, StartupError
+from raftos.node.repair.mounts import mount_of, unmounted
+from raftos.state.space import file_bytes, require_room
+
+MAX_REPAIRS, WINDOW_S = 3, 24 * 3600
+DAMAGED = "-damaged-"
+"""Between the id and the time in the name of a directory with the files from before a repair."""
+
+_log = structlog.get_logger(__name__)
+
+
+class Repair(msgspec.Struct):
+    at_s: int
+    reason: str
+    member_id: str
+    new_id: str | None
+    """The id under which the member rejoins; None if it rebuilds its state."""
+    role: Literal["voter", "learner"]
+    is_done: bool = False
+
+
+class Contents(msgspec.Struct):
+    mount: str = ""
+    """The journal's mount point at the last start."""
+    peers: list[str] = []
+    """The endpoints of the other members."""
+    replaceable: list[str] = []
+    """The ids of the members that have not responded since this one joined."""
+    repairs: list[Repair] = []
+
+
+class RepairRecord:
+    def __init__(self, config_file: Path, config: Config) -> None:
+        self.config_file, self.config, self.data = config_file, config, Path(config.data_dir)
+        self.is_due = asyncio.Event()
+        """Set when the running member must stop for a repair."""
+        self._file, self.contents = config_file.with_suffix(".repairs"), Contents()
+        try:
+            self.contents = msgspec.json.decode(self._file.read_bytes(), type=Contents)
+        except (OSError, *UNDECODABLE) as error:
+            if not isinstance(error, FileNotFoundError):
+                _log.warning("the record of repairs is unreadable", file=str(self._file), reason=str(error))
+
+    @property
+    def last(self) -> Repair | None:
+        """The last repair of this member id."""
+        return next(
+            (each for each in self.contents.repairs[-1:] if each.member_id == self.config.member_id), None
+        )
+
+    @property
+    def pending(self) -> Repair | None:
+        return self.last if self.last and not self.last.is_done and self.config.auto_repair else None
+
+    def save(self) -> None:
+        """Raises StartupError."""
+        try:
+            write_json(self._file, self.contents)
+        except OSError as error:
+            raise StartupError(f"{self._file} cannot be written: {error.strerror}") from error
+
+    def note_start(self, *, is_first: bool) -> None:
+        """Call it once the data directory has been opened."""
+        contents, config, copy = self.contents, self.config, self.data / CONFIG_COPY
+        before = msgspec.json.encode(contents)
+        contents.mount = mount_of(self.data / "journal")[0]
+        if is_first:
+            contents.replaceable = [
+                each.id for each in config.voters if config.joined and config.remove_dead_voters
+            ]
+        for repair in contents.repairs:  # An operator may have overruled an interrupted repair.
+            repair.is_done = True
+        try:
+            if msgspec.json.encode(contents) != before:
+                self.save()
+            if not copy.exists() or copy.read_bytes() != self.config_file.read_bytes():
+                write_file(copy, self.config_file.read_bytes())
+        except (OSError, StartupError) as error:
+            _log.warning("this member may be unable to repair itself", reason=str(error))
+
+    def missing_mount(self) -> str | None:
+        journal, known = self.data / "journal", self.contents.mount
+        missing = unmounted(journal) or (known if known != mount_of(journal)[0] else "")
+        return f"its data was on {missing}, which may be unmounted" if missing else None
+
+    def obstacle(self, *, rejoins: bool) -> str | None:
+        """Why this member must not repair itself, whatever the state of the others."""
+        _, device = mount_of(self.data / "journal")
+        if not self.config.auto_repair:
+            return "`auto_repair` is off"
+        if sum(abs(time.time() - each.at_s) < WINDOW_S for each in self.contents.repairs) >= MAX_REPAIRS:
+            return (
+                f"it was repaired {MAX_REPAIRS} times within a day; check or replace the disk {device}, "
+                f"which holds {self.data}, then delete {self._file} and restart it"
+            )
+        if missing := self.missing_mount():
+            return missing
+        if not self.contents.mount and not any(self.data.glob("journal/*")):
+            return "its data directory may be unmounted"
+        if rejoins and not self.config.told_peer_address:
+            return "it advertises no peer address"
+        parts = ("state", "snapshots") if rejoins else ("state",)
+        size_bytes = sum(max(map(file_bytes, self.data.glob(f"{part}/*")), default=0) for part in parts)
+        try:
+            require_room(self.data if self.data.exists() else self.data.parent, size_bytes)
+        except OSError:
+            return f"{self.data} needs {(size_bytes >> 20) + 1} MiB for a new copy; free some space"
+        return None
+
+    def begin(self, reason: str, role: Literal["voter", "learner"], *, rejoins: bool) -> None:
+        """Record a permitted repair. Raises StartupError."""
+        before, new_id = self.contents.repairs, secrets.token_hex(8) if rejoins else None
+        repair = Repair(int(time.time()), reason, self.config.member_id, new_id, role)
+        self.contents.repairs = [*before, repair][-MAX_REPAIRS:]
+        try:
+            self.save()
+        except StartupError:
+            self.contents.repairs = before
+            raise
+
+    def finish(self, repair: Repair) -> None:
+        """Mark a repair as done, and delete the damaged files of all but the latest. Raises StartupError."""
+        repair.is_done = True
+        self.save()
+        kept = self.data.parent.glob(f"data.was-*{DAMAGED}*")
+        for folder in sorted(kept, key=lambda each: each.name.rpartition(DAMAGED)[2])[:-MAX_REPAIRS]:
+            shutil.rmtree(folder, ignore_errors=True)

@@ -1,0 +1,141 @@
+"""Repairs the data directory of a member that is not serving. Every step can be repeated after a kill.
+
+    rebuild   move the state aside; the next start replays the newest snapshot and the journal
+    rejoin    stop the tasks -> remove the old id -> add the new one -> move the data aside -> save the new id
+
+No file is moved before the cluster has admitted the new id. Chunks, volumes and homes stay in place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+import structlog
+
+from raftos.agent.teardown import stop_tasks
+from raftos.backup import rejoin
+from raftos.client.core import Core
+from raftos.common.durable import make_folder, write_json
+from raftos.config import load, save
+from raftos.consensus.journal.errors import LogLost
+from raftos.encryption.storage import locked
+from raftos.errors import Busy, Conflict, RaftosError, StartupError, Unavailable
+from raftos.member.handlers.repair_permits import PERMIT_S
+from raftos.member.health import quarantine
+from raftos.node.directory import own_access, read_secrets
+from raftos.node.repair.record import DAMAGED, Repair, RepairRecord
+from raftos.rpc.base import Verb
+from raftos.rpc.cluster import JOIN, REMOVE, REPAIR, Join, Remove, RequestRepair
+
+MAJORITY_WAIT_S = 15.0
+"""Enough for members that start together. After it the daemon exits, and its next start tries again."""
+CALL_S, RETRY_S = 5.0, 0.25
+
+Request = TypeVar("Request", bound=msgspec.Struct)
+Answer = TypeVar("Answer")
+
+_log = structlog.get_logger(__name__)
+
+
+class Repairer:
+    def __init__(self, record: RepairRecord) -> None:
+        self._record, self._config = record, record.config
+
+    async def run(self, damage: StartupError | None) -> bool:
+        """Repair `damage`, or finish the pending repair; False on a stop signal. Raises RaftosError."""
+        task = asyncio.create_task(self._repair(damage))
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.result()
+        return not task.cancelled()
+
+    async def _repair(self, damage: StartupError | None) -> None:
+        record, data = self._record, self._record.data
+        try:
+            make_folder(data)
+            with locked(data, f"another daemon uses the data directory {data}; stop it first"):
+                if damage is not None:
+                    await self._begin(damage)
+                repair = record.pending
+                assert repair is not None
+                if missing := record.missing_mount():
+                    raise StartupError(missing)
+                _log.warning(
+                    "repairing this member", by="rejoin" if repair.new_id else "rebuild", reason=repair.reason
+                )
+                label = repair.member_id + DAMAGED + time.strftime("%Y%m%d-%H%M%S", time.gmtime(repair.at_s))
+                if repair.new_id:
+                    await self._rejoin(repair, repair.new_id, label)
+                else:
+                    rejoin.set_aside(data, label, only=("state", quarantine.FILE_NAME))
+                await asyncio.to_thread(record.finish, repair)
+        except (RaftosError, OSError) as error:
+            if record.pending or damage is None:
+                raise StartupError(
+                    f"the repair of this member is not finished: {error}; start it again"
+                ) from error
+            raise StartupError(f"{damage.message}. It was not repaired automatically: {error}") from error
+
+    async def _begin(self, damage: StartupError) -> None:
+        rejoins = isinstance(damage, LogLost)
+        if obstacle := self._record.obstacle(rejoins=rejoins):
+            raise StartupError(obstacle)
+        async with self._client() as core:
+            permit = await _call(core, REPAIR, RequestRepair(self._config.member_id, rejoins))
+        self._record.begin(damage.message.partition(";")[0], permit.role, rejoins=rejoins)
+
+    async def _rejoin(self, repair: Repair, new_id: str, label: str) -> None:
+        config, data, file = self._config, self._record.data, self._record.config_file
+        stored = load(file)  # Without the overrides from the environment.
+        await asyncio.to_thread(stop_tasks, data)
+        async with self._client() as core:
+            await _call(core, REMOVE, Remove(repair.member_id, force=True))
+            join = Join(new_id, config.name, config.told_peer_address, config.told_endpoint, repair.role)
+            peers = rejoin.peers_of(await _call(core, JOIN, join), new_id)
+        rejoin.set_aside(data, label)
+        rejoin.keep_storage_id(stored, data)
+        if (seat := file.with_name("seat.json")).exists():
+            write_json(seat, {"id": new_id})
+        new = msgspec.structs.replace(stored, member_id=new_id, voters=peers, joined=True)
+        if new.told_endpoint != stored.told_endpoint:  # A founder's came from its entry in `voters`.
+            new = msgspec.structs.replace(new, advertised_endpoint=stored.told_endpoint)
+        save(file, new)
+
+    @asynccontextmanager
+    async def _client(self) -> AsyncIterator[Core]:
+        config, authority = self._config, ""
+        known = dict.fromkeys([*self._record.contents.peers, *(each.endpoint for each in config.voters)])
+        if not (endpoints := tuple(each for each in known if each and each != config.told_endpoint)):
+            raise StartupError("it knows no other member")
+        secrets = read_secrets(Path(config.secret_file))
+        if config.tls:
+            from raftos.security.certificates import Authority  # Slow to import.
+
+            authority = "".join(Authority(each).pem for each in secrets)
+        core = Core(own_access(endpoints, secrets[0], authority), timeout_s=CALL_S, attempt_timeout_s=CALL_S)
+        try:
+            yield core
+        finally:
+            await core.close()
+
+
+async def _call(core: Core, verb: Verb[Request, Answer], request: Request) -> Answer:
+    began_s = busy_s = time.monotonic()
+    while True:
+        try:
+            return await core.ask(verb, request)
+        except (Conflict, Unavailable) as error:
+            now_s = time.monotonic()
+            busy_s = now_s if isinstance(error, Busy) else busy_s
+            if now_s - busy_s > MAJORITY_WAIT_S or now_s - began_s > PERMIT_S:
+                raise
+        await asyncio.sleep(RETRY_S)

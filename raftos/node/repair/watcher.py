@@ -1,0 +1,85 @@
+"""Requests the repair of a running member, and removes the dead voter that a new member has replaced."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+import structlog
+
+from raftos.errors import RaftosError
+from raftos.member.handlers.membership import MembershipService
+from raftos.member.handlers.repair_permits import request_permit
+from raftos.member.member import Member
+from raftos.node.repair.record import RepairRecord
+from raftos.rpc.base import MEMBER
+from raftos.rpc.cluster import CHANGE_S, Remove, RequestRepair
+from raftos.state.domains import members
+
+REJOIN_MS = 3_600_000
+"""A member whose name was removed this recently has rejoined, and replaces no other."""
+
+_log = structlog.get_logger(__name__)
+
+
+class RepairWatcher:
+    def __init__(self, member: Member, record: RepairRecord) -> None:
+        self._member, self._record = member, record
+        self._started_s = time.monotonic()
+
+    async def step(self) -> None:
+        member, record = self._member, self._record
+        if record.is_due.is_set():
+            return
+        if damage := member.trust.journal_damage or member.lost:
+            await self._request_repair(damage)
+            return
+        with suppress(RaftosError):  # The next step retries.
+            peers = [each for each in member.roster.endpoints() if each != member.endpoint]
+            if peers != record.contents.peers and member.not_ready() is None:
+                record.contents.peers = peers
+                await asyncio.to_thread(record.save)
+            if record.contents.replaceable and member.config.remove_dead_voters:
+                await self._remove_replaced()
+
+    async def _request_repair(self, damage: str) -> None:
+        member, record = self._member, self._record
+        # If a rebuilt state is wrong again, the damage may be in the unverified snapshot that it came from.
+        rejoins = bool(member.trust.journal_damage or (record.last and member.witness.is_copy()))
+        try:
+            if not (obstacle := await asyncio.to_thread(record.obstacle, rejoins=rejoins)):
+                permit = await request_permit(member, RequestRepair(member.config.member_id, rejoins))
+                await asyncio.to_thread(record.begin, damage.partition(";")[0], permit.role, rejoins=rejoins)
+                record.is_due.set()
+        except RaftosError as error:
+            obstacle = error.message
+        member.trust.repair_status = f"It is not being repaired: {obstacle}" if obstacle else ""
+
+    async def _remove_replaced(self) -> None:
+        """Remove at most one voter, so that the cluster is never smaller than before this member joined."""
+        member, status = self._member, self._member.consensus.status()
+        silent = [each for each in self._record.contents.replaceable if each not in status.connected]
+        await self._keep(silent)
+        is_early = time.monotonic() - self._started_s < 2 * member.config.down_after_ms / 1000
+        if not silent or is_early or status.member_id not in status.voters:
+            return
+        deadline = time.monotonic() + CHANGE_S
+        [removed] = await member.query(MEMBER, [members.ListRemoved()], "linearizable", deadline)
+        if isinstance(removed, RaftosError):
+            raise removed
+        since_ms = member.consensus.cluster_time_ms() + member.machine.ahead_ms - REJOIN_MS
+        has_rejoined = any(
+            each.name == member.config.name and each.removed_ms > since_ms for each in removed.items
+        )
+        voters, records = member.consensus.status().voters, member.roster.all_records()
+        await self._keep(silent := [each for each in silent if each in voters and not has_rejoined])
+        if dead := [each for each in silent if each in records and records[each].state == "down"]:
+            await self._keep(dead[:1])
+            _log.warning("removing the dead voter that this member replaces", name=records[dead[0]].name)
+            await MembershipService(member).remove(Remove(dead[0], force=True), MEMBER, deadline)
+
+    async def _keep(self, replaceable: list[str]) -> None:
+        if replaceable != self._record.contents.replaceable:
+            self._record.contents.replaceable = replaceable
+            await asyncio.to_thread(self._record.save)

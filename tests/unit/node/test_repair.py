@@ -1,0 +1,101 @@
+"""When a member may repair itself, and what it keeps."""
+
+import asyncio
+import shutil
+
+import pytest
+from msgspec.structs import replace
+
+from raftos.backup.rejoin import drop_config, restore_config
+from raftos.config import save
+from raftos.consensus.journal import scrub
+from raftos.consensus.startup import open_data
+from raftos.errors import StartupError
+from raftos.node.directory import DataDirectory
+from raftos.node.repair import mounts, steps
+from raftos.node.repair.record import RepairRecord
+from raftos_cli.dev.faults import flip_journal_bit
+from tests.unit.api.harness import members_config
+
+
+@pytest.fixture
+def record(tmp_path, monkeypatch):
+    for table in ("MOUNTED", "FSTAB"):
+        monkeypatch.setattr(mounts, table, tmp_path / table)
+    mounts.MOUNTED.write_text(f"/dev/root / ext4 rw 0 0\n/dev/sdb {tmp_path}/my\\040node/data ext4 rw 0 0\n")
+    data = tmp_path / "my node/data"
+    config = replace(members_config(data, ["n1"], "n1"), data_dir=str(data))
+    with DataDirectory(config) as directory:
+        directory.claim()
+        opened = open_data(data, config.cluster_id, config.member_id)
+    for part in (opened.journal, opened.snapshots, opened.machine):
+        part.close()
+    save(file := data.with_name("member.json"), config)
+    RepairRecord(file, config).note_start(is_first=True)
+    return RepairRecord(file, config)
+
+
+def finish(record):
+    """Restart with a pending repair."""
+    assert asyncio.run(steps.Repairer(RepairRecord(record.config_file, record.config)).run(None))
+
+
+def test_unmounted_directory_is_not_taken_for_an_empty_one(record):
+    shutil.rmtree(record.data)
+    assert record.obstacle(rejoins=True) is None
+    mounts.MOUNTED.write_text("/dev/root / ext4 rw 0 0\n")
+    assert "unmounted" in record.obstacle(rejoins=True)
+    record.contents.mount = ""  # The last start was that of an older version.
+    assert "unmounted" in record.obstacle(rejoins=True)
+
+
+def test_fstab_reveals_an_unmounted_volume(record, tmp_path):
+    mounts.FSTAB.write_text(f"#a {tmp_path}\n\n/swap none swap\nUUID=1 {tmp_path}/my\\040node/data/ ext4\r\n")
+    assert mounts.unmounted(record.data) is None
+    mounts.MOUNTED.write_text("/dev/root / ext4 rw 0 0\n")
+    assert mounts.unmounted(record.data) == str(record.data)
+
+
+def test_fourth_repair_of_a_day_names_the_disk(record):
+    for _ in range(3):
+        assert record.obstacle(rejoins=False) is None
+        record.begin("damaged", "voter", rejoins=False)
+    assert "/dev/sdb" in record.obstacle(rejoins=False)
+    record.contents.repairs[0].at_s -= 25 * 3600
+    assert record.obstacle(rejoins=False) is None
+
+
+def test_rebuilds_keep_the_journal_and_the_last_damaged_states(record):
+    (manual := record.data.with_name("data.was-0")).mkdir()
+    for number in range(4):
+        (record.data / "state").mkdir(exist_ok=True)
+        (record.data / "corrupt.json").write_text(str(number))
+        record.begin("damaged", "voter", rejoins=False)
+        finish(record)
+        assert RepairRecord(record.config_file, record.config).pending is None
+    assert sorted(each.read_text() for each in record.data.parent.glob("*/corrupt.json")) == ["1", "2", "3"]
+    assert [each.exists() for each in (manual, record.data / "journal", record.data / "state")] == [1, 1, 0]
+
+
+def test_rejoin_moves_nothing_until_the_cluster_has_admitted_it(record):
+    record.begin("damaged", "voter", rejoins=True)
+    with pytest.raises(StartupError, match="not finished"):
+        finish(record)
+    assert not list(record.data.parent.glob("data.was-*"))
+    assert RepairRecord(record.config_file, replace(record.config, auto_repair=False)).pending is None
+
+
+def test_lost_configuration_is_restored_but_not_a_dropped_one(record):
+    before = record.config_file.read_bytes()
+    record.config_file.unlink()
+    assert restore_config(record.config_file)
+    assert record.config_file.read_bytes() == before
+    drop_config(record.config_file, record.data)
+    assert not restore_config(record.config_file)
+
+
+def test_scrub_finds_a_flipped_bit(record, monkeypatch):
+    monkeypatch.setattr(scrub, "CONFIRM_S", 0)
+    assert scrub.find_damage(record.data / "journal", lambda: None) is None
+    flip_journal_bit(record.data)
+    assert "damaged" in scrub.find_damage(record.data / "journal", lambda: None)
