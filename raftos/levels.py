@@ -234,6 +234,9 @@ BUCKET_TAGS_SINCE = 6
 VERIFIED_SINCE = 6
 """Members verify their snapshots, and report whether their state is an unverified copy."""
 
+BACKUP_RECORD_SINCE = 6
+"""The cluster records completed backups."""
+
 PAUSE_SINCE = 6
 """The feature level from which an attempt can be frozen, instead of stopped, when its lease ends."""
 

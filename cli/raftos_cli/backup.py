@@ -14,8 +14,8 @@ from raftos.backup.passphrase import PASSPHRASE, read_passphrase
 from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
 from raftos.common.portable import require_linux
 from raftos.errors import Conflict, RaftosError, Unavailable
-from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
-from raftos_cli.common.follow import timestamp
+from raftos_cli.common.base import Duration, Group, Invocation, WholeNumber, duration_text, pass_invocation
+from raftos_cli.common.follow import local_time, timestamp
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
@@ -109,6 +109,29 @@ def _warn_without_store_key(run: Invocation, made: Backup) -> None:
         )
 
 
+@backup.command(
+    "status",
+    examples="""
+        raftos backup status
+        raftos backup status --max-age 36h
+    """,
+)
+@click.option(
+    "--max-age",
+    type=Duration(or_none=True),
+    metavar="DURATION",
+    help="Set the age that raises BACKUP_OVERDUE; 0 for none. Needs the role admin.",
+)
+@pass_invocation
+def status(run: Invocation, max_age: float | None) -> None:
+    """Show when the last backup completed, or set its maximum age."""
+    with run.client() as client:
+        found = client.backup.status() if max_age is None else client.backup.set_max_age(max_age)
+    last = f"{local_time(found.completed_ms)}, revision {found.revision}" if found.completed_ms else "none"
+    limit = duration_text(found.max_age_ms) if found.max_age_ms else "none"
+    run.output.data(found, lambda: f"last backup  {last}\nmaximum age  {limit}")
+
+
 @backup.command("ls", examples="raftos backup ls /mnt/backup")
 @target_argument
 @passphrase_option
@@ -126,7 +149,8 @@ def ls(run: Invocation, target: str, passphrase: str | None) -> None:
 
 def _row(item: Backup) -> list[object]:
     sizes = map(readable_size, (item.size_bytes, item.added_bytes))
-    return [item.id, item.cluster_id[:8], item.files, *sizes, "complete" if item.complete else "incomplete"]
+    state = "incomplete" if not item.complete else "suspect" if item.suspect else "complete"
+    return [item.id, item.cluster_id[:8], item.files, *sizes, state]
 
 
 @backup.command("verify", examples="raftos backup verify /mnt/backup")

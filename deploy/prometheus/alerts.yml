@@ -206,6 +206,23 @@ groups:
         annotations:
           summary: "The trigger {{ $labels.trigger }} has failed or cannot run"
           runbook: docs/operations/alarms.md#trigger_failed
+      - alert: RaftosBackupOverdue
+        expr: max by (job) (raftos_alarm{alarm="BACKUP_OVERDUE"}) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No backup has completed within the maximum age"
+          runbook: docs/operations/alarms.md#backup_overdue
+      - alert: RaftosBackupOld
+        # A cluster that has never had a backup does not alert. Weekly backups get a day to spare.
+        expr: time() - (max by (job) (raftos_backup_last_success_timestamp_seconds) > 0) > 8 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The newest backup is more than eight days old"
+          runbook: docs/operations/alarms.md#backup_overdue
       - alert: RaftosAgentDown
         expr: min by (job, node) (raftos_agent_up) == 0
         for: 1m

@@ -17,7 +17,7 @@ from typing import BinaryIO, NamedTuple, Protocol, cast
 
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
-from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Repository
+from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Repository, warned
 from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.errors import Conflict
@@ -86,7 +86,7 @@ def create(repository: Repository, source: Source, progress: Progress) -> Backup
                     repository.target.delete(pack)
             raise
         repository.write_manifest(manifest)
-        return manifest.backup
+        return warned(manifest).backup
 
 
 def _copy(
@@ -128,6 +128,7 @@ def _copy(
         missing=missing,
         secrets=catalog.secrets,
         has_store_key=bool(wanted) and wanted <= exported.keys.keys(),
+        suspect=catalog.header.is_disputed,
     )
     # A damaged manifest is for `verify` to report; it must not stop new backups.
     sequence = max((each.sequence for each in repository.manifests(problems=[])), default=0) + 1

@@ -7,7 +7,7 @@ from itertools import chain
 
 from raftos.backup.catalog import Catalog, catalog_of
 from raftos.backup.index import ChunkIndex, open_index
-from raftos.backup.repository import Manifest, Repository
+from raftos.backup.repository import Manifest, Repository, warned
 from raftos.backup.results import DamagedBackup, Progress, Pruned, Verification
 from raftos.backup.target import BACKUPS
 from raftos.errors import InvalidInput, NotFound
@@ -16,7 +16,11 @@ from raftos.errors import InvalidInput, NotFound
 def verify(repository: Repository, backup_id: str | None, progress: Progress) -> Verification:
     """Read every pack, or those of one backup, and check that each file version has all its chunks."""
     problems: list[str] = []
-    manifests = repository.manifests(problems) if backup_id is None else [repository.choose(backup_id)]
+    manifests = (
+        [*map(warned, repository.manifests(problems))]
+        if backup_id is None
+        else [repository.choose(backup_id)]
+    )
     if not manifests and not problems:
         raise NotFound(f"there are no backups in {repository.target}")
     with open_index(repository) as index:
@@ -84,11 +88,12 @@ def prune(
             try:
                 with catalog_of(repository, index, manifest) as catalog:
                     packs = _packs_of(manifest, catalog, index)
-                    if backup.complete and not complete[cluster] and clusters.count(cluster) > keep:
+                    counts = backup.complete and not backup.suspect
+                    if counts and not complete[cluster] and clusters.count(cluster) > keep:
                         for pack in packs:
                             progress(0, 0)
                             _verify_pack(repository, index, pack)
-                    complete[cluster] += backup.complete and not catalog.unreadable_versions(index.find)
+                    complete[cluster] += counts and not catalog.unreadable_versions(index.find)
                     for pack in packs:
                         unused.pop(pack, None)
             except DamagedBackup as error:

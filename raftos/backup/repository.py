@@ -10,6 +10,7 @@ by hash in all packs, so a chunk that a later backup stores again also repairs t
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,9 +21,10 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from raftos.backup.cipher import Cipher, WrappedKey, new_key, unwrap
-from raftos.backup.results import Backup, DamagedBackup
+from raftos.backup.results import SUSPECT, Backup, DamagedBackup
 from raftos.backup.target import BACKUPS, CONFIG, LOCK, PACKS, DirectoryTarget, Target
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, name_of, packed, verified
+from raftos.common.textinput import WARNINGS
 from raftos.errors import UNDECODABLE, Denied, InvalidInput, NotFound
 
 FORMAT = 1
@@ -57,6 +59,13 @@ class Location(NamedTuple):
     offset: int
     length: int
     compressed: bool
+
+
+def warned(manifest: Manifest) -> Manifest:
+    """Log a warning if the backup is suspect."""
+    if manifest.backup.suspect:
+        logging.getLogger(WARNINGS).warning(SUSPECT, manifest.backup.id)
+    return manifest
 
 
 def open_target(where: str | Path) -> Target:
@@ -114,11 +123,11 @@ class Repository:
         if backup_id is not None:
             if backup_id not in self.ids():
                 raise NotFound(f"there is no backup {backup_id!r} in {self.target}; see `raftos backup ls`")
-            return self.manifest(backup_id)
+            return warned(self.manifest(backup_id))
         complete = [each for each in self.manifests() if each.backup.complete]
         if not complete:
             raise NotFound(f"there is no complete backup in {self.target}; see `raftos backup ls`")
-        return complete[-1]
+        return warned(complete[-1])
 
     def newest_per_cluster(self) -> list[Backup]:
         """The newest backup of each cluster, a complete one if it has any; oldest first."""

@@ -19,6 +19,10 @@ REVOCATIONS = (
     "tokens, users and grants that were revoked after this state was saved work again; revoke them again "
     "(`raftos token ls`, `raftos user ls`)"
 )
+SUSPECT = (
+    "backup %s may hold a changed value, because the members had different states; it does not count for "
+    "`prune`. See docs/operations/repair.md"
+)
 
 
 class DamagedBackup(RaftosError):
@@ -36,6 +40,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     It is not `complete` if no member had some contents; `missing` names up to 1,000 affected file versions.
     Without `has_store_key`, its `secrets` are locked after a restore under another cluster secret.
+    It is `suspect` if the members had different states, and it is unknown whether this one is right.
     """
 
     id: str
@@ -51,6 +56,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     missing: list[str] = []
     secrets: int = 0
     has_store_key: bool = False
+    suspect: bool = False
 
 
 class Verification(msgspec.Struct, frozen=True):

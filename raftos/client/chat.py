@@ -303,8 +303,9 @@ class AsyncChat:
         Starts after the sequence `since`, or by default with the next new message. With `changes`, edited and
         redacted messages are delivered again in their current form. Fails over without losing, reordering or
         repeating messages, and retries indefinitely or until no member has been reachable for `give_up_s`
-        seconds. `on_gap` is as for `history`. Raises NotFound, also when the room is deleted, and with
-        `give_up_s`, NoQuorum and Unreachable.
+        seconds. `on_gap` is as for `history`. Raises NotFound, also when the room is deleted,
+        InvalidInput if a restore has replaced delivered messages, and with `give_up_s`, NoQuorum and
+        Unreachable.
         """
         source = RoomSource(
             self._core, self, room, since, changes=changes, give_up_s=give_up_s, on_gap=on_gap
@@ -334,6 +335,9 @@ class RoomSource:
         self._give_up_s = give_up_s
         self._last = since
         """The sequence of the last delivered message; None until the starting point is known."""
+        self._mark: Message | None = None
+        """The message at `_last`, which reveals a restore that has reused its sequence."""
+        self._may_be_restored = False
         self._began = False
         self._behind = False
         """Whether the room may have messages that are not read yet."""
@@ -376,6 +380,7 @@ class RoomSource:
         try:
             updates = await self._events.step()
         except Compacted:
+            self._may_be_restored = True
             self._events, self._began = self._follow(), False
             return []
         except InvalidInput:
@@ -415,6 +420,7 @@ class RoomSource:
         try:
             changed = await self._read_changed() if self._changed else []
             page = await self._read_new() if self._behind else None
+            mark = await self._read_mark(page) if page is not None else None
         except RaftosError as error:
             return self._on_read_error(error)
         if page is not None and self._last is not None:
@@ -425,6 +431,7 @@ class RoomSource:
         items: list[Heard] = [*changed]
         if page is not None:
             items += page.items
+            self._mark, self._may_be_restored = mark, False
             self._last = page.items[-1].sequence if page.more else page.last
             self._behind, self._was_read, self._entering = page.more, True, False
         if not self._behind:
@@ -442,21 +449,34 @@ class RoomSource:
         if self._last is None:
             return await self._chat.page(self._room, since=MAX_INTEGER)
         page = await self._chat.page(self._room, since=self._last)
+        if self._mark and (self._may_be_restored or page.last < self._last):
+            found = await self._message(self._mark.sequence)
+            if page.last < self._last or (found and found.sent_at != self._mark.sent_at):
+                raise InvalidInput(
+                    f"message {self._mark.sequence} of the room {self._room!r} is gone or was replaced, as "
+                    "after a restore; read its history, and follow it again"
+                )
         if page.last < self._last:
             raise InvalidInput(f"since is {self._last}, but the last message of the room is {page.last}")
         return page
 
+    async def _read_mark(self, page: Messages) -> Message | None:
+        if page.items:
+            return page.items[-1]
+        return self._mark if self._was_read or not page.last else await self._message(page.last)
+
+    async def _message(self, sequence: int) -> Message | None:
+        page = await self._chat.page(self._room, since=sequence - 1, before=sequence + 1)
+        return page.items[0] if page.items else None
+
     async def _read_changed(self) -> list[Message]:
         """Fetch the current form of changed messages that were already delivered."""
         sequences = sorted(each for each in self._changed if self._last is not None and each <= self._last)
-        pages = await asyncio.gather(
-            *(self._chat.page(self._room, since=each - 1, before=each + 1) for each in sequences)
-        )
-        return [message for page in pages for message in page.items]
+        return [message for message in await asyncio.gather(*map(self._message, sequences)) if message]
 
     def _on_read_error(self, error: RaftosError) -> list[Heard]:
         """Raise a non-retryable read error; otherwise return an `Interruption`, and retry later."""
-        now_s = time.monotonic()
+        now_s, self._may_be_restored = time.monotonic(), True
         self._failing_since_s = self._failing_since_s or now_s
         if (
             self._entering

@@ -73,9 +73,7 @@ class Member:
         trust: Quarantine | None = None,
         credentials: Credentials | None = None,
     ) -> None:
-        self.config = config
-        self.consensus = consensus
-        self.machine = machine
+        self.config, self.consensus, self.machine = config, consensus, machine
         self.version = version
         self.endpoint = endpoint or config.told_endpoint
         self.load = load

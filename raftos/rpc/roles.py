@@ -25,7 +25,7 @@ _ADDED: dict[Role, str] = {
         login.grants login.tokens login.password access.create_personal_token access.revoke_personal_token
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         ledger.balance ledger.accounts ledger.history ledger.head ledger.blocks ledger.contract
-        usage.report usage.budgets
+        usage.report usage.budgets cluster.backup
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations tasks.defaults
         triggers.list triggers.show sessions.list sessions.show
@@ -66,7 +66,7 @@ _ADDED: dict[Role, str] = {
         services.chown triggers.chown volumes.chown
         access.belongings access.release_name access.set_secret_scope access.hash_password
         stores.has stores.keep stores.read stores.inspect stores.promote cluster.repair
-        secrets.rotate secrets.unlock secrets.export_keys
+        secrets.rotate secrets.unlock secrets.export_keys cluster.record_backup cluster.set_backup_max_age
     """,
     "member": "cluster.join",
     "agent": "agents.enroll agents.sync agents.return services.sign_instance",

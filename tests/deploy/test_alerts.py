@@ -85,6 +85,20 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     output(program("promtool", "prometheus"), "test", "rules", file)
 
 
+@pytest.mark.nightly
+def test_old_backup_alerts_without_a_maximum_age(tmp_path):
+    [expression] = [rule["expr"] for rule in rules() if rule["alert"] == "RaftosBackupOld"]
+    series = [
+        {"series": f'raftos_backup_last_success_timestamp_seconds{{job="{job}"}}', "values": f"{at_s}x10"}
+        for job, at_s in (("never", 0), ("old", 60), ("recent", 2 * 86_400))
+    ]
+    samples = [{"labels": '{job="old"}', "value": 9 * 86_400 - 60}]
+    check = {"expr": expression, "eval_time": "9d", "exp_samples": samples}
+    tests = [{"interval": "1d", "input_series": series, "promql_expr_test": [check]}]
+    (file := tmp_path / "tests.yml").write_text(json.dumps({"evaluation_interval": "1d", "tests": tests}))
+    output(program("promtool", "prometheus"), "test", "rules", file)
+
+
 def test_each_alert_links_to_its_remedy() -> None:
     runbook = (ROOT / "docs" / "operations" / "alarms.md").read_text()
     headings = re.findall(r"^#+ (.+)$", runbook, re.MULTILINE)

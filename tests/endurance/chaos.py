@@ -112,9 +112,7 @@ def main():
     peaks = [
         [max(each) for each in zip(*part, strict=True)] for part in (samples[third:-third], samples[-third:])
     ]
-    print(
-        f"{3 * count} writes, none lost; {dict(done)}; peak MiB in the last two thirds: {peaks}"
-    )
+    print(f"{3 * count} writes, none lost; {dict(done)}; peak MiB in the last two thirds: {peaks}")
     sys.exit(any(late > MAX_GROWTH * early for early, late in zip(*peaks, strict=True)))
 
 

@@ -71,6 +71,9 @@ def without(*silent: str) -> dict[str, Reading]:
 
 TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({}, []),
+    ({"tallies": {STATE_BYTES: 0, "backup.completed_ms": 5}, "wall_ms": 99}, []),
+    ({"tallies": {STATE_BYTES: 0, "backup.completed_ms": 90, "backup.max_age_ms": 9}, "wall_ms": 99}, []),
+    ({"tallies": {STATE_BYTES: 0, "backup.max_age_ms": 9}, "wall_ms": 99}, [("BACKUP_OVERDUE", None)]),
     ({"tallies": {STATE_BYTES: 899}}, []),
     ({"tallies": {STATE_BYTES: 900}}, [("SPACE_LOW", None)]),
     ({"tallies": {STATE_BYTES: 999}}, [("SPACE_LOW", None)]),
@@ -178,7 +181,7 @@ def test_table_covers_every_alarm() -> None:
     """`NAMES` must be complete, so that the metrics also show inactive alarms."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
-    assert len(RULES) == 14
+    assert len(RULES) == 15
 
 
 def test_corrupt_alarm_names_all_suspects() -> None:

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftos.client import contexts
+from raftos.client.backup import AsyncBackup
 from raftos.client.core import Core
 from raftos.client.machines import AsyncMachines
 from raftos.client.members import AsyncMembers
@@ -25,6 +26,7 @@ from raftos.levels import ETCD_VALUES_SINCE
 from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
+from raftos.state.domains.cluster import BackupStatus
 from raftos.state.domains.tasks import SubmissionRow
 from raftos_cli.common.follow import local_time
 from raftos_cli.common.sizes import counted
@@ -47,7 +49,8 @@ Check = Callable[[Core], AsyncIterator[Finding]]
 
 
 async def check_cluster(target: contexts.Target, timeout_s: float) -> list[Finding]:
-    core = Core(target, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
+    attempts = 3 if len(target.endpoints) > 1 else 1  # A hung member must leave time for the others.
+    core = Core(target, timeout_s=timeout_s, attempt_timeout_s=timeout_s / attempts)
     try:
         return [each async for each in _all(core, timeout_s)]
     finally:
@@ -232,13 +235,20 @@ async def _snapshots(core: Core) -> list[audit.Entry]:
 
 
 async def _backup(core: Core) -> AsyncIterator[Finding]:
-    last_ms = max((each.at_ms for each in await _snapshots(core)), default=0)
+    record = BackupStatus(None, None, None)
+    with suppress(NotEnabled):
+        record = await AsyncBackup(core).status(stale=True)
+    # Older clusters and clients record only the start of a backup.
+    last_ms = record.completed_ms or max((each.at_ms for each in await _snapshots(core)), default=0)
     if not last_ms:
-        yield Finding("note", "backup", "the audit log has no backup or snapshot", _BACKUP_REMEDY)
+        yield Finding("note", "backup", "no backup has completed", _BACKUP_REMEDY)
         return
-    age_ms = time.time() * 1000 - last_ms
-    text = f"the last backup or snapshot started {age_text(age_ms)} ago, at {local_time(last_ms)}"
-    if age_ms > MAX_BACKUP_AGE_MS:
+    age_ms = max(0, time.time() * 1000 - last_ms)
+    what = "the last backup completed" if record.completed_ms else "none is recorded as complete; one started"
+    text = f"{what} {age_text(age_ms)} ago, at {local_time(last_ms)}"
+    if age_ms > (record.max_age_ms or MAX_BACKUP_AGE_MS):
         yield Finding("problem", "backup", text, _BACKUP_REMEDY)
-    else:
+    elif record.completed_ms:
         yield Finding("ok", "backup", text)
+    else:
+        yield Finding("note", "backup", text, "check `raftos backup ls TARGET`")

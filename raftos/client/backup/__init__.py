@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import logging
 import time
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
 
 from raftos.backup.results import (
     Backup,
@@ -26,10 +29,18 @@ from raftos.client.backup.worker import BackupWorker
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.quota import AsyncQuota
-from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady
+from raftos.common.textinput import WARNINGS
+from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady, RaftosError
 from raftos.rpc.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
 from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
 from raftos.state.domains import files, members
+from raftos.state.domains.cluster import (
+    MAX_BACKUP_AGE_MS,
+    BackupStatus,
+    RecordBackup,
+    SetBackupMaxAge,
+    ShowBackup,
+)
 from raftos.state.tally import SCHEDULING
 
 if TYPE_CHECKING:
@@ -38,8 +49,10 @@ if TYPE_CHECKING:
 STALL_S = 60.0
 """How long a restore waits for placement, or for replication that makes no progress."""
 POLL_S = 0.5
+STALE_RECORD_S = 3.0
 
 Value = TypeVar("Value")
+_decode_status = msgspec.msgpack.Decoder(BackupStatus).decode
 
 
 class AsyncBackup:
@@ -73,7 +86,29 @@ class AsyncBackup:
                 return create(repository, worker, worker.progress)
 
         await self._require_admin()
-        return await BackupWorker(self._core, progress, stale=stale).run(operation)
+        made = await BackupWorker(self._core, progress, stale=stale).run(operation)
+        if made.complete and not made.suspect:
+            await self._record(made, STALE_RECORD_S if stale else None)
+        return made
+
+    async def _record(self, made: Backup, timeout_s: float | None) -> None:
+        try:
+            with suppress(NotEnabled):
+                async with asyncio.timeout(timeout_s):
+                    await self._core.command(RecordBackup(made.revision), _decode_status)
+        except (RaftosError, TimeoutError) as error:
+            text = "backup %s is complete, but the cluster has not recorded it: %s"
+            logging.getLogger(WARNINGS).warning(text, made.id, str(error) or "no leader responded")
+
+    async def status(self, *, stale: bool = False) -> BackupStatus:
+        """Get the cluster's record of the newest completed backup. Raises NotEnabled before level 6."""
+        return await self._core.query(ShowBackup(), _decode_status, stale=stale)
+
+    async def set_max_age(self, max_age_s: float | None) -> BackupStatus:
+        """Raise BACKUP_OVERDUE if no backup completes for this long; None for never. Needs the role admin."""
+        if max_age_s and not 1 <= max_age_s <= MAX_BACKUP_AGE_MS / 1000:
+            raise InvalidInput("the maximum age must be from 1 second to 3650 days, or 0 for none")
+        return await self._core.command(SetBackupMaxAge(round((max_age_s or 0) * 1000)), _decode_status)
 
     async def get(
         self,
@@ -292,6 +327,8 @@ class BlockingBackup(Blocking):
     """`client.backup`: backups of the state and all file contents."""
 
     create = blocking(AsyncBackup.create)
+    status = blocking(AsyncBackup.status)
+    set_max_age = blocking(AsyncBackup.set_max_age)
     get = blocking(AsyncBackup.get)
     list = blocking(AsyncBackup.list)
     verify = blocking(AsyncBackup.verify)

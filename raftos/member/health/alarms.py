@@ -26,6 +26,7 @@
 
 The leader's service controller raises `SERVICE_DOWN` while a service has had no healthy instance for 30 s.
 Its trigger controller raises `TRIGGER_FAILED` while a trigger has failed, is stuck or is suspended.
+`BACKUP_OVERDUE` is raised while no backup has completed within the maximum age, if one is set.
 
 Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
 status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
@@ -41,6 +42,7 @@ import msgspec
 from raftos.config import Config
 from raftos.member.health.reports import Judgement, Reading, Report
 from raftos.rpc.cluster import Alarm
+from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.domains.files import CHUNK_BYTES, OLD_BYTES
 from raftos.state.space import margin_bytes
 from raftos.state.tally import SCHEDULING, STATE_BYTES
@@ -68,10 +70,11 @@ SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 SERVICE_DOWN = "SERVICE_DOWN"
 TRIGGER_FAILED = "TRIGGER_FAILED"
 SHARED_UID = "SHARED_UID"
+BACKUP_OVERDUE = "BACKUP_OVERDUE"
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
-    SHARED_UID, TRIGGER_FAILED, OVERLOADED, SLOW_DISK,
+    SHARED_UID, TRIGGER_FAILED, OVERLOADED, SLOW_DISK, BACKUP_OVERDUE,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.
@@ -106,6 +109,7 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     failing: Mapping[str, str] = {}
     """Nodes on which tasks fail to start: name -> reason."""
     judgement: Judgement = Judgement({}, {})
+    wall_ms: int = 0
 
     def name(self, member_id: str) -> str:
         return self.names.get(member_id, member_id)
@@ -302,6 +306,13 @@ def _secret_key(inputs: AlarmInputs) -> Iterable[Alarm]:
             yield Alarm(SECRET_KEY, report.secret_key, name)
 
 
+def _backups(inputs: AlarmInputs) -> Iterable[Alarm]:
+    backup = backup_status(inputs.tallies)
+    if backup.max_age_ms and inputs.wall_ms - (backup.completed_ms or 0) > backup.max_age_ms:
+        remedy = "see `raftos backup status`, and check the job that runs `raftos backup create`"
+        yield Alarm(BACKUP_OVERDUE, f"no backup has completed within the maximum age; {remedy}")
+
+
 def _old_bytes(inputs: AlarmInputs) -> int:
     return inputs.tallies.get(OLD_BYTES, 0)
 
@@ -321,6 +332,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _files,
     _cold_tier,
     _secret_key,
+    _backups,
 )
 
 

@@ -204,6 +204,7 @@ class ClusterMonitor:
             lagging={each: behind for each, behind in lagging.items() if each in member_ids},
             failing=failing,
             judgement=judge(reports, voters),
+            wall_ms=wall_ms(),
         )
 
     def _names(self, records: Records) -> dict[str, str]:

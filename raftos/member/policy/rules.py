@@ -52,6 +52,7 @@ _TABLE: dict[str, Rule] = {
     "login.grants login.tokens login.password login.certificate login.draft_token": PUBLIC,
     "access.create_personal_token access.revoke_personal_token": PUBLIC,
     "status history leader metrics quota.list cluster.members cluster.show cluster.seed": PUBLIC,
+    "cluster.backup": PUBLIC,
     "members.list members.get members.removed agents.list agents.get": PUBLIC,
     # Keys and locks
     "kv.get": needs("read", "kv", "key"),

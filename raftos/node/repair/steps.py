@@ -100,12 +100,14 @@ class Repairer:
         async with self._client() as core:
             await _call(core, REMOVE, Remove(repair.member_id, force=True))
             join = Join(new_id, config.name, config.told_peer_address, config.told_endpoint, repair.role)
-            peers = rejoin.peers_of(await _call(core, JOIN, join), new_id)
+            joined = await _call(core, JOIN, join)
         rejoin.set_aside(data, label)
         rejoin.keep_storage_id(stored, data)
         if (seat := file.with_name("seat.json")).exists():
             write_json(seat, {"id": new_id})
-        new = msgspec.structs.replace(stored, member_id=new_id, voters=peers, joined=True)
+        new = msgspec.structs.replace(
+            stored, member_id=new_id, voters=rejoin.peers_of(joined, new_id), joined=True
+        )
         if new.told_endpoint != stored.told_endpoint:  # A founder's came from its entry in `voters`.
             new = msgspec.structs.replace(new, advertised_endpoint=stored.told_endpoint)
         save(file, new)

@@ -23,6 +23,7 @@ from raftos_cli.dev.cluster import DevCluster
 from tests.cluster.harness import disks
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.cluster.harness.growing import Growing
+from tests.cluster.harness.hosts import Hosts
 
 pytestmark = pytest.mark.timeout(240)
 MIB = 2**20
@@ -310,3 +311,65 @@ def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypa
         second = client.backup.create(url, passphrase="p")
     assert client.backup.prune(url, keep=1, passphrase="p").removed == [first.id]
     assert client.backup.verify(url, passphrase="p").restorable == [second.id]
+
+
+def test_only_a_completed_backup_is_recorded(cluster, target, monkeypatch):
+    def finding():
+        return next(
+            line for line in cluster.cli("doctor").output.splitlines() if line.split()[1:2] == ["backup"]
+        )
+
+    def full(*_):
+        raise TargetError("the target is full")
+
+    cluster.settle()
+    assert cluster.cli("backup", "status", "--max-age", "1h").exit_code == 0
+    with cluster.client() as client:
+        with monkeypatch.context() as patch:
+            patch.setattr("raftos.backup.repository.Repository.write_manifest", full)
+            assert cluster.cli("backup", "create", str(target)).exit_code == 1
+        assert not finding().startswith("ok")
+        assert "BACKUP_OVERDUE" in [each.alarm for each in client.status().alarms]
+        made = client.backup.create(target)
+        assert (record := client.backup.status()).revision == made.revision
+        assert "BACKUP_OVERDUE" not in [each.alarm for each in client.status().alarms]
+    cluster.settle()
+    metrics = cluster.request(cluster.members[1], "/metrics").body.decode()
+    [sample] = [line for line in metrics.splitlines() if line.startswith("raftos_backup_last_success")]
+    assert float(sample.split()[1]) == record.completed_ms / 1000
+    cluster.pause(cluster.members[0])
+    assert finding().startswith("ok")
+    assert "node n1" in cluster.cli("doctor").output
+
+
+def test_suspect_backup_warns_and_displaces_no_other(source, client, target, monkeypatch):
+    good = client.backup.create(target)
+    with monkeypatch.context() as patch:
+        patch.setattr("raftos.consensus.snapshots.Header.is_disputed", True)
+        assert "may hold a changed value" in source.cli("backup", "create", str(target)).stderr
+    assert "may hold a changed value" in source.cli("backup", "verify", str(target)).stderr
+    assert client.backup.status().revision == good.revision
+    assert client.backup.prune(target, keep=1).removed == []
+
+
+@pytest.mark.parametrize("posts", [1, 5])
+def test_chat_follower_reports_a_restore(tmp_path, target, posts):
+    with Hosts(tmp_path / "hosts", 1) as hosts:
+        hosts.start(0)
+        hosts.wait_for_voters(1)
+        with hosts.client() as client:
+            client.chat.create("room")
+            client.backup.create(target)
+            with client.chat.follow("room") as stream:
+                for number in range(3):
+                    client.chat.send("room", "lost")
+                    assert next(stream).sequence == number + 1
+                hosts.kill(0)
+                shutil.rmtree(hosts.directory(0))
+                hosts.start(0, "--restore-from", target)
+                hosts.wait_for_voters(1)
+                with hosts.client() as other:
+                    for _ in range(posts):
+                        other.chat.send("room", "new")
+                with pytest.raises(InvalidInput, match="restore"):
+                    next(stream)

@@ -146,7 +146,7 @@ def test_running_members_find_damage_in_their_journals(hosts):
 def test_changed_value_reaches_no_backup_and_no_new_member(hosts):
     fill(hosts, RAFTOS_SCAN_INTERVAL_MS="0")
     with hosts.client() as client:
-        for _ in range(8):
+        for _ in range(40):
             client.kv.put("filler", os.urandom(500_000))
     stop(hosts, 0)
     change_value(data_of(hosts, 0))

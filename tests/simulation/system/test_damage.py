@@ -118,7 +118,9 @@ def test_suspects_check_themselves():
     simulate(scenario)
 
 
-def test_copy_of_an_unverified_snapshot_outvotes_no_member():
+def test_copy_of_an_unverified_snapshot_outvotes_no_member(monkeypatch):
+    monkeypatch.setattr("raftos.consensus.startup.SEGMENT_BYTES", 1 << 18)
+
     async def scenario(cluster):
         await write(cluster)
         source, (intact, copy) = cluster.leader(), cluster.followers()

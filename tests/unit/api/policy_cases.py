@@ -214,6 +214,7 @@ CASES = [
     *map(filtered, ["tasks.list", "tasks.submissions", "tasks.summary"]),
     filtered("tasks.list", id=TASK),
     filtered("tasks.defaults"),
+    filtered("cluster.backup"),
     filtered("tasks.reservations", node="worker"),
 ]
 

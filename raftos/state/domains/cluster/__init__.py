@@ -1,3 +1,3 @@
-"""The cluster's feature level."""
+"""The cluster's feature level, and its record of backups."""
 
 from raftos.state.domains.cluster.types import *

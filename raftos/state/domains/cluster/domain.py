@@ -9,6 +9,7 @@ from raftos import levels
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
+from raftos.state.domains.cluster import backups
 from raftos.state.domains.cluster.types import (
     ANSWERS,
     MAX_NAMED,
@@ -16,7 +17,10 @@ from raftos.state.domains.cluster.types import (
     HistoryResumed,
     Level,
     LevelEnabled,
+    RecordBackup,
+    SetBackupMaxAge,
     Show,
+    ShowBackup,
 )
 from raftos.state.tally import CLUSTER_LEVEL
 
@@ -83,8 +87,13 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 DOMAIN = Domain(
     name="cluster",
     schema=SCHEMA,
-    commands={Enable: apply_enable},
-    queries={Show: show},
+    commands={
+        Enable: apply_enable,
+        RecordBackup: backups.apply_record,
+        SetBackupMaxAge: backups.apply_max_age,
+    },
+    queries={Show: show, ShowBackup: backups.show},
+    tallies=backups.TALLIES,
     answers=ANSWERS,
     events=(LevelEnabled, HistoryResumed),
     check=check,

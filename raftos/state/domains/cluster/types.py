@@ -21,12 +21,14 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
+from raftos.levels import BACKUP_RECORD_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_name, check_number
 
 MAX_LEVEL = 1_000_000
 MAX_ID_BYTES = 256
+MAX_BACKUP_AGE_MS = 3_650 * 86_400_000
 MAX_NAMED = 5
 """The maximum number of members named in the error when members with older versions prevent enabling a
 feature level.
@@ -100,5 +102,51 @@ class HistoryResumed(Event, frozen=True, tag="cluster.resumed"):
     after: int
 
 
-ANSWERS: Answers = {Enable: Level, Show: Level}
+# The record of backups
+
+
+class RecordBackup(Command, frozen=True, tag="cluster.record_backup"):
+    """Record that a backup is complete; `raftos backup create` sends this.
+
+    It has no effect unless the backup holds a later revision than the recorded one.
+    """
+
+    since: ClassVar[int] = BACKUP_RECORD_SINCE
+    revision: Annotated[int, described("The revision of the state in the backup.", minimum=0)]
+
+    def validate(self) -> None:
+        check_number("revision", self.revision, 0)
+
+
+class SetBackupMaxAge(Command, frozen=True, tag="cluster.set_backup_max_age"):
+    """Raise the alarm BACKUP_OVERDUE whenever no backup has completed for this long."""
+
+    since: ClassVar[int] = BACKUP_RECORD_SINCE
+    max_age_ms: Annotated[int, described("0 turns the alarm off.", minimum=0, maximum=MAX_BACKUP_AGE_MS)]
+
+    def validate(self) -> None:
+        check_number("max_age_ms", self.max_age_ms, 0, MAX_BACKUP_AGE_MS)
+
+
+class ShowBackup(Query, frozen=True, tag="cluster.backup"):
+    """The newest completed backup, and the maximum age."""
+
+    min_level: ClassVar[int] = BACKUP_RECORD_SINCE
+
+
+class BackupStatus(msgspec.Struct, frozen=True):
+    """When the newest backup completed (Unix time), its revision, and the maximum age; null for none."""
+
+    completed_ms: int | None
+    revision: int | None
+    max_age_ms: int | None
+
+
+ANSWERS: Answers = {
+    Enable: Level,
+    Show: Level,
+    RecordBackup: BackupStatus,
+    SetBackupMaxAge: BackupStatus,
+    ShowBackup: BackupStatus,
+}
 """The response type of each command and query."""
