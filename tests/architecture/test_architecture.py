@@ -175,7 +175,8 @@ DOMAIN_FILES = (
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
     "chunk_sizes", "contents", "history", "retention", "purge", "metering", "admission", "lifecycle",
-    "defaults", "backups", "naming", "owners", "groups", "losses", "replication", "runs", "apply", "attributes", "steps",
+    "defaults", "backups",
+    "naming", "owners", "groups", "losses", "replication", "runs", "apply", "attributes", "steps",
     "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "walk",
     "summaries", "buckets", "domain",
 )  # fmt: skip

@@ -148,8 +148,12 @@ def test_changed_value_reaches_no_backup_and_no_new_member(hosts):
     with hosts.client() as client:
         for _ in range(40):
             client.kv.put("filler", os.urandom(500_000))
+    for number in range(3):
+        with hosts.client(number) as client:
+            client.snapshot.save(hosts.folder / "saved")
     stop(hosts, 0)
     change_value(data_of(hosts, 0))
+    del hosts.environment["RAFTOS_SNAPSHOT_LOG_BYTES"]  # A snapshot that is due would find the damage first.
     hosts.start(0)
     hosts.wait_for_voters(3)
     hosts.kill(2)

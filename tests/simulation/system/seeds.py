@@ -31,6 +31,7 @@ def run_seed(seed, *, trace=False):
         tasks=has_tasks and random.random() < 0.5,
         agent_clock_rate=random.uniform(0.85, 1.15),
         trace=trace,
+        snapshot_interval_ms=15_000 if seed % 5 == 4 else 0,
     )
 
 
@@ -76,3 +77,5 @@ async def _run(kinds, cluster):
         for workload in workloads:
             await workload.verify(client)
         await cluster.until("the same state on all members", have_same_state)
+        troubles = [host.driver.status().trouble for host in cluster.members]
+        cluster.runtime.require(not any(troubles), f"an undamaged member is unhealthy: {troubles}")
