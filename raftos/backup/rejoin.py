@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from raftos.common.durable import sync_folder, write_file
+from raftos.common.durable import make_folder, sync_folder, write_file
 from raftos.config import FIRST_ID_SUFFIX, Config, Voter, load, storage_id
 from raftos.config.env import ADDRESSES, IDENTITY, apply_overrides
 from raftos.encryption import fscrypt
@@ -25,6 +25,10 @@ if TYPE_CHECKING:
     from raftos.rpc.cluster import Membership
 
 CHUNKS, VOLUMES = "files", "agent/volumes"
+MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
+"""The entries of `data/` tied to one member id, in deletion order: the data, then `identity.json`."""
+DAMAGED = "damaged"
+"""In the data directory: the files from before each automatic repair."""
 REQUEST_FILE = "rejoin"
 """Beside `member.json`: a member with seeds rejoins at its next start."""
 FORMER_CONFIG = "member.was.json"
@@ -56,10 +60,13 @@ def delete(data: Path, names: Iterable[str]) -> None:
     sync_folder(data)
 
 
-def set_aside(data: Path, old_id: str, only: Sequence[str] = ()) -> None:
+def set_aside(data: Path, old_id: str) -> None:
     """Move all but the chunks and volumes into `data.was-ID`, encrypted as `data` is. Raises OSError."""
-    found = {each.name for each in data.iterdir()} - {CHUNKS, "lost+found"}
-    entries = _without_volumes(data, [name for name in only or sorted(found) if name in found])
+    for socket in data.glob("agent/*.socket"):  # They cannot be copied to another filesystem.
+        socket.unlink()
+    entries = _without_volumes(
+        data, sorted({each.name for each in data.iterdir()} - {CHUNKS, DAMAGED, "lost+found"})
+    )
     if not entries:
         return
     names = (f"data.was-{old_id}" + (f".{number}" if number > 1 else "") for number in count(1))
@@ -75,6 +82,16 @@ def set_aside(data: Path, old_id: str, only: Sequence[str] = ()) -> None:
         shutil.move(data / entry, target / entry)
     sync_folder(target)
     sync_folder(data)
+
+
+def keep_damaged(data: Path, names: Iterable[str], label: str) -> None:
+    """Rename these entries in order into `damaged/LABEL`, but not the volumes. Raises OSError."""
+    for entry in _without_volumes(data, [name for name in names if (data / name).exists()]):
+        target = data / DAMAGED / label / entry
+        make_folder(target.parent)
+        (data / entry).rename(target)
+        sync_folder(target.parent)
+        sync_folder((data / entry).parent)
 
 
 def keep_storage_id(config: Config, data: Path) -> None:

@@ -23,7 +23,7 @@ from raftos.state.view import StateView, Viewed
 
 BATCH_ENTRIES, BATCH_BYTES = 256, 64 * 1024
 CHECKPOINT_BATCHES = 64
-POLL_S = 0.02
+POLL_S, MAX_STEP_S = 0.02, 0.04
 FAILURES = (RaftosError, JournalFailed, CannotApply, OSError, sqlite3.Error)
 
 
@@ -42,12 +42,12 @@ def scratch_folder(opened: Opened, name: str = "replay") -> Path:
 
 
 async def replayed_digest(
-    opened: Opened, cluster_id: str, index: int, *, scratch: str = "replay", rest_share: int = 1
+    opened: Opened, cluster_id: str, index: int, *, scratch: str = "replay", rest_share: int = 0
 ) -> Replayed | None:
     """The digest that the state should have at `index`; None if the log was compacted meanwhile.
 
-    While the member serves writes, the replay rests `rest_share` times as long as it works. Raises one of
-    `FAILURES` if the state cannot be rebuilt.
+    The replay rests `rest_share` times as long as it works. With 0 it takes half of a busy event loop, and so
+    outpaces the writes. Raises one of `FAILURES` if the state cannot be rebuilt.
     """
     folder, first_index = scratch_folder(opened, scratch), opened.journal.first_index
     bases = [each for each in opened.snapshots.all() if first_index - 1 <= each.header.index <= index]
@@ -83,14 +83,18 @@ def _open(opened: Opened, folder: Path, base: Stored | None, cluster_id: str) ->
 async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int) -> bool:
     loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
     machine.applies_in_background = True
+    started_s, step_s = loop.time(), 0.0
     while (start := machine.applied_index + 1) <= index:
         if start < journal.first_index:
             return False
-        started_s, batches = loop.time(), batches + 1
+        batches += 1
         require_room(machine.folder, 0)
         entries = journal.entries(start, min(index + 1, start + BATCH_ENTRIES), BATCH_BYTES)
         await _apply(machine, [(at, entry_payload(payload)) for payload, at, _ in entries])
-        await asyncio.sleep(rest_share * (loop.time() - started_s) if journal.last_index > index else 0)
+        if (paused_s := loop.time()) - started_s >= step_s:
+            await asyncio.sleep(rest_share * min(paused_s - started_s, MAX_STEP_S))
+            started_s = loop.time()
+            step_s = 0.0 if rest_share else min(started_s - paused_s, MAX_STEP_S)
         if batches % CHECKPOINT_BATCHES == 0:
             await asyncio.to_thread(machine.checkpoint, restart=True)
     return True

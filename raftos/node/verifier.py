@@ -4,7 +4,7 @@
 |-----------------------------------------------------------------|---------------------------------------|
 | equal those of two independent members, or of all members       | is verified                           |
 | equal a replay of the whole log, or from a verified snapshot    | is verified                           |
-| equal a replay from an unverified snapshot                      | is unverified                         |
+| equal a replay from an unverified snapshot                      | is unverified, unless it has no peers |
 | differ from the replay                                          | is not made: the state is corrupt     |
 | cannot be replayed, and differ from a peer's                    | is not made, and is retried           |
 | cannot be replayed, and no peer disagrees                       | is unverified: the log must not grow  |
@@ -122,7 +122,7 @@ class SnapshotVerifier:
         self._task = asyncio.create_task(run(self._round), name="verify")
 
     def _join(self, index: int, view: StateView) -> Digest | None:
-        if self._driver.snapshot_manager.is_nearly_due:
+        if self._driver.snapshot_manager.is_nearly_due or self._is_copy():
             self._driver.snapshot_manager.create()
         if self._round is not None and not self._round.done():
             with suppress(sqlite3.Error):
@@ -176,6 +176,9 @@ class SnapshotVerifier:
                     if sum(not each.is_copy for each in agreeing) > 1 or len(agreeing) > len(peers):
                         return copied._replace(is_verified=True)
         is_verified = await self._replay(copied, digest, is_disputed=is_disputed)
+        # A dispute lasts until a snapshot is verified, also while the member that disagrees is offline.
+        newest = self._opened.snapshots.newest
+        is_disputed |= self._suspected_s > began_s - ROUND_S or bool(newest and newest.header.is_disputed)
         return copied._replace(is_verified=is_verified, is_disputed=is_disputed and not is_verified)
 
     async def _replay(self, copied: Copied, digest: bytes, *, is_disputed: bool) -> bool:

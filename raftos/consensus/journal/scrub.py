@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -12,20 +13,24 @@ from raftos.consensus.journal.records import segment_number
 from raftos.consensus.journal.segment import SegmentReader
 from raftos.consensus.journal.storage import FileStorage
 
+ADVICE = "do not stop this member, which could not start again; see docs/operations/repair.md"
 CONFIRM_S = 0.5
 PACE_RECORDS = 256
 
 
 def find_damage(folder: Path, pace: Callable[[], None]) -> str | None:
     """Describe the first damaged record, or return None. Call it on a thread. Raises OSError."""
-    if not (names := sorted(each.name for each in folder.glob("*") if segment_number(each.name))):
-        return f"the journal is missing from {folder}"
+    names = []
+    with suppress(FileNotFoundError):
+        names = sorted(each.name for each in folder.iterdir() if segment_number(each.name))
+    if not names:
+        return f"the journal is missing from {folder}; {ADVICE}"
     for name in names:
         # A record that is being written can look damaged, but not twice at one offset.
         if (offset := _damaged_offset(folder, name, pace, is_last=name == names[-1])) is not None:
             time.sleep(CONFIRM_S)
             if _damaged_offset(folder, name, pace, is_last=name == names[-1]) == offset:
-                return f"the journal is damaged ({name}, byte {offset}), so this member could not start again"
+                return f"the journal is damaged ({name}, byte {offset}); {ADVICE}"
     return None
 
 
@@ -38,4 +43,8 @@ def _damaged_offset(folder: Path, name: str, pace: Callable[[], None], *, is_las
                     pace()
     except CorruptJournal as error:
         return error.offset
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return 0
     return None

@@ -46,6 +46,8 @@ from raftos.state.space import require_room
 
 RETRY_S = 5.0
 """The delay before retrying after a snapshot could not be created or installed, as on a full disk."""
+RETRY_REST_SHARE = 4
+"""A failed snapshot is retried no sooner than this many times the duration of its attempt."""
 RECLAIM_SHARE = 64
 """On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk's capacity."""
 NEARLY_DUE_SHARE = 0.5
@@ -199,7 +201,7 @@ class SnapshotManager:
         self._distrust: str | None = None
         self._install_error: tuple[int, str] | None = None
         """(index, error message) of the last snapshot that could not be installed."""
-        self._created_at = self._not_before = self._reclaim_at = world.now()
+        self._began_at = self._created_at = self._not_before = self._reclaim_at = world.now()
         if snapshots.newest is not None:
             self._notify_replica(snapshots.newest)
 
@@ -317,7 +319,7 @@ class SnapshotManager:
         if problem := self._machine.try_save():
             self._on_create_failed(NotReady(problem))
             return
-        self._creating = True
+        self._creating, self._began_at = True, self._io.now()
         self._copier(self._copy, self._on_copied)
 
     def _on_copied(self, copied: Copied | RaftosError) -> None:
@@ -404,8 +406,8 @@ class SnapshotManager:
 
     def _on_create_failed(self, error: RaftosError) -> None:
         log.error("creating a snapshot failed", reason=error.message)
-        self._creating = False
-        self._not_before = self._io.now() + RETRY_S
+        spent_s, self._creating = self._io.now() - self._began_at if self._creating else 0.0, False
+        self._not_before = self._io.now() + max(RETRY_S, RETRY_REST_SHARE * spent_s)
         waiting, self._waiting = self._waiting, []
         for each in waiting:
             each.done(error)

@@ -1,7 +1,7 @@
 """`cluster.repair`: the leader lets one damaged member at a time repair itself.
 
 A rebuild takes the member offline, so the other voters must be able to commit without it. A rejoin also
-replaces its data by theirs, so they must be a healthy majority that agrees on the state. A new leader does
+replaces its data by theirs, so they must be a healthy majority, and none of them a copy. A new leader does
 not know the last permit, but a member in repair does not count as a voter either way.
 """
 
@@ -70,7 +70,8 @@ class RepairPermits:
         storing = {
             each for each, report in others.items() if report.synced_index >= index - APPLY_LAG_ENTRIES
         }
-        count = len((healthy if request.rejoins else storing).intersection(status.voters))
+        sources = {each for each in healthy if reports[each].is_independent}
+        count = len((sources if request.rejoins else storing).intersection(status.voters))
         if 2 * count <= len(status.voters):
             raise Conflict(
                 f"it needs a healthy majority, and has {count} of {len(status.voters)} voters beside it"

@@ -89,6 +89,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     journal_damage: str | None = None
     """Damage that the running member has found in its journal, and that would prevent its next start."""
 
+    @property
+    def is_independent(self) -> bool:
+        return self.level >= VERIFIED_SINCE and not self.is_copy
+
 
 encode_report = msgspec.msgpack.Encoder().encode
 decode_report = msgspec.msgpack.Decoder(Report).decode
@@ -130,9 +134,7 @@ def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:
     corrupt.
     """
     trusted = {member_id: report for member_id, report in reports.items() if report.lost is None}
-    independent = {
-        each for each, report in trusted.items() if report.level >= VERIFIED_SINCE and not report.is_copy
-    }
+    independent = {each for each, report in trusted.items() if report.is_independent}
 
     def is_majority(member_ids: list[str]) -> bool:
         votes = independent.intersection(member_ids)

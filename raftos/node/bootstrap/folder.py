@@ -34,8 +34,6 @@ from raftos.config.env import apply_overrides
 from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
 
-MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
-"""The entries of `data/` tied to one member id, in deletion order: the data, then `identity.json`."""
 NO_INCARNATION = "-"
 
 
@@ -259,7 +257,7 @@ class Folder:
 
     def _delete_membership(self) -> None:
         make_folder(self.data)
-        rejoin.delete(self.data, MEMBERSHIP)
+        rejoin.delete(self.data, rejoin.MEMBERSHIP)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

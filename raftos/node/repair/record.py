@@ -15,7 +15,7 @@ from typing import Literal
 import msgspec
 import structlog
 
-from raftos.backup.rejoin import CONFIG_COPY
+from raftos.backup.rejoin import CONFIG_COPY, DAMAGED, MEMBERSHIP
 from raftos.common.durable import write_file, write_json
 from raftos.config import Config
 from raftos.errors import UNDECODABLE, StartupError
@@ -23,8 +23,8 @@ from raftos.node.repair.mounts import mount_of, unmounted
 from raftos.state.space import file_bytes, require_room
 
 MAX_REPAIRS, WINDOW_S = 3, 24 * 3600
-DAMAGED = "-damaged-"
-"""Between the id and the time in the name of a directory with the files from before a repair."""
+STATE = ("state", "corrupt.json")
+"""The entries of the data directory that a rebuild moves."""
 
 _log = structlog.get_logger(__name__)
 
@@ -38,6 +38,10 @@ class Repair(msgspec.Struct):
     role: Literal["voter", "learner"]
     is_done: bool = False
 
+    @property
+    def label(self) -> str:
+        return time.strftime("%Y%m%d-%H%M%S", time.gmtime(self.at_s))
+
 
 class Contents(msgspec.Struct):
     mount: str = ""
@@ -46,6 +50,7 @@ class Contents(msgspec.Struct):
     """The endpoints of the other members."""
     replaceable: list[str] = []
     """The ids of the members that have not responded since this one joined."""
+    joined_s: int = 0
     repairs: list[Repair] = []
 
 
@@ -85,6 +90,7 @@ class RepairRecord:
         before = msgspec.json.encode(contents)
         contents.mount = mount_of(self.data / "journal")[0]
         if is_first:
+            contents.joined_s = int(time.time())
             contents.replaceable = [
                 each.id for each in config.voters if config.joined and config.remove_dead_voters
             ]
@@ -104,7 +110,7 @@ class RepairRecord:
         return f"its data was on {missing}, which may be unmounted" if missing else None
 
     def obstacle(self, *, rejoins: bool) -> str | None:
-        """Why this member must not repair itself, whatever the state of the others."""
+        """Why this member must not repair itself, whatever the state of the others. Raises StartupError."""
         _, device = mount_of(self.data / "journal")
         if not self.config.auto_repair:
             return "`auto_repair` is off"
@@ -119,18 +125,30 @@ class RepairRecord:
             return "its data directory may be unmounted"
         if rejoins and not self.config.told_peer_address:
             return "it advertises no peer address"
+        for entry in map(self.data.joinpath, MEMBERSHIP if rejoins else STATE):
+            if entry.is_symlink() or mount_of(entry) != mount_of(self.data):
+                return f"{entry} is a link or a mount point, and cannot be moved aside"
+        if rejoins and mount_of(self.config_file) != mount_of(self.config_file.parent):
+            return f"{self.config_file} is on a mount of its own, and cannot be replaced"
         parts = ("state", "snapshots") if rejoins else ("state",)
         size_bytes = sum(max(map(file_bytes, self.data.glob(f"{part}/*")), default=0) for part in parts)
         try:
             require_room(self.data if self.data.exists() else self.data.parent, size_bytes)
         except OSError:
             return f"{self.data} needs {(size_bytes >> 20) + 1} MiB for a new copy; free some space"
+        self.save()  # A permit that it cannot use would hold up the others.
         return None
 
     def begin(self, reason: str, role: Literal["voter", "learner"], *, rejoins: bool) -> None:
         """Record a permitted repair. Raises StartupError."""
         before, new_id = self.contents.repairs, secrets.token_hex(8) if rejoins else None
-        repair = Repair(int(time.time()), reason, self.config.member_id, new_id, role)
+        repair = Repair(
+            max([int(time.time()), *(each.at_s + 1 for each in before)]),
+            reason,
+            self.config.member_id,
+            new_id,
+            role,
+        )
         self.contents.repairs = [*before, repair][-MAX_REPAIRS:]
         try:
             self.save()
@@ -142,6 +160,8 @@ class RepairRecord:
         """Mark a repair as done, and delete the damaged files of all but the latest. Raises StartupError."""
         repair.is_done = True
         self.save()
-        kept = self.data.parent.glob(f"data.was-*{DAMAGED}*")
-        for folder in sorted(kept, key=lambda each: each.name.rpartition(DAMAGED)[2])[:-MAX_REPAIRS]:
+        older = sorted(
+            each for each in self.data.glob(f"{DAMAGED}/[0-9]*-[0-9]*") if each.name != repair.label
+        )
+        for folder in older[: 1 - MAX_REPAIRS]:
             shutil.rmtree(folder, ignore_errors=True)

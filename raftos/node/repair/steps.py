@@ -12,7 +12,7 @@ import asyncio
 import signal
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -26,11 +26,10 @@ from raftos.common.durable import make_folder, write_json
 from raftos.config import load, save
 from raftos.consensus.journal.errors import LogLost
 from raftos.encryption.storage import locked
-from raftos.errors import Busy, Conflict, RaftosError, StartupError, Unavailable
+from raftos.errors import Busy, Conflict, NotFound, RaftosError, StartupError, Unavailable
 from raftos.member.handlers.repair_permits import PERMIT_S
-from raftos.member.health import quarantine
 from raftos.node.directory import own_access, read_secrets
-from raftos.node.repair.record import DAMAGED, Repair, RepairRecord
+from raftos.node.repair.record import STATE, Repair, RepairRecord
 from raftos.rpc.base import Verb
 from raftos.rpc.cluster import JOIN, REMOVE, REPAIR, Join, Remove, RequestRepair
 
@@ -72,16 +71,18 @@ class Repairer:
                 _log.warning(
                     "repairing this member", by="rejoin" if repair.new_id else "rebuild", reason=repair.reason
                 )
-                label = repair.member_id + DAMAGED + time.strftime("%Y%m%d-%H%M%S", time.gmtime(repair.at_s))
                 if repair.new_id:
-                    await self._rejoin(repair, repair.new_id, label)
+                    await self._rejoin(
+                        repair, repair.new_id, is_resumed=not (damage or record.is_due.is_set())
+                    )
                 else:
-                    rejoin.set_aside(data, label, only=("state", quarantine.FILE_NAME))
+                    rejoin.keep_damaged(data, STATE, repair.label)
                 await asyncio.to_thread(record.finish, repair)
         except (RaftosError, OSError) as error:
             if record.pending or damage is None:
                 raise StartupError(
-                    f"the repair of this member is not finished: {error}; start it again"
+                    f"the repair of this member is not finished: {error}; start it again, or if that "
+                    "persists use `raftos start --rejoin`"
                 ) from error
             raise StartupError(f"{damage.message}. It was not repaired automatically: {error}") from error
 
@@ -93,15 +94,18 @@ class Repairer:
             permit = await _call(core, REPAIR, RequestRepair(self._config.member_id, rejoins))
         self._record.begin(damage.message.partition(";")[0], permit.role, rejoins=rejoins)
 
-    async def _rejoin(self, repair: Repair, new_id: str, label: str) -> None:
+    async def _rejoin(self, repair: Repair, new_id: str, *, is_resumed: bool) -> None:
         config, data, file = self._config, self._record.data, self._record.config_file
         stored = load(file)  # Without the overrides from the environment.
         await asyncio.to_thread(stop_tasks, data)
         async with self._client() as core:
+            if is_resumed:
+                with suppress(NotFound):  # The old id is already removed.
+                    await _call(core, REPAIR, RequestRepair(repair.member_id, rejoins=True))
             await _call(core, REMOVE, Remove(repair.member_id, force=True))
             join = Join(new_id, config.name, config.told_peer_address, config.told_endpoint, repair.role)
             joined = await _call(core, JOIN, join)
-        rejoin.set_aside(data, label)
+        rejoin.keep_damaged(data, rejoin.MEMBERSHIP, repair.label)
         rejoin.keep_storage_id(stored, data)
         if (seat := file.with_name("seat.json")).exists():
             write_json(seat, {"id": new_id})

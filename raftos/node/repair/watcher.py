@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 import structlog
 
+from raftos.config import Config
 from raftos.errors import RaftosError
 from raftos.member.handlers.membership import MembershipService
 from raftos.member.handlers.repair_permits import request_permit
@@ -18,7 +20,7 @@ from raftos.rpc.cluster import CHANGE_S, Remove, RequestRepair
 from raftos.state.domains import members
 
 REJOIN_MS = 3_600_000
-"""A member whose name was removed this recently has rejoined, and replaces no other."""
+"""A member whose name was removed this shortly before its first start has rejoined, and replaces no other."""
 
 _log = structlog.get_logger(__name__)
 
@@ -58,28 +60,33 @@ class RepairWatcher:
 
     async def _remove_replaced(self) -> None:
         """Remove at most one voter, so that the cluster is never smaller than before this member joined."""
-        member, status = self._member, self._member.consensus.status()
-        silent = [each for each in self._record.contents.replaceable if each not in status.connected]
-        await self._keep(silent)
+        member, status, contents = self._member, self._member.consensus.status(), self._record.contents
+        await self._keep([each for each in contents.replaceable if each not in status.connected])
         is_early = time.monotonic() - self._started_s < 2 * member.config.down_after_ms / 1000
-        if not silent or is_early or status.member_id not in status.voters:
+        if is_early or status.member_id not in status.voters:
             return
         deadline = time.monotonic() + CHANGE_S
         [removed] = await member.query(MEMBER, [members.ListRemoved()], "linearizable", deadline)
         if isinstance(removed, RaftosError):
             raise removed
-        since_ms = member.consensus.cluster_time_ms() + member.machine.ahead_ms - REJOIN_MS
-        has_rejoined = any(
-            each.name == member.config.name and each.removed_ms > since_ms for each in removed.items
-        )
-        voters, records = member.consensus.status().voters, member.roster.all_records()
-        await self._keep(silent := [each for each in silent if each in voters and not has_rejoined])
-        if dead := [each for each in silent if each in records and records[each].state == "down"]:
-            await self._keep(dead[:1])
-            _log.warning("removing the dead voter that this member replaces", name=records[dead[0]].name)
-            await MembershipService(member).remove(Remove(dead[0], force=True), MEMBER, deadline)
+        status, records = member.consensus.status(), member.roster.all_records()
+        silent = [each for each in contents.replaceable if each in status.voters and each in records]
+        if not silent or has_taken_a_place(member.config, contents.joined_s, status.removed, removed.items):
+            await self._keep([])
+        elif [records[each].state for each in silent] == ["down"]:  # Of several, one may only be rebooting.
+            _log.warning("removing the dead voter that this member replaces", name=records[silent[0]].name)
+            await MembershipService(member).remove(Remove(silent[0], force=True), MEMBER, deadline)
 
     async def _keep(self, replaceable: list[str]) -> None:
         if replaceable != self._record.contents.replaceable:
             self._record.contents.replaceable = replaceable
             await asyncio.to_thread(self._record.save)
+
+
+def has_taken_a_place(
+    config: Config, joined_s: int, removed_ids: Collection[str], removed: Iterable[members.RemovedMember]
+) -> bool:
+    """Whether a member has been removed since this one joined, or this one has only rejoined."""
+    return any(each.id in removed_ids for each in config.voters) or any(
+        each.name == config.name and each.removed_ms > 1000 * joined_s - REJOIN_MS for each in removed
+    )

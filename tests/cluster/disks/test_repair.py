@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import stat
 import subprocess
 import time
 from contextlib import suppress
@@ -58,7 +59,7 @@ def repairs_of(hosts, number):
 
 
 def kept(hosts, number):
-    return sorted(hosts.directory(number).glob("data.was-*"))
+    return sorted(hosts.directory(number).glob("data/damaged/*"))
 
 
 def last_words(hosts, number):
@@ -222,7 +223,7 @@ def test_killed_repairs_are_finished_and_the_fourth_names_the_disk(hosts):
 
 
 @pytest.mark.root
-def test_unmounted_data_directory_is_not_repaired(hosts):
+def test_mounted_data_directory_is_repaired_but_not_an_unmounted_one(hosts):
     data, disk = data_of(hosts, 1), hosts.folder / "disk"
     data.mkdir(parents=True)
     disk.mkdir()
@@ -238,6 +239,14 @@ def test_unmounted_data_directory_is_not_repaired(hosts):
         hosts.start(1)
         wait_healthy(hosts)
         assert id_of(hosts, 1) == old_id
+        hosts.kill(1)
+        (data / "notes").write_text("the operator's")
+        (data / "agent").mkdir(exist_ok=True)
+        os.mknod(data / "agent/guard.socket", stat.S_IFSOCK)
+        faults.flip_journal_bit(data)
+        hosts.start(1)
+        wait_healthy(hosts)
+        assert (data / "notes").exists()
     finally:
         subprocess.run(["umount", "--lazy", data], check=False)
 
@@ -276,4 +285,13 @@ def test_outage_during_a_rejoin_removes_no_voter(hosts):
     wait_until("it rejoins", lambda: id_of(hosts, 2) != old_id, 60)
     time.sleep(15)
     hosts.processes[1].send_signal(signal.SIGCONT)
+    wait_healthy(hosts)
+
+
+def test_replacement_spares_a_voter_that_is_only_rebooting(hosts):
+    fill(hosts, 5, RAFTOS_REMOVE_DEAD_VOTERS="true", RAFTOS_DOWN_AFTER_MS="2000")
+    hosts.kill(1, 4)
+    hosts.start(5)
+    time.sleep(15)
+    hosts.start(1)
     wait_healthy(hosts)

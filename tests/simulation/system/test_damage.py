@@ -143,6 +143,11 @@ def test_copy_of_an_unverified_snapshot_outvotes_no_member(monkeypatch):
         async with cluster.client(intact) as client:
             assert (await client.kv.get("limit")).value == b"1000"
             assert [(each.alarm, each.node) for each in (await client.status()).alarms] == [("CORRUPT", None)]
+        cluster.kill(intact)
+        await asyncio.sleep(20)
+        await write(cluster, 2)
+        assert newest(source).header.is_disputed
+        async with cluster.client(source) as client:
             with pytest.raises(Conflict, match="healthy majority"):
                 await client._core.ask(REPAIR, RequestRepair(intact.name, rejoins=True))
 

@@ -14,6 +14,8 @@ from raftos.errors import StartupError
 from raftos.node.directory import DataDirectory
 from raftos.node.repair import mounts, steps
 from raftos.node.repair.record import RepairRecord
+from raftos.node.repair.watcher import has_taken_a_place
+from raftos.state.domains.members import RemovedMember
 from raftos_cli.dev.faults import flip_journal_bit
 from tests.unit.api.harness import members_config
 
@@ -73,7 +75,7 @@ def test_rebuilds_keep_the_journal_and_the_last_damaged_states(record):
         record.begin("damaged", "voter", rejoins=False)
         finish(record)
         assert RepairRecord(record.config_file, record.config).pending is None
-    assert sorted(each.read_text() for each in record.data.parent.glob("*/corrupt.json")) == ["1", "2", "3"]
+    assert sorted(each.read_text() for each in record.data.glob("*/*/corrupt.json")) == ["1", "2", "3"]
     assert [each.exists() for each in (manual, record.data / "journal", record.data / "state")] == [1, 1, 0]
 
 
@@ -81,7 +83,7 @@ def test_rejoin_moves_nothing_until_the_cluster_has_admitted_it(record):
     record.begin("damaged", "voter", rejoins=True)
     with pytest.raises(StartupError, match="not finished"):
         finish(record)
-    assert not list(record.data.parent.glob("data.was-*"))
+    assert not (record.data / "damaged").exists()
     assert RepairRecord(record.config_file, replace(record.config, auto_repair=False)).pending is None
 
 
@@ -99,3 +101,28 @@ def test_scrub_finds_a_flipped_bit(record, monkeypatch):
     assert scrub.find_damage(record.data / "journal", lambda: None) is None
     flip_journal_bit(record.data)
     assert "damaged" in scrub.find_damage(record.data / "journal", lambda: None)
+
+
+def test_repair_that_could_not_finish_does_not_begin(record):
+    (record.data / "agent").symlink_to(record.data.parent)
+    assert "cannot be moved" in record.obstacle(rejoins=True)
+    (record.config_file.with_suffix(".repairs.new") / "in the way").mkdir(parents=True)
+    with pytest.raises(StartupError, match="cannot be written"):
+        record.obstacle(rejoins=False)
+
+
+@pytest.mark.parametrize(
+    ("member_id", "name", "at_s", "expected"),
+    [
+        ("old", "n9", 9_990, False),
+        ("old", "n1", 9_990, True),
+        ("old", "n1", 5, False),
+        ("id-n2", "n2", 0, True),
+    ],
+)
+def test_new_member_replaces_at_most_one_voter(tmp_path, member_id, name, at_s, expected):
+    config, removed = (
+        members_config(tmp_path, ["n1", "n2"], "n1"),
+        RemovedMember(member_id, name, 1000 * at_s),
+    )
+    assert has_taken_a_place(config, 10_000, [member_id], [removed]) == expected

@@ -9,10 +9,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from raftos.backup.rejoin import MEMBERSHIP
 from raftos.config import Start, Voter
 from raftos.errors import Denied, RaftosError, Unreachable
 from raftos.node.bootstrap.decision import Begin, End, Follow, Join, Step, Wait, decide
-from raftos.node.bootstrap.folder import MEMBERSHIP, Folder
+from raftos.node.bootstrap.folder import Folder
 from raftos.rpc.cluster import Founder, Seed
 
 HOSTS = ("a:4001", "b:4001", "c:4001")
