@@ -3,12 +3,16 @@
 #   docker build -f deploy/Dockerfile -t raftos:0.5.0 .
 #
 # Debian's Python receives the distribution's security updates. The libraries in requirements/dev.txt are pinned.
+# Set PYTHON to a version, such as 3.13, to build on Docker's image of that Python instead.
 # Set BASE to use a mirror or pin a digest.
-ARG BASE=docker.io/library/debian:bookworm-slim
+ARG PYTHON=""
+ARG PYTHON_IMAGE=${PYTHON:+python:$PYTHON-slim-bookworm}
+ARG BASE=docker.io/library/${PYTHON_IMAGE:-debian:bookworm-slim}
 
 FROM ${BASE} AS build
-RUN apt-get update \
-    && apt-get install --yes --no-install-recommends python3-venv
+ARG PYTHON
+RUN if [ -z "$PYTHON" ]; then apt-get update && apt-get install --yes --no-install-recommends python3-venv; \
+    elif ! python3 --version | grep -Fw "Python $PYTHON"; then echo "BASE has no Python $PYTHON" >&2; exit 1; fi
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY requirements/dev.txt requirements/
@@ -22,9 +26,11 @@ FROM ${BASE}
 LABEL org.opencontainers.image.title="raftos" \
       org.opencontainers.image.description="One small daemon per machine: a Raft-replicated cluster state you can trust" \
       org.opencontainers.image.licenses="MIT AND Apache-2.0"
-# HAProxy is for the gateway, tmux for sessions, and libnss-wrapper gives a task's uid a name.
+ARG PYTHON
+# git is for the dependencies of jobs, HAProxy for the gateway, tmux for sessions, and libnss-wrapper gives a task's uid a name.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates haproxy libnss-wrapper python3 tini tmux \
+    && apt-get install --yes --no-install-recommends ca-certificates git haproxy libnss-wrapper tini tmux \
+        $([ -n "$PYTHON" ] || echo python3) \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/* \
     && useradd --uid 10001 --home-dir /var/lib/raftos --shell /usr/sbin/nologin raftos \
     # A new volume inherits the owner of its mount point.

@@ -92,6 +92,7 @@ services:
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]
+    shm_size: 1g
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
     security_opt: ["no-new-privileges:true"]
     volumes: ["agent:/var/lib/raftos", "homes:/var/tmp", "token:/etc/raftos:ro"]

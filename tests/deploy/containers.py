@@ -116,7 +116,7 @@ class Engine:
         if cached.exists():
             self.podman("load", "--quiet", "--input", cached)
             return
-        self._import_base()
+        self.import_base()
         self.build_file(source / "deploy" / "Dockerfile", source, image, "--build-arg=BASE=localhost/base")
         for outdated in self._kept.glob(f"{version}-*"):
             outdated.unlink()
@@ -140,7 +140,7 @@ class Engine:
         options = ("--isolation=chroot", "--format=docker", f"--volume={trust}:/etc/xdg/pip:ro", *options)
         self.run("buildah", "build", *options, "-f", dockerfile, "-t", image, context)
 
-    def _import_base(self) -> None:
+    def import_base(self) -> None:
         base = self._kept / "debian.tar"
         if not base.exists():
             debian = self.folder / "debian"

@@ -14,11 +14,11 @@ import yaml
 from tests.deploy.containers import IMAGE, ROOT, Engine, engine
 from tests.deploy.manifests import DEPLOY, KUBERNETES, base, container, named, parsed
 from tests.deploy.manual import documented_block
-from tests.deploy.tools import HERE
+from tests.deploy.tools import HERE, output, program
 from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
-MAX_UNPACKED_BYTES = 450_000_000
+MAX_UNPACKED_BYTES = 550_000_000
 ALIAS = "alias raftos='podman exec -i deploy_n1_1 raftos'"
 COMPOSE = ("-f", str(DEPLOY / "compose.yaml"))
 NETWORK = "deploy_default"
@@ -68,7 +68,7 @@ def test_image_is_small_and_does_not_run_as_root(containers: Engine) -> None:
 def test_image_has_what_the_manual_uses(containers: Engine) -> None:
     modules = "obstore, opentelemetry.sdk, ssl, starlark, textual, zeroconf"
     check = f"import {modules}; assert ssl.create_default_context().cert_store_stats()['x509_ca'] > 100"
-    script = f'uv --version && tmux -V && haproxy -v && python -c "{check}"'
+    script = f'uv --version && git --version && tmux -V && haproxy -v && python -c "{check}"'
     containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", IMAGE, "-c", script)
 
 
@@ -81,6 +81,19 @@ def test_documented_derived_image(containers: Engine, tmp_path: Path) -> None:
     script = "jq -n 1+1 && python -c 'import tabulate' && id -u"
     printed = containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", "derived", "-c", script)
     assert printed.split() == ["2", "10001"]
+
+
+def test_image_with_another_python(containers: Engine, tmp_path: Path) -> None:
+    """No registry is reachable, so Debian with conda-forge's Python takes the name of Docker's image."""
+    options = ("--yes", "--quiet", "--channel=conda-forge", f"--prefix={tmp_path}/python")
+    output(program("micromamba"), "create", *options, "python=3.13")
+    (tmp_path / "Dockerfile").write_text("FROM localhost/base\nCOPY python /usr/local\n")
+    containers.import_base()
+    containers.build_file(tmp_path / "Dockerfile", tmp_path, "docker.io/library/python:3.13-slim-bookworm")
+    containers.build_file(DEPLOY / "Dockerfile", ROOT, "other", "--pull-never", "--build-arg=PYTHON=3.13")
+    script = "python --version && raftos --version && test ! -e /usr/bin/python3"
+    printed = containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", "other", "-c", script)
+    assert printed.startswith("Python 3.13.")
 
 
 def test_compose_cluster_survives_a_killed_container(cluster: Engine) -> None:
