@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy import tools
-from tests.deploy.containers import RELEASED_IMAGE, ROOT, engine
+from tests.deploy.containers import IMAGE, RELEASED_IMAGE, ROOT, engine
 from tests.deploy.kubernetes import Kubernetes, kubernetes
 from tests.deploy.statefulset import Writers
 from tests.network import namespaces
@@ -46,8 +46,8 @@ ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
 
 
 @contextmanager
-def nodes(folder: Path, kept: Path, *, with_release: bool = False) -> Iterator[Kubernetes]:
-    """Three Kubernetes nodes that have the image, and optionally that of the last release."""
+def nodes(folder: Path, kept: Path, *, with_release: bool = False, count: int = 3) -> Iterator[Kubernetes]:
+    """Kubernetes nodes that have the image, and optionally that of the last release."""
     if reason := namespaces.cannot():
         pytest.skip(reason)
     tools.install()
@@ -66,7 +66,7 @@ def nodes(folder: Path, kept: Path, *, with_release: bool = False) -> Iterator[K
     for name in ("members.yaml", "values.yaml"):
         for file in (folder / "deploy").rglob(name):
             file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
-    with kubernetes(folder, images, VERSIONS) as made:
+    with kubernetes(folder, images, (*VERSIONS, f"docker.io/library/{IMAGE}"), count) as made:
         yield made
 
 
@@ -77,14 +77,14 @@ def follow(cluster: Kubernetes, text: str | None, more: str = "", *, stdin: str 
 
 
 @contextmanager
-def writing(cluster: Kubernetes) -> Iterator[Writers]:
+def writing(cluster: Kubernetes, *options: str) -> Iterator[Writers]:
     """A load generator in its own pod. It must see no error, and lose no acknowledged write."""
     token = follow(cluster, None, "raftos token create --role user --name writers").strip()
     cluster.run(f"kubectl run writers --image={VERSIONS[0]} --command -- sleep infinity")
     cluster.run("kubectl wait --for=condition=Ready pod/writers --timeout=60s")
     access = ("env", "RAFTOS_ENDPOINTS=https://raftos:4001", f"RAFTOS_TOKEN={token}")
     # The nodes share this host's CPUs, which the writers would otherwise saturate.
-    python = ("nice", "/opt/raftos/bin/python", "-c", WRITING, str(IN_FLIGHT))
+    python = ("nice", "/opt/raftos/bin/python", "-c", WRITING, str(IN_FLIGHT), *options)
     command = cluster.inside("kubectl", "exec", "-i", "writers", "--", *access, *python)
     try:
         with Writers(command, cluster.environment) as found:

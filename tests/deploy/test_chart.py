@@ -54,6 +54,9 @@ def test_agent_image_inherits_what_it_does_not_set(values, image):
     [
         "replicaCount=5",
         "image.tga=1",
+        "safeRollout.override=true",
+        "unhealthyPodEvictionPolicy=Always",
+        "dns.fallbackService.nodePort=30053",
         "agent.tolerate=1",
         "etcd.port=4001",
         "etcd.clientCertificates=true",
@@ -183,7 +186,12 @@ def test_etcd_services_are_in_the_certificate():
 
 
 def test_existing_service_account_is_not_created():
-    objects = parsed(chart("serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s"))
+    objects = parsed(
+        chart(
+            "serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s",
+            "safeRollout.enabled=false",
+        )
+    )
     assert named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
     assert [each["metadata"]["name"] for each in objects if each["kind"] == "ServiceAccount"] == ["raftos"]
 
@@ -227,3 +235,28 @@ def test_released_values_are_enough(tmp_path):
     )
     reused = output(program("helm"), "template", "raftos", file.parent, "--set", ",".join(EVERYTHING))
     assert parsed(reused) == parsed(chart(*EVERYTHING))
+
+
+def test_override_applies_to_one_change():
+    def check(*values):
+        (job,) = (each for each in parsed(chart(*values)) if "-check-" in each["metadata"]["name"])
+        return job
+
+    override = f"safeRollout.override={container(check())['args'][-1]}"
+    for change, is_checked in (("replicas=3", False), ("replicas=4", True), ("image.tag=next", True)):
+        hooks = check(override, change)["metadata"]["annotations"]["helm.sh/hook"]
+        assert ("pre-upgrade" in hooks) is is_checked
+
+
+def test_every_container_has_requests():
+    for each in parsed(chart(*EVERYTHING)):
+        spec = each.get("spec", {}).get("jobTemplate", each).get("spec", {})
+        if "template" in spec:
+            assert container({"spec": spec})["resources"]["requests"].keys() == {"cpu", "memory"}
+
+
+def test_agents_keep_their_own_shared_memory():
+    volume = "agent.extraVolumes[0].name=shm,agent.extraVolumes[0].emptyDir.medium=Memory"
+    mount = "agent.extraVolumeMounts[0].name=shm,agent.extraVolumeMounts[0].mountPath=/dev/shm"
+    agent = container(named(parsed(chart("agents=true", volume, mount)), "DaemonSet", "raftos-agent"))
+    assert [each["name"] for each in agent["volumeMounts"] if "shm" in each["mountPath"]] == ["shm"]

@@ -122,9 +122,12 @@ def test_manifests_pass_strict_schema_validation(kubernetes: str, tmp_path: Path
 def test_chart_renders_the_same_objects_as_the_overlays() -> None:
     """Test results for either one therefore apply to the other."""
     secrets = "existingSecret=raftos,agent.existingSecret=raftos-agent"
-    assert parsed(chart(secrets)) == parsed(rendered("overlays/production"))
-    both = parsed(rendered("overlays/production") + "---\n" + rendered("agents"))
-    assert parsed(chart(secrets, "agents=true")) == both
+    for agents, more in (("false", ""), ("true", rendered("agents"))):
+        objects = parsed(chart(secrets, f"safeRollout.enabled=false,agents={agents}"))
+        assert list(members(objects)["spec"]["template"]["metadata"].pop("annotations")) == [
+            "checksum/raftos"
+        ]
+        assert objects == parsed(f"{rendered('overlays/production')}---\n{more}")
 
 
 @pytest.mark.parametrize(("replicas", "seeds"), [(0, 1), (1, 1), (3, 3), (5, 3)])

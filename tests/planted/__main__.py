@@ -61,7 +61,7 @@ def main() -> int:
 
 
 def copy_source(root: Path) -> Path:
-    for name in ("raftos", "cli", "tests"):
+    for name in ("raftos", "cli", "deploy", "tests"):
         shutil.copytree(ROOT / name, root / name)
     shutil.copy(ROOT / "pyproject.toml", root)
     return root

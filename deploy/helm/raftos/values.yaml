@@ -15,8 +15,17 @@ existingSecret: ""
 #   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# 1, 3 or 5. Run `raftos node remove` before scaling down.
+# 1, 3 or 5, or 0 to pause. Run `raftos node remove` before scaling down.
 replicas: 3
+
+# Jobs that reject a change that would end the quorum, and update the pods of a cluster that has none.
+safeRollout:
+  enabled: true
+  # The code from a rejection, which allows that one change.
+  override: ""
+
+# AlwaysAllow lets a node drain evict members that are not ready, as all are without a quorum.
+unhealthyPodEvictionPolicy: ""
 
 # To change the size later, see docs/operations/kubernetes.md#grow-the-volumes.
 storage:
@@ -101,6 +110,8 @@ networkPolicy:
 dns:
   enabled: false
   service: {}
+  # NAME-dns-all, which also answers without a quorum.
+  fallbackService: {}
 
 # HAProxy with the routes of raftos services, on port 80 of the service NAME-gateway.
 gateway:
@@ -110,7 +121,7 @@ gateway:
   role: viewer
   service: {}
 
-# `resources`, `podAnnotations` and `podLabels` of the Jobs that create the secret and the tokens.
+# `resources`, `podAnnotations` and `podLabels` of the Jobs for the secret, the tokens and rollouts.
 setup: {}
 
 # Serve the etcd API, and add its port to both services and the network policy.

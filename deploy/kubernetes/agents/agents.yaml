@@ -83,6 +83,8 @@ spec:
               subPathExpr: $(POD_NAMESPACE)/raftos/tmp
             - name: tmp
               mountPath: /tmp
+            - name: raftos-shm
+              mountPath: /dev/shm
       volumes:
         # The agent's identity and its users' homes, per cluster. The namespace must allow `hostPath`.
         - name: data
@@ -95,3 +97,6 @@ spec:
             defaultMode: 0400
         - name: tmp
           emptyDir: {}
+        # The default of 64 MiB is too small for PyTorch's data loaders.
+        - name: raftos-shm
+          emptyDir: {medium: Memory}

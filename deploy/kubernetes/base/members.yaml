@@ -16,6 +16,8 @@ spec:
   minReadySeconds: 5
   updateStrategy:
     type: RollingUpdate
+    # Without this, a pod that is deleted during a rollout returns with the old template.
+    rollingUpdate: {partition: 0}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -135,7 +137,9 @@ spec:
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

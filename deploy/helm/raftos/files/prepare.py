@@ -3,6 +3,8 @@
     secret NAME CLAIM JOB       create the cluster secret, unless it exists
     tokens SECRET=ROLE ...      store a token of each role in its Secret, unless a valid one is there
     homes POD ...               copy the homes of agents that keep them in an emptyDir to their nodes
+    check NAME TARGET           fail if changing the members to TARGET (REPLICAS-CHECKSUM) would end a quorum
+    revive NAME                 replace the outdated pods of a StatefulSet that has no quorum
 
 It uses only the standard library and the `raftos` command, so it also runs in older images.
 """
@@ -22,12 +24,15 @@ from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urlsplit
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 API_TIMEOUT_S = 30.0
 COPY_TIMEOUT_S = 3600.0
 RETRY_S = 2.0
+OUTAGE_S = 20.0
+"""No election takes this long."""
+GROUPS = {"jobs": "apis/batch/v1", "statefulsets": "apis/apps/v1"}
 SAME_APPLY_S = 30.0
 """A claim up to this much older than the Job was created with it, by a tool that ignores Helm's hooks."""
 AGENT_TOKEN_TTL = "3650d"  # noqa: S105 - a duration
@@ -57,7 +62,7 @@ def send(
         timeout=timeout_s,
         context=ssl.create_default_context(cafile=ACCOUNT / "ca.crt"),
     )
-    group = "apis/batch/v1" if path.startswith("jobs/") else "api/v1"
+    group = GROUPS.get(path.partition("/")[0], "api/v1")
     url = f"/{group}/namespaces/{(ACCOUNT / 'namespace').read_text()}/{path}"
     headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}", **headers}
     connection.request(method, url, None if body is None else json.dumps(body), headers)
@@ -153,6 +158,88 @@ def copy_homes(*pods: str) -> None:
             )
 
 
+def member_pods(name: str) -> dict[str, Any]:
+    """Return the members' pods by name, except those that are being deleted."""
+    labels = {"name": "raftos", "instance": name, "component": "member"}
+    selector = ",".join(f"app.kubernetes.io/{key}={value}" for key, value in labels.items())
+    pods = call("GET", f"pods?{urlencode({'labelSelector': selector})}")["items"]
+    return {pod["metadata"]["name"]: pod for pod in pods if "deletionTimestamp" not in pod["metadata"]}
+
+
+def is_ready(pod: Any) -> bool:
+    return ("Ready", "True") in {
+        (each["type"], each["status"]) for each in pod["status"].get("conditions", ())
+    }
+
+
+def quorum_risk(voters: set[str], down: set[str], dropped: set[str], restarted: list[str]) -> str:
+    """Return how a change would end the quorum; empty if it would not. `restarted` is in ordinal order.
+
+    Kubernetes replaces the highest pod first and waits until it is ready, whatever the state of lower ones.
+    One or two voters cannot restart without a pause, so that is accepted if no member is missing.
+    """
+    majority, missing = len(voters) // 2 + 1, down | dropped & voters
+    if dropped & voters and len(voters - missing) < majority:
+        names = ", ".join(sorted(dropped & voters))
+        return f"stopping {names} would end the quorum; run `raftos node remove` first"
+    for pod in reversed(restarted):
+        if missing and pod not in missing and len(voters - missing - {pod}) < majority:
+            return (
+                f"restarting {pod} would end the quorum without {', '.join(sorted(missing))}; "
+                "first start or remove the missing members"
+            )
+        missing -= {pod}
+    return ""
+
+
+def check_rollout(name: str, target: str) -> None:
+    replicas, checksum = target.split("-")
+    pods, kept = member_pods(name), [f"{name}-{number}" for number in range(int(replicas))]
+    ready = {pod for pod in pods if is_ready(pods[pod])}
+    checksums = {pod: pods[pod]["metadata"].get("annotations", {}).get("checksum/raftos") for pod in pods}
+    dropped, restarted = pods.keys() - kept, [pod for pod in kept if checksums.get(pod, checksum) != checksum]
+    if not ready & {*dropped, *restarted}:
+        return
+    risk = "cannot read the members' status, so this change might end the quorum"
+    if not (status := raftos("status", "--timeout=30s", "--output=json")).returncode:
+        voters, down = set(), pods.keys() - ready - dropped
+        for node in json.loads(status.stdout)["nodes"]:
+            if node["role"] in {"leader", "follower"}:
+                host, is_pod, _ = urlsplit(node["endpoint"]).netloc.partition(f".{name}-members.")
+                voters.add(voter := host if is_pod else node["name"])
+                if node["state"] != "alive" or (is_pod and voter not in ready):
+                    down.add(voter)
+        risk = quorum_risk(voters, down, dropped, restarted)
+    if risk:
+        sys.exit(
+            f"{risk}. To accept an outage, upgrade with `--set safeRollout.override={target}`, "
+            "or roll back with `--no-hooks`"
+        )
+
+
+def revive(name: str) -> None:
+    """Without a quorum, the first updated pod never becomes ready, and Kubernetes updates no other.
+
+    This returns once any pod is ready, so a later outage cannot spread a template that does not work.
+    """
+    deadline_s = time.monotonic() + OUTAGE_S
+    while not any(map(is_ready, (pods := member_pods(name)).values())):
+        if time.monotonic() > deadline_s:
+            revision = call("GET", f"statefulsets/{name}")["status"]["updateRevision"]
+            for pod, found in pods.items():
+                if found["metadata"]["labels"]["controller-revision-hash"] != revision:
+                    sys.stderr.write(f"no member is ready; replacing the outdated pod {pod}\n")
+                    call("DELETE", f"pods/{pod}", tolerated=HTTPStatus.NOT_FOUND)
+            return
+        time.sleep(RETRY_S)
+
+
 if __name__ == "__main__":
-    steps: dict[str, Any] = {"secret": create_secret, "tokens": store_tokens, "homes": copy_homes}
+    steps: dict[str, Any] = {
+        "secret": create_secret,
+        "tokens": store_tokens,
+        "homes": copy_homes,
+        "check": check_rollout,
+        "revive": revive,
+    }
     steps[sys.argv[1]](*sys.argv[2:])

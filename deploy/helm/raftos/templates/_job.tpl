@@ -1,6 +1,6 @@
 {{- /*
 A Job that runs one step of files/prepare.py, with a service account of its own. Arguments, as a map: `root`,
-`args`, the account's `rules`, and `hook`, the Helm hooks at which it runs.
+`args`, the account's `rules`, `hook`, the Helm hooks at which it runs, and `target`, if it belongs to one rollout.
 */ -}}
 {{- define "raftos.job" -}}
 {{- $root := .root }}
@@ -22,9 +22,10 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 {{- $annotations := dict "helm.sh/hook" $.hook "helm.sh/hook-weight" ($isJob | ternary "0" "-1") "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- if $isJob }}{{ $_ := set $annotations "helm.sh/hook-output-log-policy" "hook-failed" }}{{ end }}
 {{- $_ := set $metadata "annotations" $annotations }}
-{{- else if $isJob }}
+{{- end }}
+{{- if and $isJob (or $.target (not $.hook)) }}
 {{- /* A Job cannot be changed or restarted, so each revision has a new one. */}}
-{{- $_ := set $metadata "name" (printf "%s-%s" $name (list $spec $root.Release.Revision | toJson | sha256sum | trunc 6)) }}
+{{- $_ := set $metadata "name" (printf "%s-%s" $name (list $spec $.target $root.Release.Revision | toJson | sha256sum | trunc 6)) }}
 {{- end }}
 ---
 {{ set $object "metadata" $metadata | toYaml }}
@@ -38,7 +39,7 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 
 {{- define "raftos.jobSpec" -}}
 backoffLimit: {{ empty .hook | ternary 6 1 }}
-activeDeadlineSeconds: 21600
+activeDeadlineSeconds: {{ eq (first .args) "check" | ternary 900 21600 }}
 {{- if .hook }}
 ttlSecondsAfterFinished: 600
 {{- end }}
@@ -58,8 +59,8 @@ template:
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           {{- include "raftos.override" (list "raftos.security" .values.securityContext) | nindent 10 }}
-        resources: {{ .values.resources | default dict | toJson }}
-    {{- if not .hook }}
+        resources: {{ include "raftos.resources" .values }}
+    {{- if has (first .args) (list "tokens" "check") }}
         env:
           - {name: RAFTOS_ENDPOINTS, value: {{ include "raftos.endpoint" .root | quote }}}
           - {name: RAFTOS_SECRET_FILE, value: /etc/raftos/secret}
@@ -69,7 +70,7 @@ template:
           - {name: tmp, mountPath: /tmp}
     volumes:
       - name: secret
-        secret: {secretName: {{ include "raftos.secretName" .root }}, defaultMode: 0440}
+        secret: {secretName: {{ include "raftos.secretName" .root }}, defaultMode: 0440, optional: {{ not (empty .hook) }}}
       - {name: tmp, emptyDir: {}}
     {{- end }}
 {{- end }}

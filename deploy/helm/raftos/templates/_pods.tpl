@@ -107,6 +107,11 @@ capabilities:
   add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
 {{- end }}
 
+{{- /* The resources in a component's values, or small requests: a ResourceQuota rejects pods without any. */ -}}
+{{- define "raftos.resources" -}}
+{{- .resources | default (dict "requests" (dict "cpu" "50m" "memory" "128Mi")) | toJson }}
+{{- end }}
+
 {{- define "raftos.agentResources" -}}
 requests: {cpu: 100m, memory: 128Mi}
 {{- end }}

@@ -2,6 +2,8 @@
 {{- if .Values.agents }}
 {{- $agent := .Values.agent | default dict }}
 {{- $drain := hasKey $agent "drainSeconds" | ternary $agent.drainSeconds 60 | int }}
+{{- $needsShm := true }}
+{{- range $agent.extraVolumeMounts }}{{ if eq (clean .mountPath) "/dev/shm" }}{{ $needsShm = false }}{{ end }}{{ end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -71,6 +73,10 @@ spec:
               subPathExpr: $(POD_NAMESPACE)/{{ $name }}/tmp
             - name: tmp
               mountPath: /tmp
+            {{- if $needsShm }}
+            - name: raftos-shm
+              mountPath: /dev/shm
+            {{- end }}
             {{- include "raftos.items" $agent.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: data
@@ -89,5 +95,9 @@ spec:
             defaultMode: 0400
         - name: tmp
           emptyDir: {}
+        {{- if $needsShm }}
+        - name: raftos-shm
+          emptyDir: {medium: Memory}
+        {{- end }}
         {{- include "raftos.items" $agent.extraVolumes | nindent 8 }}
 {{- end }}

@@ -12,7 +12,7 @@ env:
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   {{- include "raftos.override" (list "raftos.security" $backup.securityContext) | nindent 2 }}
-resources: {{- $backup.resources | default dict | toYaml | nindent 2 }}
+resources: {{ include "raftos.resources" $backup }}
 volumeMounts:
   - {name: secret, mountPath: /etc/raftos, readOnly: true}
   - {name: tmp, mountPath: /tmp}

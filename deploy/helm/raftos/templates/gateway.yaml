@@ -23,9 +23,19 @@ spec:
         - name: gateway
           {{- include "raftos.container" (list . $gateway) | nindent 10 }}
           # HAProxy sizes its tables by the limit on open files, which some container runtimes set to 2^30.
-          command: [tini, --, sh, -c, 'ulimit -n 65536 2>/dev/null; exec raftos "$@"', sh]
-          args: [gateway, run, "--listen=0.0.0.0:8080", "--dir=/tmp/gateway"]
+          command:
+            - tini
+            - --
+            - sh
+            - -c
+            - |
+              ulimit -n 65536 2>/dev/null
+              case $GATEWAY_POD_IP in *:*) any='[::]';; *) any=0.0.0.0;; esac
+              exec raftos "$@" "--listen=$any:8080"
+            - sh
+          args: [gateway, run, "--dir=/tmp/gateway"]
           env:
+            - {name: GATEWAY_POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: RAFTOS_ENDPOINTS, value: {{ include "raftos.endpoint" . | quote }}}
             - {name: RAFTOS_TOKEN_FILE, value: /etc/raftos/token}
             - {name: RAFTOS_HOME, value: /tmp/raftos}
@@ -41,7 +51,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             {{- include "raftos.override" (list "raftos.security" $gateway.securityContext) | nindent 12 }}
-          resources: {{- $gateway.resources | default dict | toYaml | nindent 12 }}
+          resources: {{ include "raftos.resources" $gateway }}
           volumeMounts:
             - {name: token, mountPath: /etc/raftos, readOnly: true}
             - {name: tmp, mountPath: /tmp}

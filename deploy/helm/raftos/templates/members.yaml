@@ -1,3 +1,4 @@
+{{- define "raftos.members" -}}
 {{- $name := include "raftos.name" . -}}
 {{- $pod := set (omit .Values "affinity") "affinity" (include "raftos.affinity" . | fromYaml) }}
 {{- $restore := .Values.restoreFrom | default dict }}
@@ -18,6 +19,8 @@ spec:
   minReadySeconds: 5
   updateStrategy:
     type: RollingUpdate
+    # Without this, a pod that is deleted during a rollout returns with the old template.
+    rollingUpdate: {partition: 0}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -154,7 +157,9 @@ spec:
               {{- include "raftos.labels" (list . "member") | nindent 14 }}
   volumeClaimTemplates:
     {{- range $claim, $storage := $claims }}
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: {{ $claim }}
       spec:
         accessModes: [ReadWriteOnce]
@@ -165,3 +170,11 @@ spec:
           requests:
             storage: {{ $storage.size }}
     {{- end }}
+{{- end }}
+
+{{- /* The checksum shows the Job in rollout.yaml which pods an upgrade would restart. */}}
+{{- $members := include "raftos.members" . | fromYaml }}
+{{- with $members.Error }}{{ fail . }}{{ end }}
+{{- $template := $members.spec.template }}
+{{- $_ := merge $template.metadata (dict "annotations" (dict "checksum/raftos" (toJson $template | sha256sum | trunc 10))) }}
+{{- toYaml $members }}

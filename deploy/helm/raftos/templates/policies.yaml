@@ -7,6 +7,9 @@ metadata:
     {{- include "raftos.labels" (list . "member") | nindent 4 }}
 spec:
   maxUnavailable: 1
+  {{- with .Values.unhealthyPodEvictionPolicy }}
+  unhealthyPodEvictionPolicy: {{ . }}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "raftos.labels" (list . "member") | nindent 6 }}

@@ -37,19 +37,25 @@ spec:
       targetPort: etcd
     {{- end }}
 {{- if (.Values.dns).enabled }}
+{{- range $suffix, $service := dict "dns" .Values.dns.service "dns-all" .Values.dns.fallbackService }}
 ---
 # DNS has no authentication, so exposing the API must not expose it too.
-{{ include "raftos.service" (list . (printf "%s-dns" $name) "member" .Values.dns.service) }}
+{{ include "raftos.service" (list $ (printf "%s-%s" $name $suffix) "member" $service) }}
+  {{- if eq $suffix "dns-all" }}
+  # Without a quorum no member is ready. This includes dead members too, so it is only a fallback.
+  publishNotReadyAddresses: true
+  {{- end }}
   ports:
     {{- range $port, $protocol := dict "dns" "UDP" "dns-tcp" "TCP" }}
     - name: {{ $port }}
       port: 53
       protocol: {{ $protocol }}
       targetPort: {{ $port }}
-      {{- with ($.Values.dns.service).nodePort }}
+      {{- with ($service).nodePort }}
       nodePort: {{ . }}
       {{- end }}
     {{- end }}
+{{- end }}
 {{- end }}
 {{- if (.Values.ingress).enabled }}
 ---

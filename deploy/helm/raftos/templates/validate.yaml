@@ -50,7 +50,7 @@
 {{- end }}
 {{- end }}
 
-{{- range $key, $service := dict "service" .Values.service "dns.service" (.Values.dns).service "gateway.service" (.Values.gateway).service }}
+{{- range $key, $service := dict "service" .Values.service "dns.service" (.Values.dns).service "dns.fallbackService" (.Values.dns).fallbackService "gateway.service" (.Values.gateway).service }}
 {{- $needs := dict "nodePort" "NodePort or LoadBalancer" "externalTrafficPolicy" "NodePort or LoadBalancer" "loadBalancerClass" "LoadBalancer" "loadBalancerSourceRanges" "LoadBalancer" }}
 {{- range $field, $types := $needs }}
 {{- if and (get ($service | default dict) $field) (not (contains ($service.type | default "ClusterIP") $types)) }}

@@ -29,7 +29,9 @@ spec:
           labelSelector:
             matchLabels: *labels
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

@@ -1,0 +1,21 @@
+{{- /* Both Jobs decide when they run: a rollback reuses an old render, and Argo CD renders without a cluster. */ -}}
+{{- $safe := .Values.safeRollout | default dict }}
+{{- $replicas := int .Values.replicas }}
+{{- if and $replicas (dig "enabled" true $safe) }}
+{{- $name := include "raftos.name" . }}
+{{- $members := include (print .Template.BasePath "/members.yaml") . | fromYaml }}
+{{- $target := printf "%d-%s" $replicas (get $members.spec.template.metadata.annotations "checksum/raftos") }}
+{{- $list := dict "apiGroups" (list "") "resources" (list "pods") "verbs" (list "list") }}
+
+{{- /* The override names one target, because `--reuse-values` carries it into later upgrades. */}}
+{{- $hook := eq $target ($safe.override | default "") | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
+{{- include "raftos.job" (dict "root" . "args" (list "check" $name $target) "rules" (list $list) "hook" $hook "target" $target) }}
+
+{{- /* Not a hook: `helm upgrade --wait` would wait for the members before it ran. */}}
+{{- $pods := list }}
+{{- range until $replicas }}{{ $pods = append $pods (printf "%s-%d" $name .) }}{{ end }}
+{{- $rules := list $list
+  (dict "apiGroups" (list "") "resources" (list "pods") "verbs" (list "delete") "resourceNames" $pods)
+  (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "verbs" (list "get") "resourceNames" (list $name)) }}
+{{- include "raftos.job" (dict "root" . "args" (list "revive" $name) "rules" $rules "target" $target) }}
+{{- end }}

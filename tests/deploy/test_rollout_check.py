@@ -1,0 +1,30 @@
+"""The rule by which the chart rejects a change. Each digit is a pod."""
+
+import runpy
+
+import pytest
+
+from tests.deploy.manifests import DEPLOY
+
+
+@pytest.mark.parametrize(
+    ("voters", "down", "dropped", "restarted", "risk"),
+    [
+        ("012", "", "", "012", ""),
+        ("012", "0", "", "012", "restarting 2"),
+        ("012", "1", "", "12", "restarting 2"),
+        ("012", "2", "", "012", ""),
+        ("12", "0", "", "012", "restarting 2"),  # 0 is rejoining.
+        ("01234", "0", "", "01234", ""),
+        ("01234", "03", "", "01234", "restarting 4"),
+        ("012", "", "12", "0", "stopping 1, 2"),
+        ("012", "", "2", "01", "restarting 1"),
+        ("01234", "", "34", "", ""),
+        ("01234", "0", "34", "", "stopping 3, 4"),
+        ("0", "", "12", "0", ""),
+        ("01", "", "", "01", ""),
+    ],
+)
+def test_change_that_ends_the_quorum_is_rejected(voters, down, dropped, restarted, risk):
+    quorum_risk = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")["quorum_risk"]
+    assert quorum_risk(set(voters), set(down), set(dropped), list(restarted)).partition(" would")[0] == risk
