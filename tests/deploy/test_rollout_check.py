@@ -6,6 +6,8 @@ import pytest
 
 from tests.deploy.manifests import DEPLOY
 
+PROGRAM = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")
+
 
 @pytest.mark.parametrize(
     ("voters", "down", "dropped", "restarted", "risk"),
@@ -26,5 +28,14 @@ from tests.deploy.manifests import DEPLOY
     ],
 )
 def test_change_that_ends_the_quorum_is_rejected(voters, down, dropped, restarted, risk):
-    quorum_risk = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")["quorum_risk"]
+    quorum_risk = PROGRAM["quorum_risk"]
     assert quorum_risk(set(voters), set(down), set(dropped), list(restarted)).partition(" would")[0] == risk
+
+
+@pytest.mark.parametrize("is_serving", [False, True])
+def test_node_that_is_not_ready_is_not_taken_for_a_lost_quorum(is_serving):
+    conditions = [
+        {"type": "Ready", "status": "False"},
+        {"type": "ContainersReady", "status": str(is_serving)},
+    ]
+    assert PROGRAM["is_ready"]({"status": {"conditions": conditions}}) is is_serving

@@ -167,7 +167,8 @@ def member_pods(name: str) -> dict[str, Any]:
 
 
 def is_ready(pod: Any) -> bool:
-    return ("Ready", "True") in {
+    """The condition Ready would also be false for a working member whose node was briefly not ready."""
+    return ("ContainersReady", "True") in {
         (each["type"], each["status"]) for each in pod["status"].get("conditions", ())
     }
 
