@@ -1,10 +1,12 @@
-"""Write throughput against a released commit, in alternating rounds: `python -m bench.release [COMMIT]`."""
+"""Throughput and failover against a released commit, in turns: `python -m bench.release [COMMIT]`."""
 
 from __future__ import annotations
 
 import argparse
 import tempfile
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from bench.files.contents import timed
@@ -15,6 +17,25 @@ from tests.compat.releases import SECOND, build
 ROUNDS, ROUND_S = 16, 2.0
 
 
+def rate(op: str, in_flight: int, cluster: Raftos) -> float:
+    return cluster.load(op, in_flight, ROUND_S).check().ops_per_s
+
+
+def task_rate(cluster: Raftos) -> float:
+    return 300 / timed(
+        lambda: cluster.cli("task", "submit", "--count=300", "--cpu=0.1", "--wait", "--", "true")
+    )
+
+
+MEASURES: dict[str, Callable[[Raftos], float]] = {
+    **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
+    "chat posts, 64 in flight": partial(rate, "post", 64),
+    "short tasks": task_rate,
+    "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
+    "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
+}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit", nargs="?", default=SECOND)
@@ -23,7 +44,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         release = build(arguments.commit, folder / "release")
-        with closing(Raftos(folder / "old")) as old, closing(Raftos(folder / "new")) as new:
+        with (
+            closing(Raftos(folder / "old", str(release.bin / "python"))) as old,
+            closing(Raftos(folder / "new")) as new,
+        ):
             release.cli("dev", "start", "--detach", home=folder / "old")
             new.start()
             release.cli("kv", "put", "first", "1", home=folder / "old")
@@ -33,14 +57,13 @@ def main() -> None:
                 for _ in range(ROUNDS)
             ]
             print(f"`raftos kv get`: {median(starts):.2f} x the time of {arguments.commit}")
-            for in_flight in (1, 64, 256):
+            for what, measure in MEASURES.items():
                 ratios = []
                 for number in range(arguments.rounds):
-                    order = (old, new) if number % 2 else (new, old)
-                    rates = {each: each.load("put", in_flight, ROUND_S).check().ops_per_s for each in order}
-                    ratios.append(rates[new] / rates[old])
+                    figures = {each: measure(each) for each in ((old, new) if number % 2 else (new, old))}
+                    ratios.append(figures[new] / figures[old])
                 spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-                print(f"writes, {in_flight} in flight: {median(ratios):.2f} x {arguments.commit} ({spread})")
+                print(f"{what}: {median(ratios):.2f} x {arguments.commit} ({spread})", flush=True)
 
 
 if __name__ == "__main__":

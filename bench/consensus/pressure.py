@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import math
 import re
 import resource
 import shutil
@@ -18,7 +19,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -36,8 +37,9 @@ from raftos.errors import RaftosError
 MAX_MEMORY_MIB = 350
 MAX_UNKNOWN_PERCENT = 0.1
 MIN_RECOVERY = 0.7
-"""The rate after the load against the lowest of three before it. Probes of an idle cluster differ too."""
-RECOVERY_S, PROBE_S, PROBE_IN_FLIGHT = 2.0, 1.0, 64
+"""The rate after the load against that of a control cluster, which has had no load."""
+RECOVERY_S, PROBE_S, PROBE_TURNS, PROBE_IN_FLIGHT = 2.0, 0.2, 6, 64
+Access = tuple[list[str], str]
 FAILURES = (RaftosError, RuntimeError, OSError, subprocess.SubprocessError)
 
 
@@ -134,12 +136,32 @@ def peak_mib(pid: int) -> float:
     return int(found[1]) / 1024
 
 
-async def probe_rate(endpoints: list[str], token: str) -> float:
-    """Return the successful writes per second of a normal load."""
-    async with AsyncClient(endpoints, token=token) as client:
-        began_s = time.monotonic()
-        outcomes = await repeat(lambda n: client.kv.put(f"probe/{n}", "x"), PROBE_IN_FLIGHT, PROBE_S)
-        return outcomes["ok"] / (time.monotonic() - began_s)
+async def probe(client: AsyncClient) -> tuple[int, float]:
+    began_s = time.monotonic()
+    outcomes = await repeat(lambda n: client.kv.put(f"probe/{n}", "x"), PROBE_IN_FLIGHT, PROBE_S)
+    return outcomes["ok"], time.monotonic() - began_s
+
+
+async def rate_against(own: Access, control: Access) -> float:
+    """Compare the rates of a normal load in short turns, because a machine's speed changes within seconds."""
+    async with (
+        AsyncClient(own[0], token=own[1]) as first,
+        AsyncClient(control[0], token=control[1]) as second,
+    ):
+        turns = [(*await probe(first), *await probe(second)) for _ in range(PROBE_TURNS)]
+    count, spent_s, control_count, control_s = map(math.fsum, zip(*turns, strict=True))
+    return (count / spent_s) / (control_count / control_s)
+
+
+@contextmanager
+def control_cluster(folder: Path, given: argparse.Namespace) -> Iterator[Access]:
+    with closing(Raftos(folder, given.member_python)) as cluster, ExitStack() as stack:
+        for setting, value in (("SNAPSHOT_LOG_BYTES", 2**40), ("SCAN_INTERVAL_MS", 0)):
+            cluster.set_variable(f"RAFTOS_{setting}", str(value))  # Background work would lower the bar.
+        cluster.start()
+        for pid in cluster.pids() if given.half_core else ():
+            stack.enter_context(cpu_limit(pid, 0.5))
+        yield [node.endpoint for node in cluster.nodes()], cluster.cli("token", "show").strip()
 
 
 def new_stage(stack: ExitStack, folder: Path, pids: list[int], url: str, given: argparse.Namespace) -> Stage:
@@ -167,15 +189,13 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
         holder = stack.enter_context(Client(endpoints, token=token))
         observer = stack.enter_context(Client(endpoints, token=token, timeout_s=60))
         lock = stack.enter_context(holder.lock("bystander"))
-        asyncio.run(probe_rate(endpoints, token))  # A member that has just started is slower.
-        rate_before = min(asyncio.run(probe_rate(endpoints, token)) for _ in range(3))
         term = observer.status().term
         scenario.load(stage)
         time.sleep(RECOVERY_S)
-        rate_after = asyncio.run(probe_rate(endpoints, token))
+        recovery = asyncio.run(rate_against((endpoints, token), given.control))
         run = Run(stage, observer.status().term - term)
         run.killed, run.is_lock_lost = sum(not is_alive(each) for each in sleepers), lock.lost
-        run.recovery = rate_after / rate_before
+        run.recovery = recovery
         return run
 
 
@@ -252,7 +272,10 @@ def main() -> None:
     ours: dict[str, list[Run]] = defaultdict(list)
     etcd: dict[str, list[Run]] = defaultdict(list)
     is_missed = False
-    with tempfile.TemporaryDirectory(prefix="pressure-") as root:
+    with (
+        tempfile.TemporaryDirectory(prefix="pressure-") as root,
+        control_cluster(Path(root, "control"), given) as given.control,
+    ):
         for name in given.scenarios or SCENARIOS:
             for number in range(1, given.repeat + 1):
                 if run := measure(name, Path(root, f"{name}.{number}"), given, on_etcd=False):
