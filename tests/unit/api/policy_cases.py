@@ -230,6 +230,13 @@ ETCD_CASES = [
     denied("kv/put", **_HIDDEN),
     denied("kv/txn", failure=[{"request_txn": {"success": [{"request_range": _HIDDEN}]}}]),
     denied("kv/compaction", revision=1),
+    *(
+        denied(name, name=base64(KEY.rpartition("/")[0]))
+        for name in ("lock/lock", "election/campaign", "election/leader", "election/observe")
+    ),
+    denied("lock/unlock", **_HIDDEN),
+    *(denied(f"election/{verb}", leader={**_HIDDEN, "rev": 1}) for verb in ("proclaim", "resign")),
+    filtered("auth/status"),
     Case("lease/grant", {"ID": LEASE, "TTL": 2}, 412),
     denied("lease/keepalive", ID=LEASE),
     *(
