@@ -316,7 +316,7 @@ def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypa
 def test_only_a_completed_backup_is_recorded(cluster, target, monkeypatch):
     def finding():
         return next(
-            line for line in cluster.cli("doctor").output.splitlines() if line.split()[1:2] == ["backup"]
+            line for line in cluster.cli("doctor").output.splitlines() if line.split()[1:2] == ["backup:"]
         )
 
     def full(*_):
