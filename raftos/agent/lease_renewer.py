@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,13 +29,16 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Running, connect, decode_event
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.errors import RaftosError
+from raftos.common.durable import write_json
+from raftos.errors import UNDECODABLE, RaftosError
 from raftos.rpc.agents import SYNC, Sync, Told
 
 MAX_DAEMON_DOWN_S = 10.0
 """How long leases are renewed after the daemon disconnects, in seconds."""
 HEARTBEAT_INTERVAL_S = 0.5
 ANSWER_S = 1.0
+ENDPOINTS_FILE = "endpoints.json"
+"""In the supervisor's directory: the current members, which may have changed since the renewer started."""
 IDLE_S = 10.0
 """The renewer exits after this many seconds without a supervisor event, if no command is running."""
 
@@ -46,8 +50,23 @@ class Part(msgspec.Struct, frozen=True):
     access: Target
 
 
+def save_endpoints(folder: Path, endpoints: Sequence[str]) -> bool:
+    """Returns whether they are saved. Blocks."""
+    with suppress(OSError):
+        write_json(folder / ENDPOINTS_FILE, endpoints)
+        return True
+    return False
+
+
 class LeaseRenewer:
-    def __init__(self, part: Part, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self,
+        part: Part,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        folder: Path | None = None,
+    ) -> None:
+        self._folder = folder
         self._part = part
         self._reader = reader
         self._writer = writer
@@ -60,11 +79,14 @@ class LeaseRenewer:
         """Renew leases whenever the daemon is down, until the supervisor disconnects or no command runs."""
         self._writer.write(b'{"do":"stand_in"}\n')
         listening = asyncio.create_task(self._listen())
-        core = Core(self._part.access, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
+        core = Core(access := self._access(), timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
         try:
             while not listening.done():
                 is_needed = bool(self._runs) and boot_s() < self._until_s
                 if is_needed:
+                    if (current := self._access()) != access:
+                        await core.close()
+                        core = Core(access := current, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
                     await self._renew(core)
                 self._updated.clear()
                 try:
@@ -77,6 +99,13 @@ class LeaseRenewer:
             listening.cancel()
             self._writer.close()
             await core.close()
+
+    def _access(self) -> Target:
+        access, saved = self._part.access, []
+        with suppress(OSError, *UNDECODABLE):
+            if self._folder is not None:
+                saved = msgspec.json.decode((self._folder / ENDPOINTS_FILE).read_bytes(), type=list[str])
+        return msgspec.structs.replace(access, endpoints=tuple(dict.fromkeys((*saved, *access.endpoints))))
 
     async def _listen(self) -> None:
         while line := await self._reader.readline():
@@ -113,7 +142,7 @@ class LeaseRenewer:
 async def stand_in(folder: Path, part: Part) -> None:
     """Run a lease renewer for the supervisor in `folder`. Raises OSError if no supervisor is listening."""
     reader, writer = await asyncio.open_unix_connection(sock=connect(folder), limit=MAX_LINE_BYTES)
-    await LeaseRenewer(part, reader, writer).run()
+    await LeaseRenewer(part, reader, writer, folder).run()
 
 
 if __name__ == "__main__":

@@ -80,9 +80,9 @@ class Member:
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
         self.content_check = content_check.ContentCheck(consensus, machine)
-        self.witness = Witness(consensus, machine, self.content_check)
         self.trust = StateTrust(trust or Quarantine(), consensus, machine, self.content_check.digests)
         self.distrust = self.trust.distrust
+        self.witness = Witness(consensus, machine, self.content_check, self.distrust)
         self.disk_guard = disk_guard.DiskGuard(consensus, machine)
         self.admission = AdmissionControl(consensus)
         self.reads = reads = StateReads(consensus, machine, self.trust, self.admission)

@@ -21,6 +21,7 @@ import structlog
 from raftos.agent.agent import Agent
 from raftos.agent.calls import CallHandler
 from raftos.agent.heartbeats import first_of
+from raftos.agent.lease_renewer import save_endpoints
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
 from raftos.client.contexts import Target
@@ -142,7 +143,7 @@ async def _sample(probe: LoadSampler) -> None:
 
 async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
     """Track the members' endpoints and the cluster's CA certificates, and save them for the next start."""
-    known = set(config.endpoints)
+    known, given, saved = set(config.endpoints), config.endpoints, None
     while True:
         with suppress(RaftosError):
             status = await core.ask(STATUS, ShowStatus())
@@ -156,4 +157,7 @@ async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
                     config, endpoints=tuple(sorted(found)), authority=core.trust.authority
                 )
                 await asyncio.to_thread(save, file, config)
+            folder, endpoints = Path(config.data_dir, "agent"), [*given, *sorted(found)]
+            if found != saved and await asyncio.to_thread(save_endpoints, folder, endpoints):
+                saved = found
         await asyncio.sleep(REFRESH_MEMBERS_S)

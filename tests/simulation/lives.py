@@ -162,7 +162,8 @@ class Lives:
         if node.replica.core.expelled is not None:
             self.retire(node.name)
             return
-        if not self._care.lets_lead and self._time.random.random() < CAMPAIGN_PROBABILITY:
+        may_campaign = not self._care.lets_lead and node.replica.core.member_id in node.replica.core.voters
+        if may_campaign and self._time.random.random() < CAMPAIGN_PROBABILITY:
             node.replica.elections._start_pre_vote(transfer=True)
         node.kick()
 

@@ -106,3 +106,5 @@ def test_member_whose_rows_differ_is_wrong_despite_an_equal_hash() -> None:
 
 def test_half_of_the_voters_is_no_majority() -> None:
     assert not judge({"m1": report({64: A}), "m2": report({64: B})}, ("m1", "m2")).wrong
+    halves = {f"m{number}": report({64: each}) for number, each in enumerate((A, A, B, B))}
+    assert not judge(halves, halves.keys()).wrong

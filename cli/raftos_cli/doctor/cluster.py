@@ -118,7 +118,9 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
         yield Finding("ok", "alarms", "none about disks, clocks, shared uids or anything else")
     for message in skew(msgspec.to_builtins(status)):
         yield Finding("note", "versions", message, "finish the upgrade; see docs/operations/upgrade.md")
-    if abs(ahead_ms) > MAX_SKEW_MS and has_quorum:
+    # Cluster time is estimated from the last applied entry, so slow commits make it lag.
+    is_lagging = ahead_ms > 0 and any(alarm.alarm == "SLOW_DISK" for alarm in status.alarms)
+    if abs(ahead_ms) > MAX_SKEW_MS and has_quorum and not is_lagging:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         text = f"this host is {abs(ahead_ms) / 1000:.0f} s {direction} the cluster"
         yield Finding("problem", "clock", text, "turn on time synchronization: `timedatectl set-ntp true`")

@@ -18,13 +18,21 @@ CONFIRM_S = 0.5
 PACE_RECORDS = 256
 
 
+def _segments(folder: Path) -> list[str]:
+    with suppress(FileNotFoundError):
+        return sorted(each.name for each in folder.iterdir() if segment_number(each.name))
+    return []
+
+
+def find_missing(folder: Path) -> str | None:
+    """Describe the loss of the whole journal, or return None. Raises OSError."""
+    return None if _segments(folder) else f"the journal is missing from {folder}; {ADVICE}"
+
+
 def find_damage(folder: Path, pace: Callable[[], None]) -> str | None:
     """Describe the first damaged record, or return None. Call it on a thread. Raises OSError."""
-    names = []
-    with suppress(FileNotFoundError):
-        names = sorted(each.name for each in folder.iterdir() if segment_number(each.name))
-    if not names:
-        return f"the journal is missing from {folder}; {ADVICE}"
+    if not (names := _segments(folder)):
+        return find_missing(folder)
     for name in names:
         # A record that is being written can look damaged, but not twice at one offset.
         if (offset := _damaged_offset(folder, name, pace, is_last=name == names[-1])) is not None:

@@ -22,6 +22,7 @@ from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import NotFound, NotReady, RaftosError, Unreachable
 from raftos.member.health.content_check import ContentCheck
 from raftos.state.machine import Machine
+from raftos.state.storage import is_damage
 from raftos.state.view import StateView, Viewed
 
 START, HASH, OPINION = b"round", b"hash", b"opinion"
@@ -41,7 +42,11 @@ class Opinion(msgspec.Struct, frozen=True):
 
 
 class Witness:
-    def __init__(self, consensus: Consensus, machine: Machine, check: ContentCheck) -> None:
+    def __init__(
+        self, consensus: Consensus, machine: Machine, check: ContentCheck, distrust: Callable[[str], None]
+    ) -> None:
+        self._distrust = distrust
+        self._damage: str | None = None
         self._consensus, self._machine, self._check = consensus, machine, check
         self._digests: dict[int, Digest] = {}
         self._index, self._started_s = 0, -math.inf
@@ -110,9 +115,15 @@ class Witness:
                 return view.digest(self.raise_if_closed)
         except (sqlite3.Error, OSError, ValueError) as error:
             _log.warning("cannot hash the state for a peer's snapshot", reason=str(error))
+            # Confirm it, because a view of a state that has just been replaced can look damaged.
+            if is_damage(error):
+                with suppress(sqlite3.Error, OSError):
+                    self._damage = self._machine.damage(*self._machine.tables(), pace=self.raise_if_closed)
             return None
 
     def _report(self, index: int, done: Digest) -> None:
+        if self._damage:
+            self._distrust(self._damage)
         if not done.cancelled() and (digest := done.result()):
             self._check.record(index, digest)
 

@@ -9,7 +9,9 @@ from contextlib import suppress
 
 import structlog
 
+from raftos.agent.lease_renewer import save_endpoints
 from raftos.config import Config
+from raftos.consensus.journal.scrub import find_missing
 from raftos.errors import RaftosError
 from raftos.member.handlers.membership import MembershipService
 from raftos.member.handlers.repair_permits import request_permit
@@ -29,16 +31,23 @@ class RepairWatcher:
     def __init__(self, member: Member, record: RepairRecord) -> None:
         self._member, self._record = member, record
         self._started_s = time.monotonic()
+        self._renewer_peers: list[str] = []
 
     async def step(self) -> None:
         member, record = self._member, self._record
         if record.is_due.is_set():
             return
+        with suppress(OSError):  # The journal's open files accept writes after they were deleted.
+            if missing := await asyncio.to_thread(find_missing, record.data / "journal"):
+                member.trust.journal_damage = missing
         if damage := member.trust.journal_damage or member.lost:
             await self._request_repair(damage)
             return
         with suppress(RaftosError):  # The next step retries.
             peers = [each for each in member.roster.endpoints() if each != member.endpoint]
+            if member.config.tasks and peers and peers != self._renewer_peers:
+                is_saved = await asyncio.to_thread(save_endpoints, record.data / "agent", peers)
+                self._renewer_peers = peers if is_saved else []
             if peers != record.contents.peers and member.not_ready() is None:
                 record.contents.peers = peers
                 await asyncio.to_thread(record.save)

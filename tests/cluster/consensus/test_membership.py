@@ -107,6 +107,7 @@ def test_a_damaged_member_rejoins_and_its_data_is_kept(growing: Growing) -> None
     """The damaged data directory is renamed and retained for inspection."""
     member = growing.cluster.followers()[0]
     growing.cluster.kill(member)
+    growing.cluster.configure(member, auto_repair=False)
     journal = growing.cluster.dev.home(member).data / "journal"
     segment = max(journal.iterdir(), key=lambda file: file.stat().st_size)
     raw = bytearray(segment.read_bytes())

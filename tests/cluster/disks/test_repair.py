@@ -1,5 +1,6 @@
 """Members that were started with seeds repair themselves, without a command and without a process manager."""
 
+import getpass
 import json
 import os
 import shutil
@@ -11,6 +12,7 @@ from contextlib import suppress
 
 import pytest
 
+from raftos.agent.teardown import stop_tasks
 from raftos.errors import RaftosError
 from raftos_cli.dev import faults
 from tests.cluster.harness.daemons import wait_until
@@ -295,3 +297,36 @@ def test_replacement_spares_a_voter_that_is_only_rebooting(hosts):
     time.sleep(15)
     hosts.start(1)
     wait_healthy(hosts)
+
+
+def test_damage_is_noticed_between_scans(hosts):
+    fill(hosts, RAFTOS_SCAN_INTERVAL_MS="0")
+    stop(hosts, 1)
+    overwrite(next(data_of(hosts, 1).glob("state/state*.sqlite3")), "chat_markers")
+    hosts.start(1)
+    wait_healthy(hosts)
+    with hosts.client() as client:
+        client.snapshot.save(hosts.folder / "saved")
+    wait_until("hashing for a peer finds the broken page", lambda: kept(hosts, 1), 20)
+    wait_healthy(hosts)
+    faults.delete_journal(data_of(hosts, 2))
+    wait_until("the deleted journal is noticed", lambda: kept(hosts, 2), 20)
+    wait_healthy(hosts)
+
+
+def test_task_survives_a_restart_through_members_that_joined_later(hosts):
+    hosts.seeds = hosts.addresses[:1]  # The first member's configuration names no peer.
+    fill(hosts, RAFTOS_TASKS="true", RAFTOS_TASK_USER=getpass.getuser(), RAFTOS_TASK_UID_BASE="0")
+    try:
+        with hosts.client(1) as client:
+            client.leader.transfer("n1")
+            client.tasks.submit(["sh", "-c", f"echo $$ > {hosts.folder}/pid; sleep 60"], where={"node": "n0"})
+            wait_until("it runs", (hosts.folder / "pid").exists)
+            time.sleep(4)  # The lease renewer starts.
+            hosts.kill(0)
+            time.sleep(7)
+            os.kill(int((hosts.folder / "pid").read_text()), 0)
+    finally:
+        hosts.kill(*hosts.processes)
+        for number in range(3):
+            stop_tasks(data_of(hosts, number))
