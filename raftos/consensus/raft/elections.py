@@ -139,6 +139,11 @@ class Elections:
             self._election_deadline = max(
                 self._election_deadline, self._core.now + 0.2 * self._core.timings.election_s
             )
+        if not granted and question.term > self._core.term and not self._is_syncing_vote:
+            # The peer has given up on this term, so a longer wait after a slow vote only prolongs the outage.
+            self._election_deadline = min(
+                self._election_deadline, self._core.now + 2 * self._core.timings.election_s
+            )
         self._core.send_after_sync(
             peer, PreVoteAnswer(question.term, granted, self._core.term, question.question)
         )
