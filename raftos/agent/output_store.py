@@ -38,6 +38,7 @@ class OutputStore:
         self._evicted: OrderedDict[str, None] = OrderedDict()
         """The ids of the commands whose output was deleted to free space, oldest first."""
         self._total = 0
+        self._is_scanned = False
         self._readers: OrderedDict[tuple[str, int], Reader] = OrderedDict()
         """Readers by run and position, so that a client that follows output resumes without a search."""
 
@@ -51,9 +52,11 @@ class OutputStore:
             pieces = reader.read(max_bytes)
         except FileNotFoundError:
             return [], after  # The command has printed nothing yet.
-        if not pieces and not any((self._folder / run).iterdir()):
-            raise NotFound("this output was deleted to free space for newer output")
+        is_empty = not pieces and not any((self._folder / run).iterdir())
         with self._lock:
+            # A directory is also empty for a moment before a command's first write.
+            if is_empty and (run in self._evicted or not self._is_scanned):
+                raise NotFound("this output was deleted to free space for newer output")
             self._readers[run, reader.position] = reader
             if len(self._readers) > MAX_READERS:
                 self._readers.popitem(last=False)
@@ -88,6 +91,7 @@ class OutputStore:
                 with suppress(OSError):
                     folder.rmdir()
         with self._lock:
+            self._is_scanned = True
             for _, run, size in sorted(found):
                 if size:
                     self._set_size(run, size)

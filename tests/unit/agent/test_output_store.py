@@ -79,3 +79,10 @@ def test_each_page_continues_from_the_previous_one(tmp_path: Path) -> None:
     ]  # fmt: skip
     assert store.tail("1-1", 1) == 0
     writer.close()
+
+
+def test_output_that_is_about_to_be_written_is_not_reported_as_deleted(tmp_path):
+    store = OutputStore(tmp_path)
+    store.scan()
+    (tmp_path / "1-1").mkdir()
+    assert store.page("1-1", 0, 100) == ([], 0)
