@@ -55,19 +55,28 @@ def _encoded_rows(
 ) -> Iterator[bytes]:
     """The rows in the order of their primary key. The concatenation does not depend on the batch sizes."""
     key = [_quoted(name) for name, _, position, _ in sorted(columns, key=lambda each: each[2]) if position]
-    row = " || ".join(
-        f"{_encoded(_quoted(name), kind)} || ','"
-        for name, kind, _, _ in columns
-        if (table, name) not in _SKIPPED_COLUMNS
-    )
+    fields = [
+        _encoded(_quoted(name), kind) for name, kind, _, _ in columns if (table, name) not in _SKIPPED_COLUMNS
+    ]
+    row = " || ".join(f"{each} || ','" for each in fields)
     order, source = ", ".join(key), _quoted(table)
     rest = f"FROM {source} WHERE ({order}) >= ({', '.join('?' * len(key))}) ORDER BY {order}"
     encode = f"SELECT CAST(group_concat(row, '') AS BLOB) FROM (SELECT {row} AS row {rest} LIMIT ?)"  # noqa: S608
     # The count ends the loop if damage has put keys out of order.
     [(remaining,)] = db.execute(f"SELECT count(*) FROM {source}")  # noqa: S608
     start = db.execute(f"SELECT {order} FROM {source} ORDER BY {order} LIMIT 1").fetchone()  # noqa: S608
+    singly = f"SELECT {order}, {', '.join(f'CAST({each} AS BLOB)' for each in fields)} {rest} LIMIT ?"
     count = 1
     while start is not None and remaining > 0:
+        if count == 1:  # SQLite would copy a large row for each concatenation, and for each seek.
+            for found in db.execute(singly, (*start, remaining)):
+                start, encoded = found[: len(key)], b",".join((*found[len(key) :], b""))
+                if len(encoded) < BATCH_BYTES // 2:
+                    break
+                yield encoded
+                remaining -= 1
+            else:
+                return
         try:
             batch: bytes = db.execute(encode, (*start, count)).fetchone()[0] or b""
         except sqlite3.DataError:
