@@ -143,8 +143,9 @@ def run_round(cluster, fs, seeds):
     # The leader can count a member as down for a moment after its restart.
     wait_until("every replica was read", lambda: not fs.fsck(deep=True).down)
     if len(cluster.members) == 1:
+        # The background check still recovers chunks that a damaged index hides, so the loss can shrink.
         lost = unreadable(fs, contents)
-        assert lost == {each.path for each in fs.fsck().lost}
+        assert lost >= {each.path for each in fs.fsck().lost} >= unreadable(fs, contents)
         assert not fs.fsck().clean
         assert any(folder_of(cluster, victim).glob("small/damaged-*"))
         assert "DAMAGED" in str(cluster.status(victim)["alarms"])
