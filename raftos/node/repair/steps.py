@@ -30,8 +30,11 @@ from raftos.errors import Busy, Conflict, NotFound, RaftosError, StartupError, U
 from raftos.member.handlers.repair_permits import PERMIT_S
 from raftos.node.directory import own_access, read_secrets
 from raftos.node.repair.record import STATE, Repair, RepairRecord
+from raftos.rpc.agents import SYNC, About, Assigned, Ended, Stop, Sync
 from raftos.rpc.base import Verb
 from raftos.rpc.cluster import JOIN, REMOVE, REPAIR, Join, Remove, RequestRepair
+from raftos.state.domains import agents
+from raftos.state.domains.tasks.spec import MAX_NAMES
 
 MAJORITY_WAIT_S = 15.0
 """Enough for members that start together. After it the daemon exits, and its next start tries again."""
@@ -102,6 +105,11 @@ class Repairer:
             if is_resumed:
                 with suppress(NotFound):  # The old id is already removed.
                     await _call(core, REPAIR, RequestRepair(repair.member_id, rejoins=True))
+            try:
+                with suppress(NotFound):  # It has never run tasks.
+                    await _report_stopped_tasks(core, repair.member_id, config.name)
+            except RaftosError as error:
+                _log.warning("the stopped tasks run again only after their leases end", reason=error.message)
             await _call(core, REMOVE, Remove(repair.member_id, force=True))
             join = Join(new_id, config.name, config.told_peer_address, config.told_endpoint, repair.role)
             joined = await _call(core, JOIN, join)
@@ -132,6 +140,23 @@ class Repairer:
             yield core
         finally:
             await core.close()
+
+
+async def _report_stopped_tasks(core: Core, agent_id: str, name: str) -> None:
+    """Send the old id's last heartbeats. Its name stays taken while it has attempts, perhaps for hours."""
+    agent = await core.query(agents.Get(name), msgspec.msgpack.Decoder(agents.Agent).decode)
+    if agent.id != agent_id:
+        return
+    labels = dict([(agents.SHUTTING_DOWN, "yes"), *agent.labels.items()][:MAX_NAMES])
+    about, ends = About(name, agent.endpoint, agent.version, agent.capacity, labels), tuple[Ended, ...]()
+    deadline = time.monotonic() + MAJORITY_WAIT_S
+    while time.monotonic() < deadline:
+        told = await core.ask(SYNC, Sync(agent=agent_id, about=about, ends=ends))
+        attempts: list[Assigned | Stop] = [*told.assigned, *told.stop]
+        if not (attempts or told.introduce):
+            return
+        ends = tuple(Ended(each.task, each.attempt, reason="its node was repaired") for each in attempts)
+        await asyncio.sleep(RETRY_S)
 
 
 async def _call(core: Core, verb: Verb[Request, Answer], request: Request) -> Answer:

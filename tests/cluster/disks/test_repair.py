@@ -10,6 +10,7 @@ import subprocess
 import time
 from contextlib import suppress
 
+import psutil
 import pytest
 
 from raftos.agent.teardown import stop_tasks
@@ -326,6 +327,23 @@ def test_task_survives_a_restart_through_members_that_joined_later(hosts):
             hosts.kill(0)
             time.sleep(7)
             os.kill(int((hosts.folder / "pid").read_text()), 0)
+    finally:
+        hosts.kill(*hosts.processes)
+        for number in range(3):
+            stop_tasks(data_of(hosts, number))
+
+
+def test_rejoined_node_runs_its_tasks_again_without_waiting_for_their_leases(hosts):
+    fill(hosts, RAFTOS_TASKS="true", RAFTOS_TASK_USER=getpass.getuser(), RAFTOS_TASK_UID_BASE="0")
+    pids = hosts.folder / "pids"
+    try:
+        with hosts.client(1) as client:
+            script = f"echo $$ >> {pids}; sleep 300"
+            client.tasks.submit(["sh", "-c", script], where={"node": "n0"}, lost_after_s=3600)
+            wait_until("it runs", pids.exists)
+            faults.delete_journal(data_of(hosts, 0))
+            wait_until("it runs again", lambda: len(pids.read_text().split()) == 2, 60)
+            assert [psutil.pid_exists(int(each)) for each in pids.read_text().split()] == [False, True]
     finally:
         hosts.kill(*hosts.processes)
         for number in range(3):
