@@ -186,14 +186,14 @@ def test_etcd_services_are_in_the_certificate():
 
 
 def test_existing_service_account_is_not_created():
-    objects = parsed(
-        chart(
-            "serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s",
-            "safeRollout.enabled=false",
-        )
-    )
+    objects = parsed(chart("serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s"))
     assert named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
     assert [each["metadata"]["name"] for each in objects if each["kind"] == "ServiceAccount"] == ["raftos"]
+
+
+def test_release_without_other_roles_gets_those_for_rollouts_only_on_request():
+    for values, count in (("existingSecret=s", 0), ("existingSecret=s,safeRollout.enabled=true", 2)):
+        assert sum(each["kind"] == "Role" for each in parsed(chart(values))) == count
 
 
 def test_rendering_is_repeatable_and_omits_the_cluster_secret():

@@ -1,6 +1,7 @@
 """The rule by which the chart rejects a change. Each digit is a pod."""
 
 import runpy
+import socket
 
 import pytest
 
@@ -36,6 +37,14 @@ def test_change_that_ends_the_quorum_is_rejected(voters, down, dropped, restarte
 def test_node_that_is_not_ready_is_not_taken_for_a_lost_quorum(is_serving):
     conditions = [
         {"type": "Ready", "status": "False"},
-        {"type": "ContainersReady", "status": str(is_serving)},
+        {"type": "ContainersReady", "status": "True"},
     ]
-    assert PROGRAM["is_ready"]({"status": {"conditions": conditions}}) is is_serving
+    with socket.socket() as member:
+        member.bind(("127.0.0.1", 0))
+        if is_serving:
+            member.listen()
+        spec = {"containers": [{"ports": [{"name": "api", "containerPort": member.getsockname()[1]}]}]}
+        pod = {"spec": spec, "status": {"conditions": conditions, "podIP": "127.0.0.1"}}
+        assert PROGRAM["is_ready"](pod) is is_serving
+        conditions[1]["status"] = "False"
+        assert not PROGRAM["is_ready"](pod)

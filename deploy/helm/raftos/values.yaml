@@ -20,7 +20,8 @@ replicas: 3
 
 # Jobs that reject a change that would end the quorum, and update the pods of a cluster that has none.
 safeRollout:
-  enabled: true
+  # By default, they run unless they would be the first Jobs of this release that need a Role.
+  enabled: null
   # The code from a rejection, which allows that one change.
   override: ""
 

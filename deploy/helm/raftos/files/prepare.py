@@ -16,10 +16,12 @@ import http.client
 import json
 import os
 import secrets
+import socket
 import ssl
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
@@ -167,10 +169,14 @@ def member_pods(name: str) -> dict[str, Any]:
 
 
 def is_ready(pod: Any) -> bool:
-    """The condition Ready would also be false for a working member whose node was briefly not ready."""
-    return ("ContainersReady", "True") in {
-        (each["type"], each["status"]) for each in pod["status"].get("conditions", ())
-    }
+    """A node that stops reporting ends Ready but not ContainersReady, whether or not its pods still work."""
+    met = {each["type"] for each in pod["status"].get("conditions", ()) if each["status"] == "True"}
+    if "Ready" in met or "ContainersReady" not in met:
+        return "Ready" in met
+    ports = {each["name"]: each["containerPort"] for each in pod["spec"]["containers"][0]["ports"]}
+    with suppress(OSError), socket.create_connection((pod["status"]["podIP"], ports["api"]), RETRY_S):
+        return True
+    return False
 
 
 def quorum_risk(voters: set[str], down: set[str], dropped: set[str], restarted: list[str]) -> str:

@@ -74,3 +74,13 @@ template:
       - {name: tmp, emptyDir: {}}
     {{- end }}
 {{- end }}
+
+{{- /* By default, a release that needs no other Role gets none for rollouts: its installer may lack the right. */ -}}
+{{- define "raftos.isRolloutSafe" -}}
+{{- $enabled := (.Values.safeRollout).enabled }}
+{{- if not (kindIs "bool" $enabled) }}
+{{- $hasRoles := contains "kind: Role" (include (print .Template.BasePath "/setup.yaml") .) }}
+{{- $enabled = or $hasRoles (lookup "v1" "ServiceAccount" .Release.Namespace (include "raftos.jobName" (list . "revive"))) }}
+{{- end }}
+{{- if $enabled }}true{{ end }}
+{{- end }}

@@ -1,7 +1,7 @@
 {{- /* Both Jobs decide when they run: a rollback reuses an old render, and Argo CD renders without a cluster. */ -}}
 {{- $safe := .Values.safeRollout | default dict }}
 {{- $replicas := int .Values.replicas }}
-{{- if and $replicas (dig "enabled" true $safe) }}
+{{- if and $replicas (include "raftos.isRolloutSafe" .) }}
 {{- $name := include "raftos.name" . }}
 {{- $members := include (print .Template.BasePath "/members.yaml") . | fromYaml }}
 {{- $target := printf "%d-%s" $replicas (get $members.spec.template.metadata.annotations "checksum/raftos") }}
@@ -18,4 +18,12 @@
   (dict "apiGroups" (list "") "resources" (list "pods") "verbs" (list "delete") "resourceNames" $pods)
   (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "verbs" (list "get") "resourceNames" (list $name)) }}
 {{- include "raftos.job" (dict "root" . "args" (list "revive" $name) "rules" $rules "target" $target) }}
+{{- else if include "raftos.isRolloutSafe" . }}
+{{- /* While the cluster is paused, this account records that the release has the Jobs. */}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "raftos.jobName" (list . "revive") }}
+  labels:
+    {{- include "raftos.labels" (list . "setup") | nindent 4 }}
 {{- end }}
