@@ -303,7 +303,7 @@ async def running(
         stack.push_async_callback(files.stop)
         await stack.enter_async_context(etcd.served(member, foreign, refusals, certificates))
         await stack.enter_async_context(_dns(member))
-        background.start(RepairWatcher(member, record).step if record else None)
+        background.start(RepairWatcher(member, record, opened.journal).step if record else None)
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running())
         announcing = asyncio.create_task(_announce(config, member.endpoint, pin_of(authority)))

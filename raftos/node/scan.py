@@ -16,7 +16,7 @@ from contextlib import suppress
 import structlog
 
 from raftos.consensus.base import Role
-from raftos.consensus.journal.scrub import find_damage
+from raftos.consensus.journal.scrub import find_damage, find_missing
 from raftos.consensus.replay import FAILURES, mismatch, replayed_digest, scratch_folder
 from raftos.consensus.snapshots import CorruptSnapshot
 from raftos.consensus.startup import Opened
@@ -67,7 +67,8 @@ class Scanner:
                 member.machine.folder.with_name("journal"),
                 Pacer(lambda: member.machine.applied_index),
             )
-            member.trust.journal_damage = await run_in_background(find_damage, journal, pace)
+            damage = await run_in_background(find_damage, journal, pace)
+            member.trust.journal_damage = damage or await find_missing(journal, self._opened.journal)
         first, *others = await run_in_background(member.machine.tables)
         pacer = Pacer(lambda: member.machine.applied_index)
         if damage := await run_in_background(lambda: member.machine.damage(first, *others, pace=pacer)):

@@ -239,6 +239,9 @@ class Journal:
                 self._log.trim(start)
         return self.first_index
 
+    def durable_names(self) -> set[str]:
+        return self._segments.durable_names()
+
     def take_removals(self) -> list[str]:
         """Return and clear the names of compacted files, for `writer.remove` on the disk thread."""
         return self._segments.take_removals()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import time
 from collections.abc import Callable
@@ -9,6 +10,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from raftos.consensus.journal.errors import CorruptJournal
+from raftos.consensus.journal.journal import Journal
 from raftos.consensus.journal.records import segment_number
 from raftos.consensus.journal.segment import SegmentReader
 from raftos.consensus.journal.storage import FileStorage
@@ -24,15 +26,16 @@ def _segments(folder: Path) -> list[str]:
     return []
 
 
-def find_missing(folder: Path) -> str | None:
-    """Describe the loss of the whole journal, or return None. Raises OSError."""
-    return None if _segments(folder) else f"the journal is missing from {folder}; {ADVICE}"
+async def find_missing(folder: Path, journal: Journal) -> str | None:
+    """Describe the loss of a segment, or return None. Raises OSError."""
+    absent = journal.durable_names().difference(await asyncio.to_thread(_segments, folder))
+    absent &= journal.durable_names()  # The others were compacted meanwhile.
+    return f"the journal's file {min(absent)} is missing from {folder}; {ADVICE}" if absent else None
 
 
 def find_damage(folder: Path, pace: Callable[[], None]) -> str | None:
     """Describe the first damaged record, or return None. Call it on a thread. Raises OSError."""
-    if not (names := _segments(folder)):
-        return find_missing(folder)
+    names = _segments(folder)
     for name in names:
         # A record that is being written can look damaged, but not twice at one offset.
         if (offset := _damaged_offset(folder, name, pace, is_last=name == names[-1])) is not None:

@@ -20,6 +20,10 @@ class SegmentSet:
         self._ends = dict(ends)
         self._removals: list[str] = []
 
+    def durable_names(self) -> set[str]:
+        """The files without which the journal could not be opened again."""
+        return {segment_name(number) for number in (*self._ends, self.synced) if 0 < number <= self.synced}
+
     def close(self, number: int, end: int) -> None:
         self._ends[number] = end
         self.closed_bytes += end

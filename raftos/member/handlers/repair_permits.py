@@ -60,6 +60,8 @@ class RepairPermits:
             raise NoQuorum("the leader has changed; try again")
         if request.id not in member.monitor.member_ids():
             raise NotFound("it is not a member of this cluster")
+        if request.rejoins and (own := reports.get(request.id)) and not (own.lost or own.journal_damage):
+            raise Conflict("a healthy member has its id, so this directory may be a copy of that member's")
         others = {each: report for each, report in reports.items() if each != request.id}
         healthy = _healthy(reports, status.voters, index) - {request.id}
         name = member.roster.name_of(request.id)
@@ -73,8 +75,12 @@ class RepairPermits:
         sources = {each for each in healthy if reports[each].is_independent}
         count = len((sources if request.rejoins else storing).intersection(status.voters))
         if 2 * count <= len(status.voters):
+            copies = ", ".join(
+                sorted(map(member.roster.name_of, healthy - sources if request.rejoins else ()))
+            )
             raise Conflict(
                 f"it needs a healthy majority, and has {count} of {len(status.voters)} voters beside it"
+                + (copies and f"; the state of {copies} is unverified, and does not count")
             )
         self._permit = _Permit(name, request, time.monotonic() + PERMIT_S)
         votes = request.id in (*status.voters, *status.joining)

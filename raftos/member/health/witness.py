@@ -97,9 +97,10 @@ class Witness:
     def _on_view(self, index: int, view: Viewed) -> None:
         if not isinstance(view, StateView):  # A state that cannot be saved or read has its own alarm.
             return
+        hashing = [at for at, each in self._digests.items() if not each.done()]
         if (digest := self.join(index, view)) is not None:
             view.close()
-        elif sum(not each.done() for each in self._digests.values()) < MAX_HASHING:
+        elif len(hashing) < MAX_HASHING and index not in hashing:
             digest = asyncio.get_running_loop().run_in_executor(None, self._digest_of, view)
         else:
             view.close()

@@ -11,6 +11,7 @@ import structlog
 
 from raftos.agent.lease_renewer import save_endpoints
 from raftos.config import Config
+from raftos.consensus.journal import Journal
 from raftos.consensus.journal.scrub import find_missing
 from raftos.errors import RaftosError
 from raftos.member.handlers.membership import MembershipService
@@ -21,6 +22,8 @@ from raftos.rpc.base import MEMBER
 from raftos.rpc.cluster import CHANGE_S, Remove, RequestRepair
 from raftos.state.domains import members
 
+RETRY_S = 3.0
+"""Each request for a repair costs a sync, and a poll of all members."""
 REJOIN_MS = 3_600_000
 """A member whose name was removed this shortly before its first start has rejoined, and replaces no other."""
 
@@ -28,9 +31,9 @@ _log = structlog.get_logger(__name__)
 
 
 class RepairWatcher:
-    def __init__(self, member: Member, record: RepairRecord) -> None:
-        self._member, self._record = member, record
-        self._started_s = time.monotonic()
+    def __init__(self, member: Member, record: RepairRecord, journal: Journal) -> None:
+        self._member, self._record, self._journal = member, record, journal
+        self._started_s = self._retry_s = time.monotonic()
         self._renewer_peers: list[str] = []
 
     async def step(self) -> None:
@@ -38,10 +41,11 @@ class RepairWatcher:
         if record.is_due.is_set():
             return
         with suppress(OSError):  # The journal's open files accept writes after they were deleted.
-            if missing := await asyncio.to_thread(find_missing, record.data / "journal"):
+            if missing := await find_missing(record.data / "journal", self._journal):
                 member.trust.journal_damage = missing
         if damage := member.trust.journal_damage or member.lost:
-            await self._request_repair(damage)
+            if time.monotonic() >= self._retry_s:
+                await self._request_repair(damage)
             return
         with suppress(RaftosError):  # The next step retries.
             peers = [each for each in member.roster.endpoints() if each != member.endpoint]
@@ -66,6 +70,7 @@ class RepairWatcher:
         except RaftosError as error:
             obstacle = error.message
         member.trust.repair_status = f"It is not being repaired: {obstacle}" if obstacle else ""
+        self._retry_s = time.monotonic() + RETRY_S
 
     async def _remove_replaced(self) -> None:
         """Remove at most one voter, so that the cluster is never smaller than before this member joined."""

@@ -109,6 +109,8 @@ def test_suspects_check_themselves():
             await client._core.ask(REPAIR, RequestRepair(suspects[0].name, rejoins=False))
             with pytest.raises(Busy):
                 await client._core.ask(REPAIR, RequestRepair(suspects[1].name, rejoins=False))
+            with pytest.raises(Conflict, match="may be a copy"):
+                await client._core.ask(REPAIR, RequestRepair(leader.name, rejoins=True))
             with pytest.raises(NotFound):
                 await client._core.ask(REPAIR, RequestRepair("removed", rejoins=True))
             cluster.kill(suspects[1])

@@ -2,13 +2,14 @@
 
 import asyncio
 import shutil
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
 
 from raftos.backup.rejoin import drop_config, restore_config
 from raftos.config import save
-from raftos.consensus.journal import scrub
+from raftos.consensus.journal import FileStorage, scrub
 from raftos.consensus.startup import open_data
 from raftos.errors import StartupError
 from raftos.node.directory import DataDirectory
@@ -18,6 +19,7 @@ from raftos.node.repair.watcher import has_taken_a_place
 from raftos.state.domains.members import RemovedMember
 from raftos_cli.dev.faults import flip_journal_bit
 from tests.unit.api.harness import members_config
+from tests.unit.consensus import journals
 
 
 @pytest.fixture
@@ -126,3 +128,16 @@ def test_new_member_replaces_at_most_one_voter(tmp_path, member_id, name, at_s, 
         RemovedMember(member_id, name, 1000 * at_s),
     )
     assert has_taken_a_place(config, 10_000, [member_id], [removed]) == expected
+
+
+async def test_scrub_finds_each_missing_segment_but_no_compacted_one(tmp_path):
+    with closing(
+        journals.open_journal(FileStorage(tmp_path), segment_bytes=journals.TWO_ENTRIES_BYTES)
+    ) as journal:
+        journals.fill(journal, 12)
+        journal.trim(7)
+        assert journals.remove(journal)
+        assert await scrub.find_missing(tmp_path, journal) is None
+        for segment in sorted(tmp_path.iterdir(), reverse=True):
+            segment.unlink()
+            assert segment.name in await scrub.find_missing(tmp_path, journal)
