@@ -223,6 +223,8 @@ class Kubernetes:
             "failSwapOn": False,
             "failCgroupV1": False,
             "evictionHard": {"memory.available": "100Mi"},
+            "imageGCHighThresholdPercent": 100,  # A deleted image could not be pulled again.
+            "nodeLeaseDurationSeconds": 8,  # Renewed every 2 s, well within the grace period.
         }
         proxy = {
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
