@@ -214,8 +214,14 @@ class MembershipService:
         unresponsive = [voter for voter in voters if voter != found.id and voter not in responding]
         left = len(voters) - 1
         spare = left - len(unresponsive) - (left // 2 + 1)
+        names = " and ".join(sorted(map(self._member.roster.name_of, unresponsive)))
+        offline = set(unresponsive).difference(self._member.consensus.status().connected)
+        if offline and 2 * len(offline) >= left and found.id in voters:  # Its files could never be moved.
+            raise Conflict(
+                f"the cluster would lose its quorum, as {names} cannot be reached; bring members back first, "
+                "or see the disaster recovery guide"
+            )
         if found.id in voters and found.id in responding and unresponsive and spare == 0:
-            names = " and ".join(sorted(map(self._member.roster.name_of, unresponsive)))
             raise Conflict(
                 f"without {found.name} no other member could fail, as {names} cannot be reached; bring it "
                 "back or remove it first, or add --force"

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftos.errors import NotReady
+from raftos.errors import Conflict, NotReady
 from raftos.files.replication import PreCommitRepair
 from raftos.files.store import Store
 from tests.simulation.system import faults
@@ -143,3 +143,16 @@ def test_replica_of_a_lost_member_is_replaced():
         await cluster.until("a fourth replica", lambda: len(durable_replicas(cluster, content)) == 4)
 
     simulate(scenario, members=4)
+
+
+def test_removal_that_would_end_the_quorum_is_rejected_before_files_move():
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await client.files.put("/file", bytes(range(256)) * 1000)
+            dead, healthy = cluster.followers()
+            cluster.kill(dead)
+            await asyncio.sleep(10)
+            with pytest.raises(Conflict, match="lose its quorum"):
+                await asyncio.wait_for(client.members.remove(healthy.name), 30)
+
+    simulate(scenario)
