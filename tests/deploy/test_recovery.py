@@ -107,6 +107,9 @@ def test_upgrade_with_a_member_down_is_rejected(cluster: Kubernetes) -> None:
         assert "restarting raftos-2" in rejected(cluster, f"{UPGRADE} --set image={VERSIONS[1]}")
         rejected(cluster, f"{UPGRADE} --timeout 15s --set image.tag=missing,image.pullPolicy=Never")
         follow(cluster, None, f"{UPGRADE} --set unhealthyPodEvictionPolicy=AlwaysAllow")  # Restarts nothing.
+        deployed = json.loads(cluster.run("helm status raftos -o json"))["version"]
+        assert "restarting raftos-2" in rejected(cluster, f"helm rollback raftos {deployed - 2}")
+        cluster.run(f"helm rollback raftos {deployed}")  # Otherwise the next upgrade would be blocked.
         cluster.run("kubectl exec raftos-2 -- raftos kv put other 2")
     check_works(cluster)
 

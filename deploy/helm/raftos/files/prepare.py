@@ -188,7 +188,8 @@ def quorum_risk(voters: set[str], down: set[str], dropped: set[str], restarted: 
     majority, missing = len(voters) // 2 + 1, down | dropped & voters
     if dropped & voters and len(voters - missing) < majority:
         names = ", ".join(sorted(dropped & voters))
-        return f"stopping {names} would end the quorum; run `raftos node remove` first"
+        start = f"start {', '.join(sorted(down - dropped))} and " if down - dropped else ""
+        return f"stopping {names} would end the quorum; {start}run `raftos node remove` first"
     for pod in reversed(restarted):
         if missing and pod not in missing and len(voters - missing - {pod}) < majority:
             return (
@@ -220,7 +221,8 @@ def check_rollout(name: str, target: str) -> None:
     if risk:
         sys.exit(
             f"{risk}. To accept an outage, upgrade with `--set safeRollout.override={target}`, "
-            "or roll back with `--no-hooks`"
+            "or roll back with `--no-hooks`. Before a rollback, and after a rejected one, see Rollouts in "
+            "docs/operations/kubernetes.md"
         )
 
 
