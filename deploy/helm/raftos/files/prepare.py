@@ -32,6 +32,7 @@ ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 API_TIMEOUT_S = 30.0
 COPY_TIMEOUT_S = 3600.0
 RETRY_S = 2.0
+TERMINATION_S = 120.0
 OUTAGE_S = 20.0
 """No election takes this long."""
 GROUPS = {"jobs": "apis/batch/v1", "statefulsets": "apis/apps/v1"}
@@ -160,12 +161,14 @@ def copy_homes(*pods: str) -> None:
             )
 
 
-def member_pods(name: str) -> dict[str, Any]:
-    """Return the members' pods by name, except those that are being deleted."""
+def member_pods(name: str, *, deleted: bool = False) -> dict[str, Any]:
+    """Return the members' pods by name: those that are being deleted, or the others."""
     labels = {"name": "raftos", "instance": name, "component": "member"}
     selector = ",".join(f"app.kubernetes.io/{key}={value}" for key, value in labels.items())
     pods = call("GET", f"pods?{urlencode({'labelSelector': selector})}")["items"]
-    return {pod["metadata"]["name"]: pod for pod in pods if "deletionTimestamp" not in pod["metadata"]}
+    return {
+        pod["metadata"]["name"]: pod for pod in pods if ("deletionTimestamp" in pod["metadata"]) == deleted
+    }
 
 
 def is_ready(pod: Any) -> bool:
@@ -231,7 +234,7 @@ def revive(name: str) -> None:
 
     This returns once any pod is ready, so a later outage cannot spread a template that does not work.
     """
-    deadline_s = time.monotonic() + OUTAGE_S
+    deadline_s, is_replaced = time.monotonic() + OUTAGE_S, False
     while not any(map(is_ready, (pods := member_pods(name)).values())):
         if time.monotonic() > deadline_s:
             revision = call("GET", f"statefulsets/{name}")["status"]["updateRevision"]
@@ -239,8 +242,21 @@ def revive(name: str) -> None:
                 if found["metadata"]["labels"]["controller-revision-hash"] != revision:
                     sys.stderr.write(f"no member is ready; replacing the outdated pod {pod}\n")
                     call("DELETE", f"pods/{pod}", tolerated=HTTPStatus.NOT_FOUND)
+                    is_replaced = True
+            if is_replaced:
+                reschedule(name)
             return
         time.sleep(RETRY_S)
+
+
+def reschedule(name: str) -> None:
+    """The scheduler can take five minutes to retry a pod that an old pod's anti-affinity kept off a node."""
+    deadline_s = time.monotonic() + TERMINATION_S
+    while member_pods(name, deleted=True) and time.monotonic() < deadline_s:
+        time.sleep(RETRY_S)
+    for pod, found in member_pods(name).items():
+        if not found["spec"].get("nodeName"):
+            call("DELETE", f"pods/{pod}", tolerated=HTTPStatus.NOT_FOUND)
 
 
 if __name__ == "__main__":
