@@ -56,8 +56,9 @@ def kill_stopped(pids: Iterable[int]) -> None:
 
     Children go first: the kernel continues a stopped process group once its parent has exited.
     """
-    stopped = [each.pid for each in map(procfs.read_stat, pids) if each and each.state == "T"]
-    _signal_groups(reversed(_process_groups(stopped)), signal.SIGKILL)
+    pids = list(pids)  # All count for the order: a parent that waits in vfork(2) is not stopped.
+    stopped = {each.group for each in map(procfs.read_stat, pids) if each and each.state == "T"}
+    _signal_groups(filter(stopped.__contains__, reversed(_process_groups(pids))), signal.SIGKILL)
 
 
 def _process_groups(pids: Iterable[int]) -> list[int]:

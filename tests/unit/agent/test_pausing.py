@@ -12,6 +12,7 @@ import pytest
 from raftos.agent.outcomes import ended_of
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import Branch, Tree
+from raftos.agent.supervisor.freezer import kill_stopped
 from raftos.agent.supervisor.guard import enforce
 from raftos.agent.supervisor.run import Order, Run, boot_s
 from raftos.agent.supervisor_client import Ended
@@ -119,6 +120,21 @@ def test_frozen_orphans_die_without_running_again(tmp_path, killer):
     ended = subprocess.run(argv, capture_output=True, timeout=30, check=True, start_new_session=True)
     assert ended.stdout == b""
     assert (tmp_path / "pid").exists()
+
+
+def test_group_is_killed_after_its_children_also_if_its_leader_is_not_stopped(monkeypatch):
+    """A shell that waits in vfork(2) for a stopped child is not stopped itself."""
+    killed, killpg = [], os.killpg
+    monkeypatch.setattr(os, "killpg", lambda group, number: (killed.append(group), killpg(group, number)))
+    with (
+        subprocess.Popen(["sleep", "600"], process_group=0) as leader,
+        subprocess.Popen(["sh", "-c", "kill -STOP $$"], process_group=0) as other,
+    ):
+        os.waitid(os.P_PID, other.pid, os.WSTOPPED)
+        with subprocess.Popen(["sh", "-c", "kill -STOP $$"], process_group=leader.pid) as youngest:
+            os.waitid(os.P_PID, youngest.pid, os.WSTOPPED)
+            kill_stopped([leader.pid, other.pid, youngest.pid])
+    assert killed == [other.pid, leader.pid]
 
 
 async def start_writers(harness, log, **options):
