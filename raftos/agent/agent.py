@@ -233,6 +233,8 @@ class Agent:
             if allocation.service and allocation.service.tls:
                 self._certificates.watch(event, allocation.service.tls)
             return
+        if event.end.reason in {"lease", "lost"}:
+            _log.warning("an attempt was lost", run=event.run, reason=ended_of(event).reason)
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
         self._attempts.on_ended(event.run, ended_of(event, self.sessions.forget(event.run)))
