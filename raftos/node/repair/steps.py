@@ -106,8 +106,9 @@ class Repairer:
                 with suppress(NotFound):  # The old id is already removed.
                     await _call(core, REPAIR, RequestRepair(repair.member_id, rejoins=True))
             try:
-                with suppress(NotFound):  # It has never run tasks.
-                    await _report_stopped_tasks(core, repair.member_id, config.name)
+                if self._record.is_due.is_set():  # A directory that cannot start may be a live node's copy.
+                    with suppress(NotFound):  # It has never run tasks.
+                        await _report_stopped_tasks(core, repair.member_id, config.name)
             except RaftosError as error:
                 _log.warning("the stopped tasks run again only after their leases end", reason=error.message)
             await _call(core, REMOVE, Remove(repair.member_id, force=True))

@@ -344,6 +344,12 @@ def test_rejoined_node_runs_its_tasks_again_without_waiting_for_their_leases(hos
             faults.delete_journal(data_of(hosts, 0))
             wait_until("it runs again", lambda: len(pids.read_text().split()) == 2, 60)
             assert [psutil.pid_exists(int(each)) for each in pids.read_text().split()] == [False, True]
+            wait_healthy(hosts)
+            hosts.kill(0)  # At a start, the directory could be a copy, whose original still runs the task.
+            faults.delete_journal(data_of(hosts, 0))
+            hosts.start(0)
+            wait_healthy(hosts)
+            assert [(each.state, each.attempt) for each in client.tasks.list()] == [("running", 2)]
     finally:
         hosts.kill(*hosts.processes)
         for number in range(3):
