@@ -4,7 +4,8 @@ Several heartbeats may be in flight, because one with updates does not wait for 
 is ignored once that to a later heartbeat has been applied: what it assigns may have run and ended since.
 
 A regular heartbeat can hang at a frozen member for longer than a lease allows. So once a third of the lease
-has passed without a renewal, an urgent heartbeat is sent beside it, which fails over quickly.
+has passed without a renewal, urgent heartbeats are sent beside it, each to another member. They are hedged
+requests: none is cancelled for the next, because on a busy cluster every response is slow.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ quarter. That leaves half of the lease for a leader election.
 """
 URGENT_SHARE = 1 / 3
 URGENT_CHECK_S = 0.25
+URGENT_INTERVAL_S = 0.5
 DEFAULT_LEASE_MS = 4_000
 """The lease duration assumed for timing heartbeats until the leader has granted a lease."""
 RETRY_S = 0.5
@@ -178,11 +180,13 @@ class Heartbeats:
             await asyncio.sleep(ADDRESS_REFRESH_S if found else REFUSED_S)
 
     async def renew_overdue_leases(self) -> None:
-        while True:
-            left_s = self._renewed_s + URGENT_SHARE * self._lease_ms / 1000 - boot_s()
-            if left_s <= 0 and self._attempts.running:
-                await self._send_heartbeat(urgent=True)
-            await asyncio.sleep(left_s if left_s > 0 else URGENT_CHECK_S)
+        async with asyncio.TaskGroup() as urgent:
+            while True:
+                left_s = self._renewed_s + URGENT_SHARE * self._lease_ms / 1000 - boot_s()
+                if left_s <= 0 and self._attempts.running:
+                    urgent.create_task(self._send_heartbeat(urgent=True))
+                    left_s = URGENT_INTERVAL_S
+                await asyncio.sleep(left_s if left_s > 0 else URGENT_CHECK_S)
 
     async def _send_heartbeat(self, *, urgent: bool = False) -> None:
         """Send one heartbeat and apply its response. The latest regular heartbeat schedules the next."""

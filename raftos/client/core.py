@@ -161,7 +161,7 @@ class Core:
             return await self.request(
                 request, lambda body: msgspec.json.decode(body, type=answer), attempt_timeout_s=patience_s
             )
-        request = Request("POST", verb.route, msgspec.msgpack.encode(wanted), MSGPACK)
+        request = Request("POST", verb.route, msgspec.msgpack.encode(wanted), MSGPACK, verb.slow_after_s)
         return await self.request(
             request, lambda body: msgspec.msgpack.decode(body, type=answer), attempt_timeout_s=patience_s
         )

@@ -283,8 +283,8 @@ SYNC = Verb(
 IDLE_SYNC = replace(SYNC, patience_s=3.0)
 """The heartbeat RPC with a longer timeout, for an agent that has no attempts and polls for longer."""
 
-URGENT_SYNC = replace(SYNC, patience_s=0.5)
-"""The heartbeat RPC with a short timeout, for an overdue lease renewal that does not long-poll."""
+URGENT_SYNC = replace(IDLE_SYNC, slow_after_s=0.4)
+"""The heartbeat RPC for an overdue lease renewal. It does not long-poll, and several may be in flight."""
 
 RETURN = Verb(name="agents.return", request=Return, answer=Returned)
 

@@ -116,6 +116,8 @@ class Verb(Generic[Wanted, Given]):
     """How long a client waits for one member before it tries another; None uses the client's default."""
     default_timeout_ms: int = 0
     """The member's timeout for a request without one, if that is longer than `request_timeout_ms`."""
+    slow_after_s: float | None = None
+    """After this time without a response, later requests avoid the member, but this one keeps waiting."""
 
     @property
     def route(self) -> str:

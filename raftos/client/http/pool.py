@@ -90,6 +90,7 @@ class Request(msgspec.Struct, frozen=True):
     path: str
     body: bytes = b""
     content_type: str = JSON
+    slow_after_s: float | None = None
 
 
 class ClusterClock:
@@ -226,7 +227,14 @@ class Pool:
         arrived. Report the outcome to `record_outcome`.
         """
         head = self._head(endpoint.address, request, timeout_s)
-        answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s)
+        timer = request.slow_after_s and asyncio.get_running_loop().call_later(
+            request.slow_after_s, self._endpoints.set_aside, endpoint, GONE_S
+        )
+        try:
+            answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s)
+        finally:
+            if timer:
+                timer.cancel()
         if isinstance(outcome := self._process_response(answer, endpoint), RaftosError):
             raise _retryable_if_stopping(outcome, request.path)
         return outcome

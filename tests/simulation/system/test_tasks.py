@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from raftos.state.command import decode_result, encode_request, new_request_id
 from raftos.state.domains.tasks import Lose, task_of
 from tests.simulation.system import faults
@@ -40,6 +42,30 @@ def test_late_response_does_not_extend_a_lease():
                 await asyncio.sleep(0.05)
 
     simulate(scenario, agents=1)
+
+
+@pytest.mark.parametrize("delays_s", [(0.9, 1.55), (1.55,)])
+def test_slow_responses_renew_a_lease(delays_s):
+    async def scenario(cluster):
+        host = await start_task(cluster)
+        for delay_s in delays_s:
+            with cluster.network.delayed(cluster.members, [host], delay_s):
+                await asyncio.sleep(10)
+        assert list(cluster.commands()) == cluster.started[:1]
+
+    simulate(scenario, agents=1, trace=False)
+
+
+def test_task_survives_the_freeze_of_each_member():
+    async def scenario(cluster):
+        await start_task(cluster)
+        for member in cluster.members * 2:
+            with faults.pause(cluster, member):
+                await asyncio.sleep(5)
+            await asyncio.sleep(2)
+        assert list(cluster.commands()) == cluster.started[:1]
+
+    simulate(scenario, agents=1, trace=False)
 
 
 def test_leader_without_a_quorum_grants_no_lease():
