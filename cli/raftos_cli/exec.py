@@ -13,12 +13,13 @@ import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from io import UnsupportedOperation
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, Pair, Text, pass_invocation
+from raftos_cli.common.env_file import ENV_FILE, read_env_files
 from raftos_cli.common.names import machines
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import read_on_thread
@@ -33,6 +34,7 @@ READ_BYTES = 64 * 1024
 @click.command(
     "exec",
     cls=Wrapping,
+    params=[ENV_FILE],
     examples="""
         raftos exec n2 -- hostname
         raftos exec n2 -- sh -c 'df -h /; free -m'
@@ -44,9 +46,7 @@ READ_BYTES = 64 * 1024
 @click.option("--cwd", metavar="DIR", help="Working directory.  [default: /]")
 @pass_invocation
 @click.pass_context
-def exec(
-    ctx: click.Context, run: Invocation, /, node: str, env: Sequence[tuple[str, str]], cwd: str | None
-) -> int:
+def exec(ctx: click.Context, run: Invocation, /, node: str, cwd: str | None, **options: Any) -> int:
     """Run CMD on NODE.
 
     Stdin, stdout, stderr and the exit code are forwarded.
@@ -56,8 +56,9 @@ def exec(
     words = words_of(ctx)
     if not words:
         raise click.UsageError("Write the command after --, like: raftos exec n2 -- hostname", ctx)
+    env = read_env_files(options["env_file"]) | dict(options["env"])
     try:
-        return asyncio.run(_execute(run, node, words, dict(env), cwd))
+        return asyncio.run(_execute(run, node, words, env, cwd))
     except RaftosError as error:
         run.report(error)
         return FAILED

@@ -26,7 +26,7 @@ from raftos.rpc import machines as verbs
 from raftos.rpc import sessions as streams
 from raftos.rpc.base import Given, Identity, Served, Verb
 from raftos.state.command import Query
-from raftos.state.domains import agents, tasks
+from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.sessions import SessionDetail, ShowSession
 
 ATTEMPT_S = 2.0
@@ -79,6 +79,7 @@ class NodeRouter:
             verbs.READ.by(self._read),
             verbs.STOP.by(self._stop),
             verbs.PROCESSES.by(self._list),
+            verbs.STATS.by(self._stats),
         )
 
     async def close(self) -> None:
@@ -272,6 +273,23 @@ class NodeRouter:
         found.sort(key=ORDER[request.sort])
         silent = [agent.name for agent, response in zip(known, responses, strict=True) if response is None]
         return verbs.Processes(items=found, silent=silent)
+
+    async def _stats(self, request: verbs.GetStats, _who: Identity, _deadline: float) -> verbs.ServiceStats:
+        service = await self._query(services.ShowService(request.name), services.ServiceDetail)
+        nodes, wanted = {each.node for each in service.instances}, verbs.ListProcesses(limit=10_000)
+        known = [
+            each for each in (await self._query(agents.List(), agents.Agents)).items if each.name in nodes
+        ]
+        by_task: dict[str | None, list[verbs.Process]] = {}
+        for response in await asyncio.gather(*(self._processes_of(agent, wanted) for agent in known)):
+            for process in response or ():
+                by_task.setdefault(process.task, []).append(process)
+        items = [
+            verbs.InstanceStats(each.id, sum(p.cpu_percent for p in own), sum(p.memory_bytes for p in own))
+            for each in service.instances
+            if (own := by_task.get(each.id))
+        ]
+        return verbs.ServiceStats(items)
 
     async def _processes_of(
         self, agent: agents.Agent, request: verbs.ListProcesses

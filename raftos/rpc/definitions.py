@@ -1,4 +1,4 @@
-"""Definitions: comparing a service or trigger with the stored one.
+"""Definitions: comparing a service or trigger with the stored one, and the versions of a service.
 
 A member compares definitions because clients never receive environment values.
 """
@@ -12,7 +12,7 @@ import msgspec
 from raftos.errors import Conflict, NoQuorum, NotEnabled, NotFound
 from raftos.rpc.base import Verb
 from raftos.state.command import described
-from raftos.state.domains.services import PutService
+from raftos.state.domains.services import PutService, ServiceName
 from raftos.state.domains.triggers import PutTrigger
 
 _EXAMPLE = {"type": "services.put", "name": "web", "spec": {"argv": ["/opt/web"]}}
@@ -43,6 +43,34 @@ class Difference(msgspec.Struct, frozen=True):
     version: int = 0
 
 
+class GetHistory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Show what each stored version of a service changed."""
+
+    name: ServiceName
+
+
+class VersionChanges(msgspec.Struct, frozen=True):
+    """How a version differs from the stored version `previous`; the oldest is compared with the defaults."""
+
+    version: int
+    previous: int | None
+    changes: list[FieldChange]
+
+
+class ServiceHistory(msgspec.Struct, frozen=True):
+    """The versions, newest first. `definition` has the current fields that differ from their defaults."""
+
+    items: list[VersionChanges]
+    definition: dict[str, Any]
+
+
+HISTORY = Verb(
+    name="services.history",
+    request=GetHistory,
+    answer=ServiceHistory,
+    method="GET",
+    raises=(NotFound, NotEnabled, NoQuorum),
+)
 COMPARE = Verb(
     name="definitions.compare",
     request=CompareDefinition,
@@ -50,4 +78,4 @@ COMPARE = Verb(
     raises=(Conflict, NotFound, NotEnabled, NoQuorum),
 )
 
-VERBS = (COMPARE,)
+VERBS = (COMPARE, HISTORY)

@@ -201,4 +201,34 @@ PROCESSES = Verb(
     patience_s=PATIENCE_S,
 )  # fmt: skip
 
-VERBS = (LOGS, EXECUTE, WRITE, READ, STOP, PROCESSES)
+
+class GetStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Measure the CPU and memory use of a service's instances."""
+
+    name: Annotated[str, described("The service's name.", examples=["web"])]
+
+
+class InstanceStats(msgspec.Struct, frozen=True):
+    """The sums over an instance's processes: percent of one core, and resident memory."""
+
+    id: str
+    cpu_percent: float
+    memory_bytes: int
+
+
+class ServiceStats(msgspec.Struct, frozen=True):
+    """The running instances whose nodes responded."""
+
+    items: list[InstanceStats]
+
+
+STATS = Verb(
+    name="services.stats",
+    request=GetStats,
+    answer=ServiceStats,
+    method="GET",
+    raises=(NotFound, Unavailable),
+    patience_s=PATIENCE_S,
+)
+
+VERBS = (LOGS, EXECUTE, WRITE, READ, STOP, PROCESSES, STATS)

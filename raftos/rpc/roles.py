@@ -30,7 +30,7 @@ _ADDED: dict[Role, str] = {
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations tasks.defaults
         triggers.list triggers.show sessions.list sessions.show
         services.list services.show services.instances services.catalog services.prometheus services.traefik
-        volumes.list
+        services.history services.stats volumes.list
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk files.retained files.rules

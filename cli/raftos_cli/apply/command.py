@@ -14,7 +14,7 @@ from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.apply.document import MAX_FILE_BYTES, Definition, located, parse
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import echo
-from raftos_cli.service.display import replaced_volumes
+from raftos_cli.service.display import print_changes, replaced_volumes
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -71,11 +71,12 @@ def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
     found: dict[str, tuple[Definition, Path]] = {}
     for file in files:
         text, path = read_text(file, MAX_FILE_BYTES), Path(name_of(file))
-        with located(path):
+        directory = path.parent if path.is_file() else Path()
+        with located(path), chdir(directory):
             for each in parse(text):
                 if str(each) in found:
                     raise InvalidInput(f"{each} is also defined in an earlier file")
-                found[str(each)] = each, path.parent if path.is_file() else Path()
+                found[str(each)] = each, directory
     return list(found.values())
 
 
@@ -96,10 +97,7 @@ def _warn_of_replaced_volumes(run: Invocation, difference: Difference) -> None:
 def _print(items: list[dict[str, Any]], dry_run: bool) -> None:
     for item in items:
         echo(f"{item['kind']}.{item['name']}: {item['result']}{' (dry run)' if dry_run else ''}")
-        for change in item["changes"]:
-            for sign, value in (("-", change.old), ("+", change.new)):
-                if value is not None:
-                    echo(f"  {sign} {change.field} = {msgspec.json.encode(value).decode()}")
+        print_changes(item["changes"])
 
 
 def _wait(run: Invocation, client: Client, items: list[dict[str, Any]]) -> int:

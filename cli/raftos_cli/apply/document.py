@@ -50,12 +50,15 @@ def parse(text: str) -> list[Definition]:
         parser = click.Command(kind)
         add_options(parser)
         parser.params = expand_options(parser.params)
+        if kind == "service":
+            parser.params.append(click.Option(["--keep-env"], multiple=True))
         for name, table in tables.items():
             with located(f"{kind}.{name}"):
                 if not isinstance(table, dict):
                     raise InvalidInput(f"expected a table; write [{kind}.NAME]")
                 options = parser.make_context(kind, list(_words(parser, table))).params
-                found.append(Definition(kind, name, _argv(table), arguments_of(options)))
+                kept = {"keep_env": options["keep_env"]} if options.get("keep_env") else {}
+                found.append(Definition(kind, name, _argv(table), arguments_of(options) | kept))
     if not found:
         raise InvalidInput("it has no [service.NAME] or [trigger.NAME]")
     return found

@@ -144,12 +144,37 @@ def ls(run: Invocation) -> None:
 @name_argument
 @pass_invocation
 def show(run: Invocation, name: str) -> None:
-    """Show a service's instances, versions and last failure."""
+    """Show a service's definition, versions and instances."""
     with run.client() as client:
         found = client.services.show(name)
-        lines = display.last_lines(client, found)
-    value = {**msgspec.structs.asdict(found), "last_lines": lines}
-    run.output.record(value, name, lambda: display.print_service(found, lines))
+        lines, versions, stats = display.last_lines(client, found), [], []
+        try:
+            versions, stats = client.services.history(name).items, list(client.services.stats(name))
+        except RaftosError as error:  # Members before 0.5.0 have neither.
+            run.output.say(f"Changes, CPU and memory are unavailable: {error.message}")
+    value = {**msgspec.structs.asdict(found), "last_lines": lines, "stats": stats}
+    run.output.record(value, name, lambda: display.print_service(found, lines, versions, stats))
+
+
+@service.command("history", examples="raftos service history web")
+@name_argument
+@pass_invocation
+def history(run: Invocation, name: str) -> None:
+    """Show what each version changed, newest first."""
+    with run.client() as client:
+        items = client.services.history(name).items
+    shown = [str(each.version) for each in items] if run.format == "name" else items
+    run.output.data({"items": shown}, lambda: display.print_history(items))
+
+
+@service.command("export", examples="raftos service export web > web.toml")
+@name_argument
+@pass_invocation
+def export(run: Invocation, name: str) -> None:
+    """Print a service as TOML for `raftos apply`."""
+    with run.client() as client:
+        text = client.services.export(name)
+    run.output.record({"name": name, "toml": text}, name, text.rstrip)
 
 
 @service.command("instances", examples="raftos service instances web --near n2")

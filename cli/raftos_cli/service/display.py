@@ -7,13 +7,18 @@ import time
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from raftos.errors import RaftosError
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.common.sanitizer import one_line
+from raftos_cli.common.sizes import readable_size
 from raftos_cli.task.display import age_text
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.rpc.definitions import FieldChange, VersionChanges
+    from raftos.rpc.machines import InstanceStats
     from raftos.state.domains.services import Service, ServiceDetail, ServiceInstance
 
 LAST_LINES = 10
@@ -62,7 +67,21 @@ def outdated_secrets(service: Service) -> str:
     return names and f"{names} changed after an instance started; run `raftos service restart {service.name}`"
 
 
-def print_instances(instances: Sequence[ServiceInstance]) -> None:
+def print_changes(changes: Sequence[FieldChange]) -> None:
+    for change in changes:
+        for sign, value in (("-", change.old), ("+", change.new)):
+            if value is not None:
+                echo(f"  {sign} {change.field} = {msgspec.json.encode(value).decode()}")
+
+
+def print_history(versions: Sequence[VersionChanges]) -> None:
+    for each in versions:
+        echo(f"version {each.version}:{'' if each.changes else ' same definition'}")
+        print_changes(each.changes)
+
+
+def print_instances(instances: Sequence[ServiceInstance], stats: Sequence[InstanceStats] = ()) -> None:
+    used = {each.id: (f"{each.cpu_percent:.0f}%", readable_size(each.memory_bytes)) for each in stats}
     rows = [
         [
             each.id,
@@ -70,11 +89,12 @@ def print_instances(instances: Sequence[ServiceInstance]) -> None:
             each.endpoint if each.port else each.address,
             each.version,
             each.state,
+            *(used.get(each.id, (None, None)) if used else ()),
             each.detail or None,
         ]
         for each in instances
     ]
-    print_table(_columns("INSTANCE NODE ADDRESS VERSION STATE DETAIL"), rows)
+    print_table(_columns(f"INSTANCE NODE ADDRESS VERSION STATE {'CPU MEMORY' if used else ''} DETAIL"), rows)
 
 
 def last_lines(client: Client, service: Service) -> list[str]:
@@ -88,7 +108,14 @@ def last_lines(client: Client, service: Service) -> list[str]:
     return output.decode(errors="replace").splitlines()[-LAST_LINES:]
 
 
-def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
+def print_service(
+    service: ServiceDetail,
+    lines: Sequence[str],
+    history: Sequence[VersionChanges],
+    stats: Sequence[InstanceStats],
+) -> None:
+    from raftos.client.services.export import to_toml
+
     rollout, failure, scale = service.rollout, service.failure, service.settings.autoscale
     facts = {
         "name": service.name,
@@ -118,15 +145,18 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
         )
     echo("\n".join(f"{name + ':':<14}{one_line(value)}" for name, value in facts.items() if value))
     echo("".join(f"  | {line}\n" for line in lines))
-    print_instances(service.instances)
+    print_instances(service.instances, stats)
     if service.versions:
         echo("")
+        changed = {each.version: [one.field for one in each.changes] for each in history if each.previous}
         rows = [
             [
                 f"{each.version}{'*' if each.version == service.version else ''}",
                 _age(each.created_ms),
                 (f"[{each.spec.image}] " if each.spec.image else "") + shlex.join(each.spec.argv),
+                ", ".join(changed.get(each.version, ())) or None,
             ]
             for each in service.versions
         ]
-        print_table(_columns("VERSION AGE COMMAND"), rows)
+        print_table(_columns("VERSION AGE COMMAND CHANGED"), rows)
+        echo(f"\n{to_toml(service).rstrip()}")

@@ -10,6 +10,7 @@ import click
 
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import DeferredOptions, Parsed, Text, parsers
+from raftos_cli.common.env_file import ENV_FILE, read_env_files
 from raftos_cli.common.names import nodes
 from raftos_cli.task.items import read_items
 
@@ -81,6 +82,7 @@ def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
             _flag(each._replace(help=helps.get(each.name.replace("-", "_"), each.help)))
             for each in options_of(kind)
         ]
+        flags.insert([each.name for each in flags].index("env") + 1, ENV_FILE)
         if kind == "task":
             flags[1:1] = _ITEM_OPTIONS  # In the help, they follow --count.
         return flags
@@ -92,6 +94,7 @@ def task_arguments(kind: Kind, options: dict[str, Any]) -> dict[str, Any]:
     """The SDK's keyword arguments for the task options that were given."""
     from raftos.client.options.table import options_of, to_arguments
 
+    options = {**options, "env": (*read_env_files(options["env_file"]).items(), *options["env"])}
     values = {each: options[each.name.replace("-", "_")] for each in options_of(kind)}
     return to_arguments({option: value for option, value in values.items() if value not in (None, ())})
 

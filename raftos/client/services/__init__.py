@@ -13,6 +13,7 @@ import asyncio
 import os
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Unpack
 
 import msgspec
@@ -23,8 +24,9 @@ from raftos.client.definitions import apply_definition, staged
 from raftos.client.fanout import FanOut
 from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
-from raftos.errors import NotFound, RaftosError, Unavailable
-from raftos.rpc.definitions import Difference
+from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable
+from raftos.rpc.definitions import HISTORY, Difference, GetHistory, ServiceHistory
+from raftos.rpc.machines import STATS, GetStats, InstanceStats
 from raftos.rpc.services import SIGN_CLIENT, SignClient
 from raftos.state.domains import services
 from raftos.state.domains.services import (
@@ -91,13 +93,23 @@ class AsyncServices:
         *,
         dry_run: bool = False,
         if_revision: int | None = None,
+        keep_env: Sequence[str] = (),
         **options: Unpack[ServiceOptions],
     ) -> Difference:
         """Create a service or replace its whole definition, and return what differed.
 
-        Writes nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
+        Writes nothing if nothing differs. The variables in `keep_env` keep their stored values, unless `env`
+        sets them. Raises InvalidInput, Denied, Conflict.
         """
-        command = with_options(PutService(name, Spec(()), if_revision=if_revision), argv, options)
+        base = PutService(name, Spec(()), keep_env=tuple(keep_env), if_revision=if_revision)
+        command = with_options(base, argv, options)
+        if missing := set(command.keep_env):
+            with suppress(NotFound):
+                missing -= set(definition_of(await self.show(name)).keep_env)
+        if missing:
+            raise InvalidInput(
+                f"{name} has no value to keep for {', '.join(sorted(missing))}; set it in `env`"
+            )
         return await apply_definition(self._core, command, argv, options, dry_run=dry_run)
 
     async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
@@ -158,6 +170,20 @@ class AsyncServices:
     async def show(self, name: str, *, stale: bool = False) -> ServiceDetail:
         """Show a service with its versions and all its instances. Raises NotFound."""
         return await self._core.query(services.ShowService(name), _decode_detail, stale=stale)
+
+    async def export(self, name: str) -> str:
+        """A service as TOML for `raftos apply`, without variables' values. Raises NotFound, InvalidInput."""
+        from raftos.client.services.export import to_toml
+
+        return to_toml(await self.show(name))
+
+    async def history(self, name: str) -> ServiceHistory:
+        """What each stored version changed, newest first. Raises NotFound."""
+        return await self._core.ask(HISTORY, GetHistory(name))
+
+    async def stats(self, name: str) -> Sequence[InstanceStats]:
+        """The CPU and memory use of each running instance whose node responds. Raises NotFound."""
+        return (await self._core.ask(STATS, GetStats(name))).items
 
     async def instances(
         self, name: str, *, near: str | None = None, zone: str = "", region: str = "", stale: bool = True
@@ -274,6 +300,9 @@ class BlockingServices(Blocking):
     deregister = blocking(AsyncServices.deregister)
     list = blocking(AsyncServices.list)
     show = blocking(AsyncServices.show)
+    export = blocking(AsyncServices.export)
+    history = blocking(AsyncServices.history)
+    stats = blocking(AsyncServices.stats)
     instances = blocking(AsyncServices.instances)
     catalog = blocking(AsyncServices.catalog)
     tls_identity = blocking(AsyncServices.tls_identity)

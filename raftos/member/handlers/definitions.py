@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import asdict
 
-from raftos.errors import BY_CODE
+from raftos.errors import BY_CODE, RaftosError
 from raftos.member.auth.ownership import origin_of
 from raftos.member.member import Member
 from raftos.rpc import definitions as rpc
 from raftos.rpc.base import Identity
 from raftos.state.command import Rejected
-from raftos.state.domains.services import PutService, Rollout, ServiceSettings
+from raftos.state.domains.services import PutService, Rollout, ServiceDetail, ServiceSettings, ShowService
 from raftos.state.domains.services import apply as services
 from raftos.state.domains.services import records as service_records
 from raftos.state.domains.tasks import Spec
@@ -25,6 +25,7 @@ from raftos.state.domains.triggers import records as trigger_records
 
 Value = TypeVar("Value")
 HIDDEN = "(hidden)"
+_BLANK = service_records.Template(Spec(()))
 
 
 class DefinitionService:
@@ -32,7 +33,7 @@ class DefinitionService:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        self.served = (rpc.COMPARE.by(self.compare),)
+        self.served = (rpc.COMPARE.by(self.compare), rpc.HISTORY.by(self.history))
 
     async def compare(self, request: rpc.CompareDefinition, who: Identity, deadline: float) -> rpc.Difference:
         member, command = self._member, request.command
@@ -41,6 +42,23 @@ class DefinitionService:
         if isinstance(command, PutService):
             return member.read_now(partial(_compare_service, command, who))
         return member.read_now(partial(_compare_trigger, command, who))
+
+    async def history(self, request: rpc.GetHistory, who: Identity, deadline: float) -> rpc.ServiceHistory:
+        [service] = await self._member.query(who, [ShowService(request.name)], "linearizable", deadline)
+        if isinstance(service, RaftosError):
+            raise service
+        return self._member.read_now(partial(_history, service))
+
+
+def _history(service: ServiceDetail, db: sqlite3.Connection) -> rpc.ServiceHistory:
+    items, previous, old, current = [], None, _BLANK, _BLANK
+    for version in sorted(each.version for each in service.versions):
+        if new := service_records.template_of(db, service.name, version):
+            changes = _changes((old,), (new,), is_new=previous is None)
+            items.append(rpc.VersionChanges(version, previous, changes))
+            previous, old, current = version, new, new if version == service.version else current
+    fields = _changes((_BLANK, ServiceSettings()), (current, service.settings), is_new=True)
+    return rpc.ServiceHistory(items[::-1], {each.field: each.new for each in fields})
 
 
 def _accepted(result: Value | Rejected) -> Value:
@@ -63,9 +81,10 @@ def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection)
         or services.refuse_omissions(record, command, current)
         or services.refuse_volumes(db, record, command)
     )
-    defaults = (service_records.Template(Spec(())), ServiceSettings())
-    old = (current.definition, record.settings) if current else defaults
+    old = (current.definition, record.settings) if current else (_BLANK, ServiceSettings())
     changes = _changes(old, services.resolve(command, record, current), is_new=current is None)
+    if command.spec.access and changes == [rpc.FieldChange("launcher_token", old=True, new=False)]:
+        changes = []  # An update from `--access none` leaves this flag, which no option can express.
     if services.needs_restart(record):
         changes.append(rpc.FieldChange("state", "stopped" if record.stopped else "failed", "running"))
     return rpc.Difference(name, record.revision, changes, record.version)
@@ -87,6 +106,8 @@ def _fields(value: Any, path: str = "") -> dict[str, Any]:
         return {path: value}
     prefix = "" if path in {"", "spec", "source"} else f"{path}."
     children = value if isinstance(value, dict) else asdict(value)
+    if isinstance(value, service_records.Template):  # Its `image` must not replace that of its spec.
+        children = asdict(value.definition) | {"image": {"digest": value.image and value.image.manifest}}
     return {
         key: leaf for name, child in children.items() for key, leaf in _fields(child, prefix + name).items()
     }

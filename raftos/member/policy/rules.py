@@ -115,7 +115,7 @@ _TABLE: dict[str, Rule] = {
     # Services
     "services.put services.scale services.rollback services.restart": Rule(services.check_launch),
     "services.stop services.remove": needs("write", "service", "name"),
-    "services.show services.instances": needs("read", "service", "name"),
+    "services.show services.instances services.history services.stats": needs("read", "service", "name"),
     "services.catalog": Rule(answer=services.read_catalog),
     "services.prometheus services.traefik": PUBLIC,  # They read the catalog as the caller.
     "services.sign_client": FORBIDDEN,  # The certificate is valid at every service.

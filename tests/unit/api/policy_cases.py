@@ -191,7 +191,7 @@ CASES = [
     # Services
     *(
         denied(f"services.{verb}", name="own-hidden")
-        for verb in ("show", "instances", "rollback", "stop", "remove")
+        for verb in ("show", "instances", "history", "stats", "rollback", "stop", "remove")
     ),
     denied("services.put", name="own-hidden", spec=SPEC),
     denied("services.restart", name="own-hidden"),
