@@ -27,7 +27,7 @@ from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool,
 from raftos.client.http.trust import Trust
 from raftos.errors import InvalidInput, RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
-from raftos.security.keys import read
+from raftos.security.keys import read, task_in
 from raftos.state.command import Command, Query
 
 
@@ -61,6 +61,7 @@ class Core:
             )
         self._target = target
         credential = read(target.token)
+        self.is_delegated = credential is None or task_in(credential) is not None
         self.trust = Trust(target.authority, credential.pin if credential else "")
         self.timeout_s = float(timeout_s)
         self.attempt_timeout_s = attempt_timeout_s

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -15,6 +16,8 @@ import msgspec
 from raftos.client import contexts
 from raftos.client.backup import AsyncBackup
 from raftos.client.core import Core
+from raftos.client.flows.records import ACTIVE, Record
+from raftos.client.kv import AsyncKv
 from raftos.client.machines import AsyncMachines
 from raftos.client.members import AsyncMembers
 from raftos.client.services import AsyncServices
@@ -23,6 +26,7 @@ from raftos.client.triggers import AsyncTriggers
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.levels import ETCD_VALUES_SINCE
+from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
@@ -66,6 +70,10 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         yield Finding("problem", "cluster", error.message, "run `raftos login HOST`" if is_login else remedy)
         return
     ahead_ms = round(time.time() * 1000) - core.open_pool().clock.wall_ms()
+    with suppress(RaftosError):  # These alarms count work that a policy may hide from the caller.
+        if (await core.ask(WHOAMI, WhoAmI())).role in {"viewer", "user"}:
+            alarms = [each for each in status.alarms if each.alarm not in _NAMED_BELOW]
+            status = msgspec.structs.replace(status, alarms=alarms)
     for finding in _members(status, ahead_ms):
         yield finding
     alive = [node for node in status.nodes if node.state == "alive" and node.role != "agent"]
@@ -82,6 +90,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         "services": _services,
         "triggers": _triggers,
         "tasks": _tasks,
+        "flows": _flows,
         "backup": _backup,
         "upgrade": partial(_upgrade, status.level),
     }
@@ -180,18 +189,52 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
         for row in pending
         if row.kind not in {"service", "trigger"} and row.waits_for and not _is_in_turn(row.waits_for)
     ]
-    for row in _distinct(blocked):
+    for row in _distinct(blocked)[:MAX_WORK]:
         remedy = f"see `raftos task show {row.id}`; provide what it needs, or cancel it"
         yield Finding("problem", f"{row.kind} {row.name}", f"{row.id} waits for {row.waits_for}", remedy)
     failed = [
         row
-        for kind in ("step", "job", "task")
+        for kind in ("job", "task")
         for row in await tasks.submissions(state="failed", kind=kind, limit=4 * MAX_WORK, stale=True)
-        if "which it waited for" not in (row.reason or "")
+        if "which it waited for" not in (row.reason or "") and not re.fullmatch("flow-[0-9a-f]{16}", row.name)
     ]
-    for row in _distinct(sorted(failed, key=lambda row: -row.since_ms)):
-        cause = f"{row.states.get('failed', 0)} of its tasks failed" if row.states else row.reason or "failed"
-        yield Finding("note", f"{row.kind} {row.name}", f"{row.id}: {cause}", f"see `raftos logs {row.id}`")
+    latest = _distinct(sorted(failed, key=lambda row: -row.since_ms))
+    for row in [row for row in latest if not await _is_solved(tasks, row)][:MAX_WORK]:
+        yield Finding("note", f"{row.kind} {row.name}", _failure(row), f"see `raftos logs {row.id}`")
+
+
+async def _is_solved(tasks: AsyncTasks, failed: SubmissionRow) -> bool:
+    rows = await tasks.submissions(state="succeeded", kind=failed.kind, name=failed.name, stale=True)
+    later = (row for row in rows if int(row.id) > int(failed.id) and row.since_ms > failed.since_ms)
+    return any((row.state, row.owner) == ("succeeded", failed.owner) for row in later)
+
+
+def _failure(row: SubmissionRow) -> str:
+    cause = f"{row.states.get('failed', 0)} of its tasks failed" if row.states else row.reason or "failed"
+    return f"{row.id}: {cause} ({age_text(max(0, time.time() * 1000 - row.since_ms))} ago)"
+
+
+async def _flows(core: Core) -> AsyncIterator[Finding]:
+    """The latest run of each owner and name, if it has failed or is incomplete."""
+    tasks, runs = AsyncTasks(core), []
+    steps = await tasks.submissions(kind="step", limit=PAGE, stale=True)
+    failures = await tasks.submissions(kind="step", state="failed", limit=PAGE, stale=True)
+    if not (rows := {row.id: row for row in (*steps, *failures)}):
+        return
+    failed_ids = {row.id for row in failures}
+    async for item in AsyncKv(core).list(".flows/", stale=True):
+        with suppress(msgspec.MsgspecError):  # Users can write anything to these keys.
+            runs.append((item.key.rpartition("/")[0], msgspec.json.decode(item.value, type=Record)))
+    runs.sort(key=lambda each: each[1].created_ms)
+    for run in {(owner, run.name): run for owner, run in runs}.values():
+        own, subject = [rows[step.task] for step in run.steps if step.task in rows], f"flow {run.name}"
+        if failed := next((row for row in own if row.id in failed_ids), None):
+            remedy = f"see `raftos logs {failed.id}`, then run `raftos flow retry {run.id}`"
+            yield Finding("note", subject, f"step {failed.name}, task {_failure(failed)}", remedy)
+        elif {row.state for row in own} == {"succeeded"} and not all(s.is_submitted for s in run.steps):
+            drivers = await tasks.submissions(name=run.driver_name, limit=1, stale=True)
+            if not any(row.state in {*ACTIVE, "cancelled"} for row in drivers):
+                yield Finding("note", subject, "it is incomplete", f"run `raftos flow resume {run.id}`")
 
 
 def _distinct(rows: list[SubmissionRow]) -> list[SubmissionRow]:
@@ -199,7 +242,7 @@ def _distinct(rows: list[SubmissionRow]) -> list[SubmissionRow]:
     firsts: dict[tuple[str, str, str], SubmissionRow] = {}
     for row in rows:
         firsts.setdefault((row.kind, row.name, row.owner), row)
-    return list(firsts.values())[:MAX_WORK]
+    return list(firsts.values())
 
 
 def _is_in_turn(waits_for: str) -> bool:

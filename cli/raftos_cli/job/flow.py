@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,6 +20,7 @@ from raftos_cli.task.display import age_text
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from raftos.client import Client
     from raftos.client.flows import BlockingFlows
     from raftos.client.flows.records import FlowRun
 
@@ -79,6 +81,16 @@ def run_scheduled(run: Invocation, task: str) -> int:
             raise
         _report(run, client.flows, done, None, None)
     return 0 if done.state == "succeeded" else 1
+
+
+@flow.command(hidden=True, examples="raftos flow drive 5d41402abc4b2a76")
+@_run_argument
+@click.option("--retry-except", metavar="TASKS", help="Retry the run, except these comma-separated tasks.")
+@pass_invocation
+def drive(run: Invocation, id: str, retry_except: str | None) -> None:
+    """The command of a driver: a task that submits steps when no client does."""
+    with run.client() as client:
+        client.flows.drive(id, retried=None if retry_except is None else retry_except.split(","))
 
 
 def _follow_through_outages(run: Invocation, flows: BlockingFlows, id: str) -> FlowRun:
@@ -191,7 +203,8 @@ def _start(
         started = submit(client.flows)
         again = f"`raftos flow resume {started.id}`"
         if not wait:
-            if waiting := [step.name for step in started.steps if step.state == "unsubmitted"]:
+            waiting = [step.name for step in started.steps if step.state == "unsubmitted"]
+            if waiting and not _has_driver(client, started.id):
                 run.output.warn(f"step {waiting[0]} takes its items from a result; {again} must submit it")
             run.output.record(started, started.id, lambda: started.id)
             return 0
@@ -206,6 +219,12 @@ def _start(
         done = client.flows.show(started.id)
         _report(run, client.flows, done, output_dir, otlp)
     return 0 if done.state == "succeeded" else 1
+
+
+def _has_driver(client: Client, id: str) -> bool:
+    with suppress(InvalidInput):  # Members before 0.4.0 have no filter by name.
+        return bool(client.tasks.submissions(name=f"flow-{id}", limit=1))
+    return False
 
 
 def _follow(run: Invocation, flows: BlockingFlows, id: str) -> None:

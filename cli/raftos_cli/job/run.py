@@ -47,7 +47,11 @@ class ScriptCommand(Wrapping):
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
 @fan_out_options
-@task_options("task", output_limit="Output to keep, up to 8GiB.  [default: 1GiB]")
+@task_options(
+    "task",
+    output_limit="Output to keep, up to 8GiB.  [default: 1GiB]",
+    cwd="Working directory of a command in --image.",
+)
 @pass_invocation
 @click.pass_context
 def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], **options: Any) -> int:

@@ -3,7 +3,7 @@
     run = client.flows.wait(client.flows.submit("flow.toml").id)
 
 The client submits all steps as tasks, and the cluster runs them without it. Only a step that takes
-its items from a result needs a client that follows or resumes the run. Submission is not atomic, but
+its items from a result is submitted later, by a following client or a driver. Submission is not atomic, but
 each step has an idempotency key, so `resume` completes it without running a step twice.
 """
 
@@ -24,10 +24,12 @@ from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
 from raftos.client.flows import trace
 from raftos.client.flows.definition import plan_flow
+from raftos.client.flows.drivers import EMPTY_JOB, EMPTY_JOB_SHA256, GRACE_S, Drivers
 from raftos.client.flows.records import (
     ACTIVE,
     ID_LENGTH,
     UNSUCCESSFUL,
+    DriverSecrets,
     FlowRun,
     FlowStep,
     FlowSummary,
@@ -46,6 +48,7 @@ from raftos.client.jobs.outputs import download_outputs
 from raftos.client.jobs.store import JobStore, escape
 from raftos.client.kv import AsyncKv
 from raftos.client.machines import AsyncMachines
+from raftos.client.secrets import AsyncSecrets
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, OutputEvent, gather
 from raftos.common.textinput import warn
@@ -66,6 +69,7 @@ class AsyncFlows:
     def __init__(self, core: Core, kv: AsyncKv, files: AsyncFiles, tasks: AsyncTasks) -> None:
         self._core, self._kv, self._files, self._tasks = core, kv, files, tasks
         self._store = JobStore(core, files)
+        self._drivers = Drivers(core, tasks, self._store)
 
     async def submit(
         self, file: str | Path, *, reuse: str | None = None, progress: Progress | None = None
@@ -94,21 +98,50 @@ class AsyncFlows:
         has_failed = any(step.state in UNSUCCESSFUL for step in (await self.show(run)).steps)
         return await (self.retry if has_failed else self.resume)(run)
 
+    async def drive(self, run: str, *, retried: Sequence[str] | None = None) -> None:
+        """In a driver task: submit the steps that no client submits. Raises as `resume`.
+
+        With `retried`, the tasks that the dashboard has restarted, retry the rest of the run instead.
+        """
+        self._drivers.is_enabled, seen = True, None
+        if retried is not None:
+            await self._retry(run, retried)
+            return
+        while True:
+            status = await (reader := await self._open(run)).read()
+            if not (due := [step.name for step in reader.record.steps if reader.is_due(step)]):
+                await self._drivers.start(reader.record, status)
+                return
+            if due == seen:
+                await self.resume(run)
+            else:
+                await asyncio.sleep(GRACE_S)
+            seen = due
+
     async def _start(
         self, manifest: Manifest, contents: dict[str, bytes | Path], progress: Progress | None
     ) -> FlowRun:
         folder = await self._store.folder()
         encoded = msgspec.json.encode(manifest)
         sha256 = hashlib.sha256(encoded).hexdigest()
-        await self._store.upload(folder, {**contents, sha256: encoded}, progress)
+        await self._store.upload(folder, {**contents, EMPTY_JOB_SHA256: EMPTY_JOB, sha256: encoded}, progress)
         created_ms = (await self._files.status(f"{folder}/{sha256}")).modified_ms
-        return await self._complete(
-            Record(manifest.name, sha256, created_ms, step_records(manifest)), manifest
-        )
+        record = Record(manifest.name, sha256, created_ms, step_records(manifest))
+        record.driver = await self._drivers.plan(manifest)
+        return await self._complete(record, manifest)
 
     async def show(self, run: str) -> FlowRun:
         """Return the status of a run and its steps. Raises NotFound."""
-        return await (await self._open(run)).read()
+        return await self._status(await self._open(run))
+
+    async def _status(self, reader: StatusReader) -> FlowRun:
+        status = await reader.read()
+        if status.state != "incomplete" or not reader.record.driver:
+            return status
+        if await self._drivers.active(reader.record):
+            return msgspec.structs.replace(status, state="running")
+        latest = await self._open(status.id)  # A driver may have ended since the record was read.
+        return status if latest.record == reader.record else await self._status(latest)
 
     async def list(self) -> builtins.list[FlowSummary]:
         """List the runs of the last 30 days, the latest first."""
@@ -171,12 +204,17 @@ class AsyncFlows:
 
     async def retry(self, run: str) -> FlowRun:
         """Run the tasks that did not succeed again, and the steps that depend on them. Raises as `resume`."""
+        return await self._retry(run, ())
+
+    async def _retry(self, run: str, retried: Sequence[str]) -> FlowRun:
         reader, manifest, status = await self._verify(run)
         repeated: set[str] = set()
         kept: dict[str, Sequence[str | None]] = {}
         for stored, step, planned in zip(reader.record.steps, status.steps, manifest.steps, strict=True):
             is_outdated = bool(repeated.intersection(step.after))
-            if step.state in UNSUCCESSFUL or is_outdated:
+            if step.task in retried:
+                repeated.add(step.name)
+            elif step.state in UNSUCCESSFUL or is_outdated:
                 repeated.add(step.name)
                 task = reader.details.get(step.task or "")
                 # A retried task ignores its dependencies, so they must have succeeded, and not been replaced.
@@ -201,7 +239,8 @@ class AsyncFlows:
 
     async def cancel(self, run: str) -> FlowRun:
         """Cancel the steps that have not finished. Raises as `resume`."""
-        _, _, status = await self._verify(run)
+        reader, _, status = await self._verify(run)
+        await self._drivers.stop(reader.record)
         for step in reversed(status.steps):
             await self._cancel(step)
         return await self.show(run)
@@ -271,7 +310,7 @@ class AsyncFlows:
         run = (record.id, record.name, record.created_ms)
         if record.succeeded:
             return FlowSummary(*run, "succeeded")
-        status = await (await self._reader(record)).read()
+        status = await self._status(await self._reader(record))
         is_unknown = {step.state for step in status.steps} & UNSUCCESSFUL == {"expired"}
         return FlowSummary(*run, "expired" if is_unknown and status.state == "failed" else status.state)
 
@@ -321,7 +360,7 @@ class AsyncFlows:
         }
         if manifest.reuse:
             with suppress(NotFound):  # It has expired since, so the steps run again.
-                earlier = EarlierRun(*(await self._verify(manifest.reuse))[:2])
+                earlier = await self._earlier(manifest.reuse)
         await self._save(record)
         hint = f"the run is incomplete: continue it with `raftos flow resume {record.id}`"
         try:
@@ -345,7 +384,16 @@ class AsyncFlows:
                 await self._save(record)
             raise type(error)(f"{error.message}; {hint}") from error
         status = await (reader := await self._reader(record)).read()
-        return await self._complete(record, manifest) if any(map(reader.can_expand, record.steps)) else status
+        if any(map(reader.can_expand, record.steps)):
+            return await self._complete(record, manifest)
+        await self._drivers.start(record, status)
+        return status
+
+    async def _earlier(self, run: str) -> EarlierRun:
+        reader, manifest, _ = await self._verify(run)
+        secrets = await AsyncSecrets(self._core).list() if DriverSecrets.of(manifest.steps).names else ()
+        stored = await self._files.status(f"{await self._store.folder()}/{reader.record.manifest}")
+        return EarlierRun(reader, manifest, {s.name for s in secrets if s.updated_ms < stored.modified_ms})
 
     async def _submit_step(
         self,
@@ -366,7 +414,17 @@ class AsyncFlows:
             step.count = step.count and len(items)
             if not items:
                 return step
-        step.task = (await self._tasks.submit(**step_arguments(record, step, planned, items, expired))).id
+        arguments = step_arguments(record, step, planned, items, expired)
+        try:
+            step.task = (await self._tasks.submit(**arguments)).id
+        except Denied:  # A task cannot repeat a key that the client or another driver has used.
+            found = await self._drivers.find_steps(arguments["key"]) if record.driver else ()
+            whole = [
+                each.id for each in found if (each.key, each.count) == (arguments["key"], step.count or 1)
+            ]
+            if not whole:
+                raise
+            step.task = whole[0]
         await self._check_task(await self._tasks.show(step.task), record, step, planned)
         return step
 
@@ -376,6 +434,7 @@ class BlockingFlows(Blocking):
 
     submit = blocking(AsyncFlows.submit)
     submit_scheduled = blocking(AsyncFlows.submit_scheduled)
+    drive = blocking(AsyncFlows.drive)
     show = blocking(AsyncFlows.show)
     list = blocking(AsyncFlows.list)
     follow = blocking_pages(AsyncFlows.follow)

@@ -7,11 +7,13 @@ whole hash. The `Record`, at the key `.flows/USER/ID`, maps steps to tasks; it n
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
 
+from raftos.client.secrets import secret_paths, secret_variables
 from raftos.state.domains.tasks.types import State
 
 ID_LENGTH = 16
@@ -48,6 +50,25 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
     """The id of the run whose unchanged tasks are used."""
 
 
+class DriverSecrets(msgspec.Struct, frozen=True):
+    """The `Spec` fields of a task that submits steps: it can pass on only the secrets that it names."""
+
+    secrets: dict[str, str]
+    secret_files: dict[str, str]
+
+    @classmethod
+    def of(cls, steps: Sequence[PlannedStep]) -> DriverSecrets:
+        fields = []
+        for key, parse in (("secrets", secret_variables), ("secret_files", secret_paths)):
+            names = {name for step in steps for name in parse(step.arguments.get(key, ())).values()}
+            fields.append({f"FLOW_SECRET_{at}": name for at, name in enumerate(sorted(names))})
+        return cls(*fields)
+
+    @property
+    def names(self) -> set[str]:
+        return {*self.secrets.values(), *self.secret_files.values()}
+
+
 class StepRecord(msgspec.Struct, omit_defaults=True):
     name: Annotated[str, Meta(pattern=STEP_NAME)]
     after: list[Annotated[int, Meta(ge=0)]]
@@ -74,6 +95,8 @@ class Record(msgspec.Struct, omit_defaults=True):
     steps: list[StepRecord]
     succeeded: bool = False
     """Saved by a client that saw the end, because the record outlasts the tasks and their files."""
+    driver: DriverSecrets | None = None
+    """None if only a client can submit the steps."""
 
     def __post_init__(self) -> None:
         if any(each >= at for at, step in enumerate(self.steps) for each in step.after):
@@ -86,6 +109,10 @@ class Record(msgspec.Struct, omit_defaults=True):
     @property
     def trace_id(self) -> str:
         return self.manifest[:32]
+
+    @property
+    def driver_name(self) -> str:
+        return f"flow-{self.id}"
 
     def key_of(self, step: StepRecord) -> str:
         reused = f"/{step.reused[:ID_LENGTH]}" if step.reused else ""

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from raftos.client.flows.records import Manifest, PlannedStep, StepRecord
+from raftos.client.flows.records import DriverSecrets, Manifest, PlannedStep, StepRecord
 from raftos.client.flows.status import StatusReader
 
 
 class EarlierRun:
-    def __init__(self, reader: StatusReader, manifest: Manifest) -> None:
-        self._reader = reader
+    def __init__(self, reader: StatusReader, manifest: Manifest, unchanged_secrets: set[str]) -> None:
+        self._reader, self._unchanged_secrets = reader, unchanged_secrets
         self._steps = {
             step.name: (step, planned)
             for step, planned in zip(reader.record.steps, manifest.steps, strict=True)
@@ -23,6 +23,8 @@ class EarlierRun:
         """For each task that a step of `run` needs, a successful one with the same inputs, or else None."""
         old, old_plan = self._steps.get(step.name, (None, None))
         if not (old and old_plan and planned.digest and planned.digest == old_plan.digest):
+            return []
+        if DriverSecrets.of([planned]).names - self._unchanged_secrets:
             return []
         for before in (run.record.steps[at] for at in step.after):
             if before.task or await run.tasks_of(before) != await self._tasks_of(before.name):

@@ -19,11 +19,10 @@ from msgspec.structs import replace
 from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
 from raftos.client.flows.definition import plan_flow
-from raftos.client.flows.records import Manifest
+from raftos.client.flows.records import DriverSecrets, Manifest
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.store import JobStore
 from raftos.client.machines import AsyncMachines
-from raftos.client.secrets import secret_variables
 from raftos.errors import Conflict
 from raftos.launcher import layout
 from raftos.rpc.access import WHOAMI, WhoAmI
@@ -76,13 +75,10 @@ async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spe
         )
         package = Package(None, _COMMAND, [PLAN_FILE], directory=Path(directory))
         folder = layout.pinned_folder(await store.root(), package.sha256)
-        # With scoped secrets, a task can pass on only those that it names.
-        named = (secret_variables(step.arguments.get("secrets", ())).values() for step in manifest.steps)
-        secrets = {f"FLOW_SECRET_{at}": name for at, name in enumerate(sorted(set().union(*named)))}
+        named = DriverSecrets.of(manifest.steps)
+        base = replace(base, secrets=named.secrets, secret_files=base.secret_files | named.secret_files)
         where = {**base.where, layout.CLI_LABEL: "yes"}
-        spec = package.spec(
-            folder, replace(base, needs={"cpu": 0, **base.needs}, where=where, secrets=secrets)
-        )
+        spec = package.spec(folder, replace(base, needs={"cpu": 0, **base.needs}, where=where))
         if upload:
             await store.upload(folder, {**contents, **package.contents})
     return spec

@@ -45,9 +45,15 @@ class StatusReader:
 
     def can_expand(self, step: StepRecord) -> bool:
         """Whether a step that takes its items from a result can be submitted, as of the last `read`."""
+        return bool(step.source) and self.is_due(step)
+
+    def is_due(self, step: StepRecord) -> bool:
         source = self._steps.get(step.source or "")
-        return bool(source and source.state == "succeeded" and not step.is_submitted) and all(
-            self.record.steps[at].is_submitted for at in step.after
+        has_items = not step.source or bool(source and source.state == "succeeded")
+        return (
+            has_items
+            and not step.is_submitted
+            and all(self.record.steps[at].is_submitted for at in step.after)
         )
 
     def _dependencies(self, step: StepRecord) -> Sequence[FlowStep]:

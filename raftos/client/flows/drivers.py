@@ -1,0 +1,96 @@
+"""Drivers: short jobs that submit the steps of a run when no client does.
+
+A driver waits, as a pending task, for a step whose result has items. It leaves the next steps to a following
+client, because the work that a task submits runs under its owner's delegated uid and on isolated nodes only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from contextlib import suppress
+
+import msgspec
+
+from raftos.client.core import Core
+from raftos.client.flows.records import ACTIVE, DriverSecrets, FlowRun, Manifest, Record
+from raftos.client.jobs.store import JobStore
+from raftos.client.machines import AsyncMachines
+from raftos.client.tasks import AsyncTasks
+from raftos.common.textinput import warn
+from raftos.errors import Conflict, RaftosError
+from raftos.launcher.layout import CLI_LABEL, CLI_VARIABLE, LAUNCHER_LABEL, PROGRAM
+from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.types import ListSubmissions, SubmissionPage, Submit, TaskDetail
+
+GRACE_S = 5
+STOP_S = 10
+LEASE_MS = 300_000
+EMPTY_JOB = b'{"environment":{},"files":{},"keep_logs":false,"python":false,"shards":[]}'
+EMPTY_JOB_SHA256 = hashlib.sha256(EMPTY_JOB).hexdigest()
+"""The dashboard has this hash too: it must not take one from a record, which others may be able to write."""
+_COMMAND = ("sh", "-c", f'exec "${CLI_VARIABLE}" flow drive "$@"', "sh")
+_LABELS = {CLI_LABEL: "yes", LAUNCHER_LABEL: "yes"}
+
+
+class Drivers:
+    def __init__(self, core: Core, tasks: AsyncTasks, store: JobStore) -> None:
+        self._core, self._tasks, self._store = core, tasks, store
+        self.is_enabled = not core.is_delegated
+        """A JWT or a task credential could not cancel the steps that a driver submits."""
+
+    async def plan(self, manifest: Manifest) -> DriverSecrets | None:
+        """None if no node can run a driver, or if it would lack rights that an admin's steps may need."""
+        nodes, secrets = await AsyncMachines(self._core).list(), DriverSecrets.of(manifest.steps)
+        isolated = [node for node in nodes if node.labels.get(ISOLATED) == "yes"]
+        versions = [node.version for node in isolated if _LABELS.items() <= node.labels.items()]
+        if not versions or any(each.startswith(("0.3.", "0.4.")) for each in versions):
+            return None
+        if (await self._core.ask(WHOAMI, WhoAmI())).role != "admin":
+            return secrets
+        has_image = any("image" in step.arguments for step in manifest.steps)
+        return None if has_image or secrets.names or isolated != [*nodes] else secrets
+
+    async def start(self, record: Record, status: FlowRun) -> None:
+        """Submit the missing drivers of a run."""
+        sources = {step.source for step in record.steps if not step.is_submitted}
+        awaited = {s.task for s in status.steps if s.task and s.name in sources and s.state in ACTIVE}
+        if not (awaited and self.is_enabled and record.driver):
+            return
+        spec = Spec(
+            (PROGRAM, f"{await self._store.folder()}/{EMPTY_JOB_SHA256}", *_COMMAND, record.id),
+            needs={"cpu": 0}, where=_LABELS, access="user", retries=2, lost_after_ms=LEASE_MS,
+            **msgspec.structs.asdict(record.driver),
+        )  # fmt: skip
+        try:
+            for task in awaited.difference(*(each.after for each in await self.active(record))):
+                await self._core.command(Submit(spec, after=(task,), name=record.driver_name), bytes)
+        except RaftosError as error:
+            warn(f"run {record.id} needs a client to finish, because it has no driver: {error.message}")
+
+    async def active(self, record: Record) -> list[TaskDetail]:
+        rows = await self._find(ListSubmissions(name=record.driver_name)) if record.driver else []
+        return [task for task in rows if task.state in ACTIVE]
+
+    async def stop(self, record: Record) -> None:
+        """Cancel the drivers of a run, and then the steps that they submitted, which `record` may lack."""
+        for driver in (drivers := await self.active(record)):
+            with suppress(Conflict, TimeoutError):
+                await self._tasks.cancel(driver.id)
+                await asyncio.wait_for(self._tasks.wait(driver.id), STOP_S)
+        may_have_grown = drivers or (record.driver and not all(step.is_submitted for step in record.steps))
+        steps = await self.find_steps(f"flow/{record.manifest}/") if may_have_grown else []
+        for task in (each for each in steps if each.state in ACTIVE):
+            with suppress(Conflict):  # It has already ended.
+                await self._tasks.cancel(task.id)
+
+    async def find_steps(self, key: str) -> list[TaskDetail]:
+        """The caller's latest steps whose idempotency key contains `key`."""
+        return await self._find(ListSubmissions(search=key, kind="step", limit=1_000))
+
+    async def _find(self, query: ListSubmissions) -> list[TaskDetail]:
+        query = msgspec.structs.replace(query, owner=await self._store.user())
+        page = await self._core.query(query, msgspec.msgpack.Decoder(SubmissionPage).decode)
+        return [*await self._tasks.show_many([row.id for row in page.items])]
