@@ -61,7 +61,7 @@ def test_doctor_names_each_problem_and_its_next_command_explains_it(home):
         "service worker": "no database",
         "trigger report": "a node with pool=batch",
         "task train": LABEL,
-        "step parse": "b.csv",
+        "flow nightly": "b.csv",
     }.items():
         assert cause in printed(findings[subject]["remedy"].split("`")[1], home)
 
@@ -81,7 +81,7 @@ def test_logs_explain_each_kind_of_work_by_name(home):
 def test_overview_names_each_problem_and_links_to_its_cause(page):
     attention = page.get_by_label("Needs attention")
     expect(attention).to_contain_text("raftos fs purge")
-    expect(attention).to_contain_text("Step parse")
+    expect(attention).to_contain_text("Flow nightly")
     expect(attention).not_to_contain_text("skipped")
     for name, cause in {
         "worker": "no database",

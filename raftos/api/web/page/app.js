@@ -140,7 +140,7 @@ addEventListener("keydown", (event) => {
     location.hash = `#/${found[0]}`;
   }
 });
-addEventListener("hashchange", () => { place.value = location.hash; });
+for (const type of ["hashchange", "popstate"]) addEventListener(type, () => { place.value = location.hash; });
 
 // `#enter=CODE/place`: signed in by a terminal, or by the page of another member. The code is good once.
 const [, code, wanted] = location.hash.match(/^#enter=([^/]*)(.*)$/) ?? [];

@@ -74,6 +74,20 @@ export function saveFile(content, name) {
 /** An address of this page; each part may hold anything. */
 export const to = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 
+/** Like `useState` for a text, which is in the URL's query while its page is open. */
+export function useFilter(name, initial = "") {
+  const [value, set] = useState(initial || (new URLSearchParams(location.search).get(name) ?? ""));
+  const store = (text) => {
+    const url = new URL(location);
+    if (text) url.searchParams.set(name, text);
+    else url.searchParams.delete(name);
+    if (url.href !== location.href) history.replaceState(null, "", url);
+  };
+  useLayoutEffect(() => store(value));
+  useLayoutEffect(() => () => store(""), []);
+  return [value, set];
+}
+
 // What is on every page
 
 const PATHS = {

@@ -47,6 +47,9 @@ export const wallOf = (clusterMs) => clusterMs + offsetMs;
 
 export const credential = () => ({ Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` });
 
+/** A task's result may have integers that a double would round. */
+const exactNumber = (_, value, { source }) => (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER ? JSON.rawJSON(source) : value);
+
 /** With `isLogin`, a rejection concerns the credentials in the request, and does not end the current login. */
 export async function ask(path, options = {}) {
   const { body, method, headers, signal: aborted, wait_ms = 5000, isLogin } = options;
@@ -65,7 +68,8 @@ export async function ask(path, options = {}) {
     if (![token, null].includes(localStorage.getItem(TOKEN))) return ask(path, options);
     forget();
   }
-  const value = await answer.json();
+  const text = await answer.text(), value = JSON.parse(text);
+  if (value?.result && JSON.rawJSON) value.result = JSON.parse(text, exactNumber).result;
   if (!answer.ok) throw new Refused(value.error, answer.status);
   return value;
 }
@@ -87,7 +91,7 @@ export function useAnswer(name, fields, topic, version) {
         if (!gone) setFound({ answer });
       } catch (error) {
         if (gone) return;
-        setFound((old) => ({ ...old, problem: error.message }));
+        setFound((old) => ({ ...old, problem: error.message, isMissing: error.status === 404 }));
         if (!(error.status < 500)) timer ??= setTimeout(renew, POLL_MS); // A member that starts, or none that answers.
       }
     };

@@ -1,12 +1,17 @@
 // The overview's list of problems. Each names its object, its cause and the next step.
 
-import { Icon, html, to } from "../lib.js";
-import { status, useAnswer } from "../live.js";
+import { Icon, html, since, to, useEffect, useState } from "../lib.js";
+import { may, query, status, useAnswer } from "../live.js";
+import { FLOW_PREFIX, runsOf, stateOf } from "./flows.js";
 
 const MAX_WORK = 5;
 /** Alarms that the overview's heading reports, and those that name no object. */
 const IN_HEADING = ["DOWN", "NO_SPARE", "NO_QUORUM"];
 const UNNAMED = { SERVICE_DOWN: "service", TRIGGER_FAILED: "trigger" };
+const DISMISSED = "raftos-dismissed";
+
+/** Without those that count work which a policy may hide from the user. */
+export const alarmsOf = ({ alarms }) => alarms.filter(({ alarm }) => may("operator") || !UNNAMED[alarm]);
 
 /** Whether a wait ends without anyone's help. */
 const isInTurn = (reason) => /^(waits for )?(free capacity|its retry)| to succeed$/.test(reason);
@@ -62,51 +67,114 @@ const waitingProblem = (task) => ({
   next: "add such a node or raise the limit, or open it to cancel it",
 });
 
+const causeOf = (task) =>
+  task.states ? `${task.states.failed} of its tasks failed` : `failed: ${task.reason ?? "see its output"}`;
+
 const failureProblem = (task) => ({
+  id: `${task.id}@${task.since_ms}`,
   subject: taskSubject(task),
-  cause: task.states
-    ? `${task.states.failed} of its tasks failed`
-    : `failed: ${task.reason ?? "see its output"}`,
+  cause: `${causeOf(task)} (${since(task.since_ms)})`,
   next: "open it to read the output and run it again",
 });
+
+function flowProblem(run, tasks, drivers) {
+  const subject = html`Flow ${link(run.name, "flows", run.path)}`;
+  const step = run.steps
+    .map(({ task }) => tasks.get(task))
+    .find((task) => task?.state === "failed" || task?.states?.failed);
+  if (step) {
+    const { id, cause } = failureProblem(step);
+    return {
+      id,
+      subject,
+      cause: html`step ${link(step.name, "tasks", step.id)} ${cause}`,
+      next: "open the flow to retry it",
+    };
+  }
+  const driver = drivers.find(({ name }) => name === `flow-${run.id}`);
+  if (stateOf(run, tasks) !== "incomplete" || (driver && !["failed", "succeeded"].includes(driver.state)))
+    return null;
+  return { id: run.path, subject, cause: "is incomplete", next: "open it for the command that resumes it" };
+}
 
 /** The latest submission of each kind, name and owner. */
 function distinct(tasks) {
   const seen = new Set();
   const isNew = ({ kind, name, owner }) => seen.size < seen.add(`${kind} ${owner} ${name}`).size;
-  return tasks.filter(isNew).slice(0, MAX_WORK);
+  return tasks.filter(isNew);
 }
 
-const useItems = (name, fields, topics) => useAnswer(name, fields, topics).answer?.items ?? [];
-const useFailed = (kind) =>
-  useItems("tasks/submissions", { state: "failed", kind, limit: 20 }, "tasks.ended");
+const useItems = (...request) => useAnswer(...request).answer?.items ?? [];
+const useFailed = (kind, limit = 20) =>
+  useItems("tasks/submissions", { state: "failed", kind, limit }, "poll");
+
+/** The failures after which no submission of the same kind, name and owner has succeeded. */
+function useUnsolved(failures) {
+  const [unsolved, setUnsolved] = useState([]);
+  const recent = useItems("tasks/submissions", { state: "succeeded", limit: 100 }, "poll");
+  const isSolved = async ({ id, kind, name, owner, since_ms }) => {
+    const { items } = await query("tasks/submissions", { state: "succeeded", kind, name, owner, limit: 5 });
+    return items.some((each) => each.state === "succeeded" && each.id - id > 0 && each.since_ms > since_ms);
+  };
+  const related = recent.filter(({ name }) => failures.some((task) => task.name === name));
+  useEffect(() => {
+    let isCurrent = true;
+    const checks = failures.map((task) => isSolved(task).catch(() => false));
+    Promise.all(checks).then((solved) => isCurrent && setUnsolved(failures.filter((_, at) => !solved[at])));
+    return () => (isCurrent = false);
+  }, [JSON.stringify([failures, related])]);
+  return unsolved;
+}
+
+/** The latest run of each owner and name, if it has failed or is incomplete. */
+function useFlowProblems() {
+  const steps = [
+    ...useItems("tasks/submissions", { kind: "step", limit: 200 }, "poll"),
+    ...useFailed("step", 1000),
+  ];
+  const version = steps.map(({ id, state }) => id + state).join();
+  const runs = runsOf(useItems("kv/list", { prefix: FLOW_PREFIX, limit: 1000 }, [], version));
+  const drivers = useItems("tasks/submissions", { kind: "job", limit: 100 }, "poll");
+  const tasks = new Map(steps.map((task) => [task.id, task]));
+  return distinct(runs).map((run) => flowProblem(run, tasks, drivers));
+}
 
 export function Attention({ isHeadingOk }) {
   const services = useItems("services/list", {}, ["services.", "agents.", "poll"]);
   const triggers = useItems("triggers/list", {}, ["triggers.", "poll"]);
   const pending = useItems("tasks/submissions", { state: "pending", limit: 200 }, "poll");
-  const failed = [...useFailed("step"), ...useFailed("job"), ...useFailed("task")].filter(
-    (task) => !isSkipped(task),
+  const failed = [...useFailed("job"), ...useFailed("task")].filter(
+    (task) => !isSkipped(task) && !/^flow-[0-9a-f]{16}$/.test(task.name),
   );
+  const unsolved = useUnsolved(distinct(failed.sort((a, b) => b.since_ms - a.since_ms)));
+  const [dismissed, setDismissed] = useState(localStorage.getItem(DISMISSED)?.split(" ") ?? []);
+  const dismiss = (id) => {
+    localStorage.setItem(DISMISSED, [...dismissed.slice(-200), id].join(" "));
+    setDismissed([...dismissed, id]);
+  };
+  const listed = (found) => found.filter((each) => each && !dismissed.includes(each.id)).slice(0, MAX_WORK);
   const isBlocked = (task) =>
     !["service", "trigger"].includes(task.kind) && task.waits_for && !isInTurn(task.waits_for);
   const work = [
     ...services.map(serviceProblem),
     ...triggers.map(triggerProblem),
-    ...distinct(pending.filter(isBlocked)).map(waitingProblem),
-    ...distinct(failed.sort((a, b) => b.since_ms - a.since_ms)).map(failureProblem),
+    ...listed(distinct(pending.filter(isBlocked)).map(waitingProblem)),
+    ...listed(useFlowProblems()),
+    ...listed(unsolved.map(failureProblem)),
   ].filter(Boolean);
   const isReported = ({ alarm }) =>
     (!isHeadingOk && IN_HEADING.includes(alarm)) || work.some(({ kind }) => kind && kind === UNNAMED[alarm]);
-  const problems = [...status.value.alarms.filter((alarm) => !isReported(alarm)).map(alarmProblem), ...work];
+  const alarms = alarmsOf(status.value).filter((alarm) => !isReported(alarm));
+  const problems = [...alarms.map(alarmProblem), ...work];
   if (!problems.length) return null;
   return html`
     <section class="card attention" aria-label="Needs attention">
       <header><h2>Needs attention</h2></header>
       ${problems.map(
-        ({ subject, cause, next }) => html`
+        ({ id, subject, cause, next }) => html`
         <div class="alarm">
           <${Icon} name="warn" /><p><strong>${subject}</strong> ${cause}<small>Next: ${next}.</small></p>
+          ${id && html`<button class="quiet" onClick=${() => dismiss(id)}>Dismiss</button>`}
         </div>`,
       )}
     </section>`;

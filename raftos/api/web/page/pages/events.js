@@ -1,6 +1,6 @@
 // The retained events, newest first, loaded a page at a time.
 
-import { Command, Empty, html, useEffect, useState } from "../lib.js";
+import { Command, Empty, html, useEffect, useFilter, useState } from "../lib.js";
 import { lines, on, pastEvents } from "../live.js";
 import { Line } from "./overview.js";
 
@@ -38,7 +38,7 @@ function useEvents() {
 }
 
 export function Events() {
-  const [topic, setTopic] = useState(""), { events, problem, busy, more } = useEvents();
+  const [topic, setTopic] = useFilter("event"), { events, problem, busy, more } = useEvents();
   const shown = lines([], topic ? events.filter((event) => JSON.stringify(event).includes(topic)) : events).reverse();
   return html`
     <section class="card">

@@ -1,10 +1,12 @@
 // Files: a folder's entries, put there by dragging, fetched by a click, with their versions and where the copies are.
 
 import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState } from "../lib.js";
-import { command, credential, may, useAnswer } from "../live.js";
+import { command, credential, may, me, useAnswer } from "../live.js";
 import { Pager } from "../table.js";
 
 const PAGE = 500;
+/** It does not exist until the first upload. */
+const home = () => `/home/${me.value?.name}`;
 const under = (folder, name) => (folder === "/" ? `/${name}` : `${folder}/${name}`);
 /** The address of a file's contents; slashes stay what they are. */
 const contents = (path) => `/v1/files/content${path.split("/").map(encodeURIComponent).join("/")}`;
@@ -23,6 +25,7 @@ export function Files({ rest }) {
 
 function Place({ path }) {
   const { answer: stat, problem } = useAnswer("files/stat", { path }, "files.");
+  if (path === home() && stat?.kind !== "file") return html`<${Folder} path=${path} />`;
   if (path !== "/" && problem && !stat) return html`<section class="card"><${Trail} path=${path} /><p class="problem">${problem}</p></section>`;
   if (path !== "/" && !stat) return html`<${Loading} />`;
   return stat?.kind === "file" ? html`<${File} path=${path} stat=${stat} />` : html`<${Folder} path=${path} />`;
@@ -36,7 +39,7 @@ const Trail = ({ path }) => {
 
 function Folder({ path }) {
   const [after, setAfter] = useState(null);
-  const { answer, problem } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
+  const { answer, problem, isMissing } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
   const put = async (files) => {
     setOver(false);
     let done = 0;
@@ -71,9 +74,10 @@ function Folder({ path }) {
   return html`
     <section class=${over ? "card over" : "card"} onDragOver=${(event) => { event.preventDefault(); setOver(true); }} onDragLeave=${() => setOver(false)} onDrop=${drop}>
       <header><${Trail} path=${path} />
+        ${path === "/" && may("user") && html`<a class="quiet" href=${to("files", "home", me.value.name)}>${home()}</a>`}
         ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { put([...event.target.files]); event.target.value = ""; }} /></label>`}</header>
-      <${Said} said=${said} />${problem && html`<p class="problem">${problem}</p>`}
-      ${answer && !answer.items.length ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
+      <${Said} said=${said} />${problem && !isMissing && html`<p class="problem">${problem}</p>`}
+      ${isMissing || answer?.items.length === 0 ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
       <${Pager} position=${after} next=${answer?.next} set=${setAfter} />
       ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>`;

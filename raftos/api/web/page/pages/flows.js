@@ -2,24 +2,25 @@
 
 import { Back, Command, Empty, Split, ago, html, shell, to, useState } from "../lib.js";
 import { useAnswer } from "../live.js";
+import { FlowActions, canRetry, driversOf, isOpen, stepsOf } from "./flow-actions.js";
 
 export const FLOW_PREFIX = ".flows/";
 const WIDTH = 150, HEIGHT = 46, COLUMN = 200, ROW = 64, LETTERS = 16;
 
 function recordOf(item) {
   try {
-    const { name, manifest, created_ms, steps, succeeded } = JSON.parse(item.value);
+    const { name, manifest, created_ms, steps, succeeded, driver } = JSON.parse(item.value), [, owner, id] = item.key.split("/");
     const valid = [name, manifest].every((text) => typeof text === "string")
       && steps.every((step, at) => typeof step.name === "string" && step.after.every((each) => steps[each] && each < at));
-    return valid ? { name, manifest, created_ms, steps, succeeded, path: item.key.slice(FLOW_PREFIX.length) } : null;
+    return valid ? { name, manifest, created_ms, steps, succeeded, driver, id, owner: decodeURIComponent(owner), path: item.key.slice(FLOW_PREFIX.length) } : null;
   } catch { return null; }
 }
 
 /** The runs in a list of keys, the latest first. */
 export const runsOf = (items) => items.map(recordOf).filter(Boolean).sort((a, b) => b.created_ms - a.created_ms);
 
-/** The state of a run, from those of recent tasks by id; empty if its tasks are older. */
-function stateOf(run, states) {
+/** The state of a run, from recent tasks by id; empty if its tasks are older. */
+export function stateOf(run, states) {
   const own = layOut(run.steps, states).map((step) => step.state), has = (...wanted) => own.some((state) => wanted.includes(state));
   if (has("pending", "assigned", "running")) return "running";
   if (has("failed", "cancelled")) return "failed";
@@ -30,7 +31,7 @@ function stateOf(run, states) {
 export function Flows({ rest: [chosen] }) {
   const [cursor, setCursor] = useState(), { answer, problem } = useAnswer("kv/list", { prefix: FLOW_PREFIX, limit: 1000, cursor }, ["tasks.submitted", "tasks.ended"]);
   const runs = runsOf(answer?.items ?? []), steps = useAnswer("tasks/submissions", { kind: "step", limit: 1000 }, "tasks.").answer;
-  const states = new Map(steps?.items.map((each) => [each.id, each.state]));
+  const states = new Map(steps?.items.map((each) => [each.id, each]));
   const list = html`
     <section class="card list">
       <header><h1>Flows</h1></header>
@@ -49,8 +50,7 @@ function Run({ path }) {
   return html`
     <header><${Back} page="flows" /><h2>${run?.name ?? path}</h2></header>
     ${problem && html`<p class="problem">${problem}</p>`}
-    ${run && html`<${Graph} run=${run} />`}
-    <footer><span class="grow"></span><${Command}>${shell("raftos flow show", path.split("/").at(-1))}<//></footer>`;
+    ${run && html`<${Graph} run=${run} />`}`;
 }
 
 /** Each step stands one column to the right of its last dependency. */
@@ -58,21 +58,25 @@ function layOut(steps, states) {
   const boxes = [], rows = [];
   for (const step of steps) {
     const after = step.after.map((at) => boxes[at]), column = Math.max(-1, ...after.map((each) => each.column)) + 1;
-    let state = step.task ? states.get(step.task) ?? "expired" : step.reused ? "succeeded" : "unsubmitted";
+    let state = step.task ? states.get(step.task)?.state ?? "expired" : step.reused ? "succeeded" : "unsubmitted";
     if (state === "failed" && after.some((each) => ["failed", "cancelled", "skipped"].includes(each.state))) state = "skipped";
     rows[column] = (rows[column] ?? -1) + 1;
-    boxes.push({ ...step, after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });
+    boxes.push({ ...step, row: states.get(step.task), after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });
   }
   return boxes;
 }
 
 /** Renders itself with the next page of submissions until it has seen the run's oldest task. */
 function Graph({ run, cursor, found = [] }) {
-  const { answer, problem } = useAnswer("tasks/submissions", { kind: "step", search: `flow/${run.manifest}`, limit: 1000, cursor }, "tasks.");
+  const { answer, problem } = useAnswer("tasks/submissions", { ...stepsOf(run), cursor }, "tasks.");
+  const drivers = useAnswer("tasks/submissions", driversOf(run), "tasks.").answer?.items ?? [];
   if (!answer) return problem && html`<p class="problem">${problem}</p>`;
-  const states = [...found, ...answer.items.map((each) => [each.id, each.state])];
+  const states = [...found, ...answer.items.map((each) => [each.id, each])];
   if (run.steps.some((step) => Number(step.task) < Number(answer.cursor))) return html`<${Graph} run=${run} cursor=${answer.cursor} found=${states} />`;
   const boxes = layOut(run.steps, new Map(states)), extent = (axis) => Math.max(0, ...boxes.map((box) => box[axis])) + 2;
+  const isRunning = [...boxes, ...drivers].some(isOpen);
+  const verb = isRunning || run.succeeded ? "show" : boxes.some(canRetry) ? "retry" : boxes.some((box) => box.state === "unsubmitted") ? "resume" : "show";
+  const summary = ({ state, count, row }) => (!count ? state : row?.states?.[state] < count ? `${row.states[state]} of ${count} ${state}` : `${state} × ${count}`);
   const edge = (from, box) => {
     const start = from.y + HEIGHT / 2, end = box.y + HEIGHT / 2, bend = (COLUMN - WIDTH) / 2, x = from.x + WIDTH;
     // An edge that skips a column runs between the rows, not behind other steps.
@@ -87,6 +91,8 @@ function Graph({ run, cursor, found = [] }) {
         <a class=${box.state} href=${box.task && to("tasks", box.task)} transform=${`translate(${box.x} ${box.y})`}>
           <title>${box.name}: ${box.state}</title><rect width=${WIDTH} height=${HEIGHT} rx="8" />
           <text x="10" y="19">${box.name.length > LETTERS ? `${box.name.slice(0, LETTERS - 1)}…` : box.name}</text>
-          <text x="10" y="37">${box.state}${box.count ? ` × ${box.count}` : ""}</text></a>`)}
-    </svg></div>`;
+          <text x="10" y="37">${summary(box)}</text></a>`)}
+    </svg></div>
+    ${verb !== "show" && drivers[0]?.state === "failed" && drivers[0].node && html`<p class="problem">${drivers[0].reason}</p>`}
+    <footer><${FlowActions} run=${run} steps=${boxes} isRunning=${isRunning} /><span class="grow"></span><${Command}>${shell(`raftos flow ${verb}`, run.id ?? "")}<//></footer>`;
 }

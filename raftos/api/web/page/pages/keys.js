@@ -1,6 +1,6 @@
 // Keys: found by the beginning of their name, changed without overwriting anybody.
 
-import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useRef, useState, date } from "../lib.js";
+import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
 import { clusterWallMs, command, may, on, query } from "../live.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
@@ -23,7 +23,7 @@ function withEdit(before, typed) {
 
 export function Keys({ rest }) {
   const chosen = rest.length ? rest.join("/") : undefined; // Whoever types an address leaves slashes as they are.
-  const [prefix, setPrefix] = useState(""), [pages, setPages] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
+  const [prefix, setPrefix] = useFilter("prefix"), [pages, setPages] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
   useEffect(() => {
     let gone = false;
     const timer = setTimeout(async () => {

@@ -1,6 +1,6 @@
 // The table of nodes, with their free capacity and labels.
 
-import { amount, bytes, html, labels, to, useState } from "../lib.js";
+import { amount, bytes, html, labels, to, useFilter } from "../lib.js";
 import { status, useAnswer } from "../live.js";
 import { Filter, ResultTable } from "../table.js";
 import { Node } from "./node.js";
@@ -12,7 +12,7 @@ const BUILT_IN = /^(launcher(_v2)?|uv|cli|arch|tmux|enforces|memory_limit|disk_e
 export const Nodes = ({ rest }) => (rest[0] ? html`<${Node} rest=${rest} />` : html`<${List} />`);
 
 function List() {
-  const [text, setText] = useState("");
+  const [text, setText] = useFilter("node");
   const agents = useAnswer("agents/list", {}, "agents.");
   const reserved = useAnswer("tasks/reservations", {}, "tasks.").answer?.nodes;
   const byName = new Map(agents.answer?.items.map((agent) => [agent.name, agent]));

@@ -1,9 +1,9 @@
 // The answer to "is all well?", in words first; then who carries what; then what happened.
 
 import { Command, Empty, Icon, Loading, ago, bytes, date, html, number, percent, shell, to, useInView, useState } from "../lib.js";
-import { command, feed, history, may, status } from "../live.js";
+import { command, feed, history, may, status, useAnswer } from "../live.js";
 import { Figure, Lane, Pointer, Spark, processor, shares, span } from "../lanes.js";
-import { Attention } from "./attention.js";
+import { Attention, alarmsOf } from "./attention.js";
 import { TaskSummary } from "./tasks.js";
 
 const FEW = 12; // More nodes have lower rows.
@@ -26,7 +26,7 @@ export function verdict(now) {
       text: spare ? `${spare} more ${spare === 1 ? "member" : "members"} may fail.` : "No fault tolerance remains: restart or replace the failed members.",
     };
   }
-  if (now.alarms.length) return { level: "warn", title: "Attention needed", text: "The cluster is available, but has active alarms." };
+  if (alarmsOf(now).length) return { level: "warn", title: "Attention needed", text: "The cluster is available, but has active alarms." };
   const may_fail = spare === 0 ? "No fault tolerance: add members." : `Any ${spare === 1 ? "one" : spare} may fail without losing quorum.`;
   return { level: "ok", title: "Cluster healthy", text: `${up.length} of ${voters.length} members are up. ${may_fail}` };
 }
@@ -123,7 +123,12 @@ const many = (event, one, more) => (event.count > 1 ? more(number(event.count)) 
 const key = (event) => html`<a href=${to("keys", event.key)}>${event.key}</a>`;
 const room = (event) => html`<a href=${to("chat", event.room)}>${event.room}</a>`;
 const file = (path) => html`<a href=${to("files", ...path.split("/").filter(Boolean))}>${path}</a>`;
-const task = (event) => html`<a href=${to("tasks", event.tasks?.at(-1) ?? event.id)}>${event.tasks?.at(-1) ?? event.id}</a>`;
+const TaskName = ({ id }) => { const name = useAnswer("tasks/show", { id }).answer?.name; return name && `${name} `; };
+function TaskLink({ id }) {
+  const [box, isSeen] = useInView(), [submission] = id.split(".");
+  return html`<a ref=${box} href=${to("tasks", id)}>${isSeen && html`<${TaskName} key=${submission} id=${submission} />`}${id}</a>`;
+}
+const task = (event) => html`<${TaskLink} id=${event.tasks?.at(-1) ?? event.id} />`;
 const object = (page, event) => html`<a href=${to(page, event.name)}>${event.name}</a>`;
 const named = (event) => status.value?.nodes.find((node) => node.id === event.id)?.name ?? event.id;
 
@@ -150,6 +155,8 @@ const SENTENCES = {
   "tasks.submitted": (event) => many(event, html`task ${task(event)} submitted`, (count) => html`${count} submissions of tasks, last ${task(event)}`),
   "tasks.assigned": (event) => many(event, html`task ${task(event)} goes to <b>${event.node}</b>`, (count) => html`${count} tasks placed, last ${task(event)} on <b>${event.node}</b>`),
   "tasks.started": (event) => many(event, html`task ${task(event)} runs on <b>${event.node}</b>`, (count) => html`${count} tasks started, last ${task(event)}`),
+  "tasks.stopping": (event) => many(event, html`task ${task(event)} is stopping`, (count) => html`${count} tasks are stopping, last ${task(event)}`),
+  "tasks.released": (event) => many(event, html`task ${task(event)} is ready`, (count) => html`${count} tasks are ready, last ${task(event)}`),
   "tasks.ended": (event) => many(event, html`task ${task(event)} ${event.state}`, (count) => html`${count} tasks ${event.state}, last ${task(event)}`),
   "tasks.returned": (event) => many(event, html`task ${task(event)} is pending again: ${event.why.replaceAll("_", " ")}`, (count) => `${count} tasks are pending again`),
   "services.changed": (event) => many(event, html`service ${object("services", event)} changed`, (count) => html`service ${object("services", event)} changed ${count} times`),

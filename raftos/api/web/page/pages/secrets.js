@@ -1,7 +1,7 @@
 // Secrets. The page writes values but never reads them.
 
 import { Field, Form, Remove, useAction } from "../form.js";
-import { date, html, useEffect, useState } from "../lib.js";
+import { date, html, useEffect, useFilter, useState } from "../lib.js";
 import { command, may, query, useAnswer } from "../live.js";
 import { Filter, Pager, ResultTable } from "../table.js";
 
@@ -18,9 +18,9 @@ async function encodedValue(text, file) {
 
 export function Secrets({ rest: [chosen = ""] }) {
   const action = useAction();
-  const [prefix, setPrefix] = useState(chosen);
+  const [prefix, setPrefix] = useFilter("secret", chosen);
   const [after, setAfter] = useState(null);
-  useEffect(() => setPrefix(chosen), [chosen]);
+  useEffect(() => setPrefix(chosen || prefix), [chosen]);
   useEffect(() => setAfter(null), [prefix]);
   const secrets = useAnswer("secrets/list", { prefix, after }, "poll", action.changes);
 

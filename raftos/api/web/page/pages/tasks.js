@@ -1,7 +1,7 @@
 // Tasks: what runs where, why something waits, and its output as it comes.
 
 import { Select } from "../form.js";
-import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, ownCommand, shell, signal, since, to, typed, useEffect, useRef, useState } from "../lib.js";
+import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, ownCommand, shell, signal, since, to, typed, useEffect, useFilter, useRef, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 import { Log } from "../log.js";
 import { Resubmit, Submit } from "./submit.js";
@@ -52,10 +52,11 @@ export function TaskSummary() {
 }
 
 export function Tasks({ rest: [chosen, action] }) {
-  const state = stateFilter.value, [filters, setFilters] = useState({}), [cursors, setCursors] = useState([]), typing = useRef({});
+  const [state, setState] = useFilter("state", stateFilter.value), fields = Object.fromEntries(["search", "kind", "name", "owner"].map((field) => [field, useFilter(field)]));
+  const filters = Object.fromEntries(Object.entries(fields).map(([field, [value]]) => [field, value])), [cursors, setCursors] = useState([]), typing = useRef({});
   const { answer, problem } = useAnswer("tasks/submissions", { state, ...filters, limit: PAGE, cursor: cursors.at(-1) }, ["tasks.", "poll"]);
   useEffect(() => () => { stateFilter.value = ""; }, []);
-  const filter = (field) => (value) => { setFilters((old) => ({ ...old, [field]: value })); setCursors([]); };
+  const filter = (field) => (value) => { fields[field][1](value); setCursors([]); };
   const typedFilter = (field) => ({ target }) => {
     clearTimeout(typing.current[field]);
     typing.current[field] = setTimeout(() => filter(field)(target.value.trim()), TYPING_MS);
@@ -65,12 +66,12 @@ export function Tasks({ rest: [chosen, action] }) {
   const list = html`
     <section class="card list">
       <header class="wrap"><h1>Tasks</h1>${may("user") && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
-      <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Any text …" aria-label="Filter tasks" onInput=${typedFilter("search")} /></label>
+      <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Any text …" aria-label="Filter tasks" defaultValue=${filters.search} onInput=${typedFilter("search")} /></label>
       <div class="filters">
-        <${Select} label="Filter by state" value=${state} set=${(value) => { stateFilter.value = value; setCursors([]); }} options=${choices("Any state", STATES)} />
+        <${Select} label="Filter by state" value=${state} set=${(value) => { setState(value); setCursors([]); }} options=${choices("Any state", STATES)} />
         <${Select} label="Filter by kind" value=${filters.kind ?? ""} set=${filter("kind")} options=${choices("Any kind", KINDS)} />
-        <input type="search" placeholder="Exact name" aria-label="Filter by name" onInput=${typedFilter("name")} />
-        <input type="search" placeholder="Owner" aria-label="Filter by owner" onInput=${typedFilter("owner")} />
+        <input type="search" placeholder="Exact name" aria-label="Filter by name" defaultValue=${filters.name} onInput=${typedFilter("name")} />
+        <input type="search" placeholder="Owner" aria-label="Filter by owner" defaultValue=${filters.owner} onInput=${typedFilter("owner")} />
       </div>
       ${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`
@@ -115,7 +116,8 @@ function Task({ id }) {
       <${Said} said=${said} />
       <footer>
         ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${() => confirm(`Cancel task ${id} and stop its processes?`) && act("cancel")()}>Cancel</button>`}
-        ${may("user") && ["failed", "cancelled"].includes(task.state) && !["service", "session"].includes(task.kind) && html`<button class="quiet" onClick=${act("retry")}>Run again</button>`}
+        ${task.kind === "step" && isJob && html`<a class="quiet" href=${to("flows", `${task.argv[1].split("/")[2]}/${task.key.slice(5, 21)}`)}>Open the flow</a>`}
+        ${may("user") && ["failed", "cancelled"].includes(task.state) && !["service", "session"].includes(task.kind) && html`<button class="quiet" onClick=${act("retry")}>${task.kind === "step" ? "Run only this step again" : "Run again"}</button>`}
         ${may("user") && html`<a class="quiet" href=${to("tasks", id, "copy")}>Run another like it</a>`}
         <span class="grow"></span><${Command}>${shell("raftos logs -f", id)}<//>
       </footer>

@@ -1,0 +1,70 @@
+// Retries or cancels a run as a whole. A driver task submits the new steps, after it has verified the run.
+
+import { Said, html, useState } from "../lib.js";
+import { command, may, me, query } from "../live.js";
+
+// As in raftos/client/flows/drivers.py.
+const EMPTY_JOB = "0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876";
+const DRIVE = ["sh", "-c", 'exec "$RAFTOS_JOB_CLI" flow drive "$@"', "sh"];
+
+export const isOpen = (task) => ["pending", "assigned", "running"].includes(task?.state);
+export const canRetry = (step) => ["failed", "cancelled", "expired"].includes(step.state);
+export const driversOf = (run) => ({ name: `flow-${run.id}`, owner: run.owner });
+export const stepsOf = (run) => ({
+  kind: "step",
+  search: `flow/${run.manifest}`,
+  owner: run.owner,
+  limit: 1000,
+});
+
+const openTasks = async (filter) =>
+  (await query("tasks/submissions", { ...filter, consistency: null })).items.filter(isOpen);
+const ignoreConflict = (error) => (error.status === 409 ? null : Promise.reject(error));
+
+async function cancel(run, steps) {
+  const stop = ({ id }) => command("tasks/cancel", { id }).catch(ignoreConflict);
+  for (let left = 10, drivers; left && (drivers = await openTasks(driversOf(run))).length; left -= 1) {
+    await Promise.all([...drivers.map(stop), new Promise((resolve) => setTimeout(resolve, 1000))]);
+  }
+  const shown = steps.map((step) => step.row).filter(isOpen);
+  for (const task of [...(await openTasks(stepsOf(run))), ...shown.reverse()]) await stop(task);
+}
+
+/** Only a login can restart a task, which keeps its checkpoints. That task ignores its dependencies. */
+async function retry(run, steps) {
+  const retried = [];
+  for (const { task: id, after } of steps.filter((step) => step.row && canRetry(step))) {
+    const awaited = (await query("tasks/show", { id })).after;
+    if (after.some((step) => step.state !== "succeeded")) continue;
+    if (!awaited.every((task) => after.some((step) => step.task === task))) continue;
+    while ((await command("tasks/retry", { id })).more);
+    retried.push(id);
+  }
+  const { secrets, secret_files } = run.driver;
+  const job = `/.jobs/${run.path.split("/")[0]}/staged/${EMPTY_JOB}`;
+  const argv = ["raftos-job", job, ...DRIVE, `--retry-except=${retried}`, "--", run.id];
+  const placement = { needs: { cpu: 0 }, where: { cli: "yes", launcher: "yes" }, lost_after_ms: 300_000 };
+  const spec = { argv, access: "user", secrets, secret_files, ...placement };
+  await command("tasks/submit", { spec, name: driversOf(run).name });
+}
+
+export function FlowActions({ run, steps, isRunning }) {
+  const [said, setSaid] = useState(null);
+  const act = (action) => {
+    setSaid({ ok: "Sending …" });
+    action(run, steps).then(
+      () => setSaid(null),
+      (error) => setSaid({ bad: error.message }),
+    );
+  };
+  const isOwn = may("user") && run.owner === me.value.name;
+  const ask = () => confirm(`Cancel all unfinished steps of ${run.name}?`) && act(cancel);
+  const button = isRunning
+    ? (isOwn || may("operator")) && html`<button class="quiet danger" onClick=${ask}>Cancel</button>`
+    : isOwn &&
+      run.driver &&
+      !run.succeeded &&
+      steps.some(canRetry) &&
+      html`<button class="quiet" onClick=${() => act(retry)}>Retry</button>`;
+  return html`${!said?.ok && button}<${Said} said=${said} />`;
+}
