@@ -17,6 +17,7 @@ from raftos.state.domains.services import PutService
 from raftos.state.domains.triggers import PutTrigger
 
 Put = TypeVar("Put", PutService, PutTrigger)
+JOB_OPTIONS = ("inputs", "keep_logs", "project", "module", "exclude", "package", "extras", "groups")
 
 
 async def staged(
@@ -28,8 +29,7 @@ async def staged(
 
         replace(command, spec=replace(command.spec, argv=("flow",))).validate()  # Before uploading.
         return replace(command, spec=await stage_flow(core, Path(flow), command.spec, upload=upload))
-    names = ("inputs", "keep_logs", "project", "module", "exclude")
-    script, given = options.get("script"), {name: options[name] for name in names if options.get(name)}
+    script, given = options.get("script"), {name: options[name] for name in JOB_OPTIONS if options.get(name)}
     if not (script or given):
         return replace(command, spec=finished(command.spec))
     from raftos.client.files import AsyncFiles

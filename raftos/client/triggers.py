@@ -16,7 +16,7 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
-from raftos.client.definitions import apply_definition, staged
+from raftos.client.definitions import JOB_OPTIONS, apply_definition, staged
 from raftos.client.options.spec import TaskOptions, build_spec, given_options
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import OutputEvent
@@ -62,6 +62,9 @@ class TriggerOptions(TaskOptions, total=False):
     project: str | Path
     module: str
     exclude: Sequence[str]
+    package: str
+    extras: Sequence[str]
+    groups: Sequence[str]
     count: int
     priority: int
     retries: int
@@ -73,21 +76,8 @@ def _definition(
 ) -> PutTrigger:
     given = given_options(TriggerOptions, argv, options)
     if "flow" in given:
-        other = (
-            "script",
-            "inputs",
-            "project",
-            "module",
-            "exclude",
-            "count",
-            "env",
-            "secrets",
-            "secret_files",
-        )
-        if (
-            clash := [name for name in (*other, "image", "cwd", "access", "keep_logs") if given.get(name)]
-            or argv
-        ):
+        other = ("script", *JOB_OPTIONS, "count", "env", "secrets", "secret_files", "image", "cwd", "access")
+        if clash := [name for name in other if given.get(name)] or argv:
             raise InvalidInput(f"a flow's file defines its steps; omit {clash[0]!r}, or give it to a step")
     given.update(
         name=name,

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from raftos.launcher.api import JobError
 from raftos.launcher.files import StagedFiles
-from raftos.launcher.layout import UV_VARIABLE, FileTable
+from raftos.launcher.layout import UV_OPTIONS_FILE, UV_VARIABLE, VERSION_VARIABLES, FileTable, Project
 
 UNUSED_S = 14 * 86_400
 INSTALL_S = 3_600
@@ -90,10 +90,20 @@ def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> It
         yield entry / "venv"
 
 
-def install_packages(venv: Path, packages: list[str], work: Path) -> None:
+def install_packages(venv: Path, project: Project, tree: Path) -> None:
     """Install a project's own packages for this task only, and make them visible in its environment."""
-    site = work.with_name("site")
-    _uv(venv, work, "pip", "install", "--no-deps", "--python", str(venv), "--target", str(site), *packages)
+    site, built, versions = tree.with_name("site"), venv.with_name("built"), project.get("versions", {})
+    was_built = built.exists()
+    for version in {versions.get(each, "") for each in project["packages"]}:
+        command = ["pip", "install", "--no-deps", "--python", str(venv), "--target", str(site)]
+        command += [each for each in project["packages"] if versions.get(each, "") == version]
+        variables = dict.fromkeys(VERSION_VARIABLES if version else (), version)
+        if was_built:  # Then uv has cached the build backend, and the index may be down.
+            with suppress(JobError):
+                _uv(venv, tree, *command, "--offline", **variables)
+                continue
+        _uv(venv, tree, *command, **variables)
+    built.touch()
     os.environ.update({SITE_VARIABLE: str(site), "PATH": f"{site}/bin:{os.environ['PATH']}"})
 
 
@@ -103,29 +113,20 @@ def _install(entry: Path, work: Path) -> None:
     if (entry / "env.py").exists():
         _uv(venv, entry, "sync", "--frozen", "--active", "--script", "env.py")
         return
+    options = json.loads(file.read_bytes()) if (file := entry / UV_OPTIONS_FILE).exists() else []
     if (entry / "uv.lock").exists():
-        _uv(venv, work, "sync", "--frozen", "--active", "--no-install-local")
+        _uv(venv, work, "sync", "--frozen", "--active", "--no-install-local", *options)
     else:
-        _uv(venv, work, "venv", "--clear", str(venv))
-        _uv(
-            venv,
-            work,
-            "pip",
-            "install",
-            "--no-deps",
-            "--python",
-            str(venv),
-            "-r",
-            f"{entry}/requirements.txt",
-        )
+        _uv(venv, work, "venv", "--clear", str(venv), *options)
+        _uv(venv, work, "pip", "install", "--no-deps", f"--python={venv}", "-r", f"{entry}/requirements.txt")
     for site in venv.glob("lib/*/site-packages"):
         (site / "raftos-project.pth").write_text(_SITE_HOOK)
 
 
-def _uv(venv: Path, directory: Path, *arguments: str) -> None:
+def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> None:
     done = subprocess.run(
         [os.environ.get(UV_VARIABLE, "uv"), "--quiet", *arguments],
-        env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "VIRTUAL_ENV": str(venv)},
+        env={"UV_PYTHON_DOWNLOADS": "never", **defaults, **os.environ, "VIRTUAL_ENV": str(venv)},
         cwd=directory,
         capture_output=True,
         text=True,

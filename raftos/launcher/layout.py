@@ -11,7 +11,7 @@ SHA-256, and the manifest names every other file by its SHA-256, so the command 
 from __future__ import annotations
 
 import zlib
-from typing import NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 PROGRAM = "raftos-job"
 FAILED = 125
@@ -20,7 +20,17 @@ JOBS_FOLDER = "/.jobs"
 LAUNCHER_LABEL = "launcher"
 V2_LABEL = "launcher_v2"
 """The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
+V3_LABEL = "launcher_v3"
+"""The launcher knows a manifest's `directory`, and UV_OPTIONS_FILE."""
 UV_LABEL = "uv"
+UV_OPTIONS_FILE = "options.json"
+"""Among an environment's files: more arguments for the uv command that creates it."""
+VERSION_VARIABLES = (
+    "SETUPTOOLS_SCM_PRETEND_VERSION",
+    "PDM_BUILD_SCM_VERSION",
+    "POETRY_DYNAMIC_VERSIONING_BYPASS",
+)
+"""Build plugins use these instead of git."""
 CLI_LABEL, CLI_VARIABLE = "cli", "RAFTOS_JOB_CLI"
 """Whether tasks can run `raftos`, and its path."""
 CHECKPOINT_VARIABLE, INTERVAL_VARIABLE = "RAFTOS_CHECKPOINT", "RAFTOS_CHECKPOINT_INTERVAL_S"
@@ -62,6 +72,8 @@ class Project(TypedDict):
     links: dict[str, str]
     packages: list[str]
     """Arguments with which `uv pip install` installs the packages in the tree."""
+    versions: NotRequired[dict[str, str]]
+    """For those of `packages` whose version comes from git."""
 
 
 class Manifest(TypedDict):
@@ -75,6 +87,10 @@ class Manifest(TypedDict):
     keep_logs: bool
     project: NotRequired[str]
     """The hash of a Project."""
+    directory: NotRequired[str]
+    """The workspace member in which the job runs. `files` are relative to it."""
+    selection: NotRequired[dict[str, Any]]
+    """The options `package`, `extras` and `groups`, which a service's update retains."""
 
 
 def shard_of(item: str, shard_count: int) -> int:

@@ -22,7 +22,7 @@ from raftos.launcher.environment import install_packages, is_met_by_node, virtua
 from raftos.launcher.files import StagedFiles, listing_of
 from raftos.launcher.outputs import store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
-from raftos.launcher.project import extract_project
+from raftos.launcher.project import extract_project, link_files
 from raftos.launcher.steps import fetch_step
 
 KILLED = 137
@@ -58,6 +58,10 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     env["PATH"] += f":{Path(sys.executable).parent}"  # Finds `raftos` in the daemon's virtual environment.
     if "RAFTOS_TASK_HEAD_ADDRESS" not in env:
         env.update(_group_of_one())
+    tree = work
+    if "directory" in manifest:
+        tree = result.with_name("workspace")
+        work = link_files(work, tree / manifest["directory"])
     staged.extract({**_item_inputs(staged, manifest["shards"]), **manifest["files"]}, work)
     if after := env.pop(layout.AFTER_VARIABLE, None):
         _fetch_steps(api, staged, root, json.loads(after), work / layout.STEPS_FOLDER)
@@ -66,7 +70,7 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     task, number = layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"])
     checkpoint = Checkpoint(api, result.with_name("checkpoint"), task, number)
     with ExitStack() as stack:
-        _prepare_environment(stack, staged, manifest, work)
+        _prepare_environment(stack, staged, manifest, tree, work)
         if not in_container:
             env[layout.CHECKPOINT_VARIABLE] = str(result.with_name("checkpoint"))
             checkpoint.start()
@@ -90,21 +94,21 @@ def launch(manifest_path: str, argv: list[str]) -> int:
 
 
 def _prepare_environment(
-    stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, work: Path
+    stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, tree: Path, work: Path
 ) -> None:
     env, packages = os.environ, []
     if "project" in manifest:
         project: layout.Project = staged.read_json(manifest["project"])
-        extract_project(staged, project, work)
+        extract_project(staged, project, tree)
         packages = project["packages"]
     if manifest["python"]:
         env.setdefault("PYTHONUNBUFFERED", "1")
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
-    if manifest["environment"] and not is_met_by_node(staged, manifest["environment"], work.parent):
+    if manifest["environment"] and not is_met_by_node(staged, manifest["environment"], tree.parent):
         venv = stack.enter_context(virtual_environment(staged, manifest["environment"], work))
         env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
         if packages:
-            install_packages(venv, packages, work)
+            install_packages(venv, project, tree)
 
 
 def _group_of_one() -> dict[str, str]:

@@ -34,6 +34,13 @@ def extract_project(staged: StagedFiles, project: Project, work: Path) -> None:
             (work / name).symlink_to(target)
 
 
+def link_files(source: Path, target: Path) -> Path:
+    """Make the secret files visible in `target`, and return it. They stay where the supervisor put them."""
+    import shutil
+
+    return shutil.copytree(source, target, copy_function=os.symlink)
+
+
 def _copy_cached(cached: str, target: str, mode: int) -> bool:
     """Whether the target exists now. Paths are strings, because Path objects would double the time."""
     try:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from raftos.client.fanout import FanOut
 
 Callback = Callable[..., Any]
-JOB_OPTIONS = ("project", "module", "inputs", "exclude", "keep_logs")
+JOB_OPTIONS = ("project", "package", "extras", "groups", "module", "inputs", "exclude", "keep_logs")
 
 output_dir_option = click.option(
     "--output-dir",
@@ -49,7 +49,14 @@ def job_options(command: Callback) -> Callback:
         metavar="PATTERN",
         help="Leave out matching files, as in rsync; repeatable.",
     )
-    return project(module(inputs(exclude(logs(command)))))
+    package = click.option("--package", metavar="NAME", help="Install this member of the uv workspace.")
+    extras, groups = (
+        click.option(
+            f"--{name}", f"{name}s", multiple=True, metavar="NAME", help=f"Install this {text}; repeatable."
+        )
+        for name, text in (("extra", "extra of the project"), ("group", "dependency group too"))
+    )
+    return project(package(extras(groups(module(inputs(exclude(logs(command))))))))
 
 
 def _parse_need(ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | None:

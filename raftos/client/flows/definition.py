@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
-from raftos.client.jobs.project import Project
+from raftos.client.jobs.project import Project, Selection
 from raftos.client.jobs.submission import task_arguments
 from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec, finished
@@ -41,7 +41,7 @@ _NUMERIC_KEYS: dict[str, tuple[str, Any, str]] = {
     "lost-after-s": ("lost-after", Seconds, ""),
 }
 """Keys of flows only, with the unit in their name: the option, the type, and the unit to append."""
-_SHARED_KEYS = ("project", "exclude")
+_SHARED_KEYS = ("project", "exclude", "package", "extra", "group")
 """Keys at the top of the file, which are the default of every step."""
 _PLACEMENT = frozenset({
     "needs", "priority", "parallel", "retries", "losses",
@@ -63,6 +63,9 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     project: str | None = None
     module: str | None = None
     exclude: tuple[str, ...] = ()
+    package: str | None = None
+    extra: tuple[str, ...] = ()
+    group: tuple[str, ...] = ()
     options: dict[str, Any] = {}
     """The task options, as arguments of `tasks.submit`."""
 
@@ -89,11 +92,11 @@ def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path
     hashes, projects = dict[Path, str](), dict[object, Project]()
     with _prefixed(str(file)):
         document = parse_toml(text)
-        match_keys(document, ["name", "steps", *_SHARED_KEYS], (), {})
+        keys = match_keys(document, ["name", "steps", *_SHARED_KEYS], ("extra", "group"), {})
         title = document.get("name", "")
         if not isinstance(title, str) or len(title) > MAX_NAME_CHARACTERS:
             raise InvalidInput(f"`name` must be a string of at most {MAX_NAME_CHARACTERS} characters")
-        shared = {key: document[key] for key in _SHARED_KEYS if key in document}
+        shared = {key: document[keys[key]] for key in _SHARED_KEYS if key in keys}
         for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
                 package = _package(step, file, hashes, projects)
@@ -138,7 +141,8 @@ def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:
         with _prefixed(f"step {name}"):
             if not re.match(STEP_NAME, name):
                 raise InvalidInput("a name has 1 to 40 letters, digits, `_` and `-`")
-            step = steps[name] = _read_step({**shared, **table})
+            defaults = {key: value for key, value in shared.items() if f"{key}s" not in table}
+            step = steps[name] = _read_step({**defaults, **table})
             if step.source is not None and step.source not in step.after:
                 raise InvalidInput(f"`each` takes the result of {step.source!r}, so `after` must name it")
             if unknown := [each for each in steps[name].after if each not in tables]:
@@ -152,7 +156,7 @@ def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:
 
 def _read_step(table: dict[str, Any]) -> Step:
     own = {field.replace("_", "-"): field for field in Step.__struct_fields__ if field != "options"}
-    repeatable = [name for name, option in _OPTIONS.items() if option.shape != "one"]
+    repeatable = ["extra", "group", *(name for name, option in _OPTIONS.items() if option.shape != "one")]
     aliases = {"input": "inputs", **{key: name for key, (name, _, _) in _NUMERIC_KEYS.items()}}
     fields, values = {}, {}
     for name, key in match_keys(table, [*own, *_OPTIONS], repeatable, aliases).items():
@@ -181,8 +185,10 @@ def _read_field(name: str, key: str, value: Any) -> object:
     """The value of a key that is not a task option. Raises InvalidInput."""
     if name == "keep-logs":
         return flag_of(key, value)
-    if name in {"script", "project", "module"}:
+    if name in {"script", "project", "module", "package"}:
         return texts_of(key, value, repeatable=False)[0]
+    if name in {"extra", "group"}:
+        return texts_of(key, value, repeatable=True)
     if name == "command":
         return command_of(key, value)
     if name == "each" and isinstance(value, str | dict):
@@ -222,6 +228,8 @@ def _package(step: Step, file: Path, hashes: dict[Path, str], projects: dict[obj
         module=step.module,
         exclude=[*step.exclude, *_own_pattern(file, step.project)],
         projects=projects,
+        selection=Selection(step.package, step.extra, step.group),
+        task=step.options,
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}
     for name in (*package.sources, *package.project_files):

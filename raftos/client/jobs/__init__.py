@@ -22,6 +22,7 @@ from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
 from raftos.client.jobs.outputs import check_directory, download_outputs, has_outputs
 from raftos.client.jobs.package import Package
+from raftos.client.jobs.project import Selection
 from raftos.client.jobs.store import JobStore
 from raftos.client.jobs.submission import task_arguments, with_group_secret
 from raftos.client.tasks import AsyncTasks
@@ -57,6 +58,9 @@ class AsyncJobs:
         project: str | Path | None = None,
         module: str | None = None,
         exclude: Sequence[str] = (),
+        package: str | None = None,
+        extras: Sequence[str] = (),
+        groups: Sequence[str] = (),
         expires: bool = True,
         upload: bool = True,
         base: Spec | None = None,
@@ -68,26 +72,21 @@ class AsyncJobs:
         while a trigger or service uses them. With `upload=False` only the spec is computed.
         Without a script, `args` is a command on the nodes. Raises InvalidInput.
         """
-        package = await asyncio.to_thread(
-            Package,
-            script,
-            args,
-            inputs,
-            keep_logs=keep_logs,
-            project=project,
-            module=module,
-            exclude=exclude,
-        )
-        if package.bundled and package.bundled.group_port:
+        job = await asyncio.to_thread(
+            Package, script, args, inputs, keep_logs=keep_logs, project=project, module=module,
+            exclude=exclude, selection=Selection(package, extras, groups),
+            task=msgspec.structs.asdict(base) if base else None,
+        )  # fmt: skip
+        if job.bundled and job.bundled.group_port:
             raise InvalidInput(f"{script} needs a group of tasks; start it with `raftos run` or in a flow")
         folder = (
             await self._store.folder()
             if expires
-            else layout.pinned_folder(await self._store.root(), package.sha256)
+            else layout.pinned_folder(await self._store.root(), job.sha256)
         )
-        spec = package.spec(folder, base or Spec(()))
+        spec = job.spec(folder, base or Spec(()))
         if upload:
-            await self._store.upload(folder, package.contents, progress)
+            await self._store.upload(folder, job.contents, progress)
         return spec
 
     async def submit(
@@ -101,13 +100,17 @@ class AsyncJobs:
         project: str | Path | None = None,
         module: str | None = None,
         exclude: Sequence[str] = (),
+        package: str | None = None,
+        extras: Sequence[str] = (),
+        groups: Sequence[str] = (),
         progress: Progress | None = None,
         **options: Any,
     ) -> Submitted:
         """Upload a script, or a bundled job given by name, with its inputs and submit it.
 
         `project` is a directory that is sent as git sees it, and in whose environment the job runs. `module`
-        runs instead of a script. `exclude` has rsync patterns for files to leave out.
+        runs instead of a script. `exclude` has rsync patterns for files to leave out. `package`, `extras`
+        and `groups` select what to install, as in `uv run`.
 
         `options` are those of `tasks.submit`, except `cwd`. An input that one of `items` names goes only to
         that item's task. `progress` counts uploaded bytes. Raises InvalidInput before anything is submitted,
@@ -115,13 +118,14 @@ class AsyncJobs:
         """
         if script is None and module is None:
             raise InvalidInput("give a script or a module")
-        package = await asyncio.to_thread(
+        job = await asyncio.to_thread(
             Package, script, args, inputs, items=options.get("items"), keep_logs=keep_logs,
             project=project, module=module, exclude=exclude,
+            selection=Selection(package, extras, groups), task=options,
         )  # fmt: skip
         folder = await self._store.folder()
-        arguments = task_arguments(package, folder, options)
-        await self._store.upload(folder, package.contents, progress)
+        arguments = task_arguments(job, folder, options)
+        await self._store.upload(folder, job.contents, progress)
         submitted = await self._tasks.submit(**with_group_secret(arguments))
         if "key" in arguments and (await self._tasks.show(submitted.id)).argv != arguments["argv"]:
             raise Conflict(

@@ -6,14 +6,15 @@ import hashlib
 import os
 import posixpath
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
+from typing import Any
 
 import msgspec
 
 from raftos.bundled import catalog
 from raftos.client.files.excludes import Excludes
-from raftos.client.jobs.project import Project
+from raftos.client.jobs.project import LOCK, Project, Selection
 from raftos.client.jobs.script import read_script
 from raftos.client.options.spec import finished
 from raftos.common.portable import IS_WINDOWS
@@ -35,7 +36,7 @@ class Package:
     Paths are relative to `directory`. An input outside it appears under its last component, and arguments
     and items that name it are changed to match. Paths under `provided` exist only in the task. Packages
     that share `hashes` and `projects` read each file once. The input `{}` stands for every item.
-    Raises InvalidInput.
+    `task` has the options `env` and `image`. Raises InvalidInput.
     """
 
     def __init__(
@@ -53,6 +54,8 @@ class Package:
         module: str | None = None,
         exclude: Sequence[str] = (),
         projects: dict[object, Project] | None = None,
+        selection: Selection = Selection(),  # noqa: B008 - immutable
+        task: Mapping[str, Any] | None = None,
     ) -> None:
         if isinstance(args, str) or isinstance(inputs, str):
             raise TypeError("args and inputs must be lists, not strings")
@@ -61,9 +64,9 @@ class Package:
         """The local path of each input, by its name in the task."""
         if module is not None and (script is not None or not re.fullmatch(r"[\w.]+", module)):
             raise InvalidInput("give either a script or a module, which has a name like pkg.train")
+        self._task, self.commit = task or {}, ""
         self._has_script = bool(script is not None or module or project)
         self._excludes = Excludes(exclude)
-        self._project: Project | None = None
         self._texts = [str(word).encode(errors="replace") for word in args]
         self.project_files: layout.FileTable = {}
         self.item_inputs: dict[str, layout.FileTable] = {}
@@ -75,10 +78,9 @@ class Package:
         )
         self.bundled = None if (directory / str(script)).is_file() else catalog.JOBS.get(str(script))
         try:
-            if project:
-                root, known = self._absolute(project), {} if projects is None else projects
-                self._project = known.get((root, *exclude)) or Project(root, exclude)
-                known[root, *exclude], self._roots[root] = self._project, Path()
+            self._project = self._open_project(
+                project, exclude, selection, {} if projects is None else projects
+            )
             for each in inputs:
                 for path in items if items and each == "{}" else [each]:
                     self._add_input(path)
@@ -111,6 +113,11 @@ class Package:
         labels = [layout.LAUNCHER_LABEL, *([layout.UV_LABEL] if self._manifest["environment"] else [])]
         if self._project or self.mentions(layout.CHECKPOINT_VARIABLE) or layout.INTERVAL_VARIABLE in base.env:
             labels.append(layout.V2_LABEL)
+        if (
+            "directory" in self._manifest
+            or {LOCK, layout.UV_OPTIONS_FILE} <= self._manifest["environment"].keys()
+        ):
+            labels.append(layout.V3_LABEL)
         spec = msgspec.structs.replace(
             base,
             argv=(layout.PROGRAM, f"{folder}/{self.sha256}", *self.command),
@@ -167,8 +174,8 @@ class Package:
             file = Path(os.path.normpath(self._project.root / given))
         if not file.exists():
             raise InvalidInput(f"the script {given} does not exist; `raftos run --list` shows bundled jobs")
-        in_task = self._name_of(self._absolute(self._translate(str(file))))
-        name = file.name if self.bundled else in_task.as_posix()
+        in_task = Path(self._translate(str(file)))
+        name = file.name if self.bundled else (self._name_of(file) if in_task.anchor else in_task).as_posix()
         if "{}" in name or self.sources.pop(name, file) != file:
             raise InvalidInput(f"the script {given} has the name of an input, or {{}} in its name; rename it")
         script = read_script(file)
@@ -179,19 +186,54 @@ class Package:
         }
         self._manifest["python"] |= script.is_python
         self._texts.append(script.content)
-        if script.is_python and not script.environment and self._project and self._project.environment:
+        if (
+            script.is_python
+            and not script.environment
+            and self._project
+            and self._locked(self._project).environment
+        ):
             return ["python3", f"./{name}"]  # Its `#!` line may name a Python outside the environment.
         return [*script.interpreter, f"./{name}"]
 
+    def _open_project(
+        self,
+        given: str | Path | None,
+        exclude: Sequence[str],
+        selection: Selection,
+        known: dict[object, Project],
+    ) -> Project | None:
+        if selection.flags() and given is None:
+            raise InvalidInput("--package, --extra and --group need --project")
+        if not given:
+            return None
+        root = self._absolute(given)
+        env = env if isinstance(env := self._task.get("env"), Mapping) else {}
+        variables = {name: str(env[name]) for name in env if str(name).startswith(layout.VERSION_VARIABLES)}
+        key = repr((root, exclude, selection, variables, self._task.get("image")))
+        known[key] = known.get(key) or Project(root, exclude, selection, variables)
+        self._roots[root] = Path()
+        return known[key]
+
+    def _locked(self, project: Project) -> Project:
+        """In a container, a Poetry project uses the image's libraries."""
+        return project if self._task.get("image") and not project.source() else project.locked
+
     def _add_project(self, project: Project) -> None:
         """As in uv, a script's own dependencies replace those of the project."""
-        has_own = bool(self._manifest["environment"])
+        self.project_files, has_own = project.table["files"], bool(self._manifest["environment"])
+        if flags := project.selection.flags():
+            self._manifest["selection"] = project.selection._asdict()
         if not has_own:
+            project = self._locked(project)
             self._manifest["environment"] = {
                 name: (self._add(each), False) for name, each in project.environment.items()
             }
+        elif flags:
+            warn(f"{flags[0]} has no effect, because the script lists its own dependencies")
+        if project.directory:
+            self._manifest["directory"] = project.directory
         self.contents.update(project.contents)
-        self.project_files = project.table["files"]
+        self.commit = project.commit
         table = {**project.table, "packages": []} if has_own else project.table
         self._manifest["project"] = self._add(msgspec.json.encode(table, order="sorted"))
 

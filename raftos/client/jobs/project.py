@@ -6,17 +6,22 @@ uv works on a copy of the files that are sent, so it checks what the nodes get a
 from __future__ import annotations
 
 import functools
+import glob
 import hashlib
 import os
 import re
 import shutil
 import stat
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import msgspec
 
 from raftos.client.files.excludes import Excludes
+from raftos.client.jobs.checkout import commit_of, share_history, version_inputs
+from raftos.client.jobs.poetry import export_poetry
 from raftos.client.jobs.resolver import OLDEST_PYTHON, resolve_once, run_uv
 from raftos.client.jobs.tree import project_files
 from raftos.common.documents import parse_toml
@@ -26,19 +31,47 @@ from raftos.launcher import layout
 
 MAX_FILE_BYTES = 4 << 20
 LOCK, PYPROJECT, REQUIREMENTS, PYTHON = "uv.lock", "pyproject.toml", "requirements.txt", ".python-version"
-_UNSUPPORTED = ("poetry.lock", "pdm.lock", "Pipfile", "environment.yml", "pixi.toml", "pylock.toml")
+POETRY_LOCK = "poetry.lock"
+_BUILD_FILES = ("setup.py", "setup.cfg", PYPROJECT)
+_GIT_PLUGIN = re.compile(rb"[-_\"']scm\b|hatch[-_]vcs|(dynamic|git)[-_]versioning|versioningit")
+_OTHER_SOURCES = (POETRY_LOCK, "pdm.lock", "Pipfile", "environment.yml", "pixi.toml", "pylock.toml")
 _AFFECTS_LOCK = (".toml", ".lock", ".txt", ".in", ".cfg", ".whl", "setup.py", PYTHON)
 _LOCAL = re.compile(r"(?m)^(-e )?((?:[./]|file:).*?)( ;.*)?$\n?")
 """A requirement that is a path, with its marker."""
 
 
-class Project:
-    """Raises InvalidInput, OSError."""
+class Selection(NamedTuple):
+    """The parts of a project to install, as for `uv run`. Empty names are ignored."""
 
-    def __init__(self, root: Path, exclude: Sequence[str]) -> None:
+    package: str | None = None
+    extras: Sequence[str] = ()
+    groups: Sequence[str] = ()
+
+    def flags(self) -> list[str]:
+        """Raises InvalidInput."""
+        given: dict[str, Any] = {"package": [self.package or ""], "extra": self.extras, "group": self.groups}
+        for flag, names in given.items():
+            if isinstance(names, str) or not all(
+                isinstance(n, str) and re.fullmatch(r"[\w.-]*", n) for n in names
+            ):
+                raise InvalidInput(f"invalid {flag} {names!r}; give names like `tests`, each separately")
+        return [f"--{flag}={name}" for flag, names in given.items() for name in sorted({*names} - {""})]
+
+
+class Project:
+    """`variables` are for its build backend. Raises InvalidInput, OSError."""
+
+    def __init__(
+        self, root: Path, exclude: Sequence[str], selection: Selection, variables: dict[str, str]
+    ) -> None:
         if not root.is_dir():
             raise InvalidInput(f"the project {root} is not a directory")
-        self.root = root
+        self.root, self.selection, self.commit = root, selection, commit_of(root)
+        self._exclude, self._flags, self._variables = exclude, selection.flags(), variables
+        self.directory = ""
+        """Where the job runs, relative to the root."""
+        self.environment: dict[str, bytes] = {}
+        """The files from which a node builds the environment, once the project is locked."""
         self.contents: dict[str, bytes | Path] = {}
         self.table = layout.Project(files={}, links={}, packages=[])
         for name, found in project_files(root, Excludes(exclude)).items():
@@ -51,75 +84,173 @@ class Project:
             self.table["files"][name] = (sha256, bool(found.st_mode & 0o100))
 
     @functools.cached_property
-    def environment(self) -> dict[str, bytes]:
-        """The files from which a node builds the environment, if any. Also completes `table`."""
-        files = self.table["files"]
-        if (source := self._source()) is None:
-            return {}
-        key = sorted((name, entry[0]) for name, entry in files.items() if name.endswith(_AFFECTS_LOCK))
-        resolved = resolve_once((source, key), lambda directory: self._resolve(source, directory))
-        lock, requirements = msgspec.json.decode(resolved, type=tuple[str, str])
-        for editable, path, marker in _LOCAL.findall(requirements):
-            if not path.startswith(".") or os.path.normpath(path).startswith(".."):
-                raise InvalidInput(f"{self.root} depends on {path}, which is not a relative path inside it")
-            self.table["packages"].append(f"--editable={path}" if editable else path + marker)
-        shared = {name: (self.root / name).read_bytes() for name in (PYPROJECT, PYTHON) if self._has(name)}
-        if source == REQUIREMENTS:
-            return {**shared, REQUIREMENTS: _LOCAL.sub("", requirements).encode()}
-        files[LOCK] = (hashlib.sha256(lock.encode()).hexdigest(), False)
-        self.contents[files[LOCK][0]] = lock.encode()
-        return {**shared, LOCK: lock.encode()}
-
-    def _has(self, name: str) -> bool:
-        return name in self.table["files"] or name in self.table["links"]
-
-    def _source(self) -> str | None:
-        """The file that defines the dependencies. Warns about those that are not used."""
+    def locked(self) -> Project:
+        """This project or its workspace, with `environment` set and `table` completed."""
+        for name in (LOCK, POETRY_LOCK, PYPROJECT, REQUIREMENTS, PYTHON):
+            if (self.root / name).exists() and not self._has(name):
+                warn(f"{self.root / name} is git-ignored or excluded, so the job does not use it")
+        source, workspace = self.source(), None
         try:
-            document = parse_toml(
-                read_text(self.root / PYPROJECT, MAX_FILE_BYTES) if self._has(PYPROJECT) else ""
-            )
+            if source != LOCK and (source != REQUIREMENTS or self._flags):
+                if self._has(POETRY_LOCK) or (self._is_poetry() and "project" not in self._document):
+                    return self._lock(POETRY_LOCK)
+                workspace = self._workspace()
         except InvalidInput as error:
-            raise InvalidInput(f"{self.root / PYPROJECT}: {error}") from error
-        project = document.get("project")
+            if self._flags:
+                raise
+            warn(str(error))  # Version 0.4 ran such a project without that lock.
+        return workspace.lock_workspace() if workspace else self._lock(source)
+
+    def lock_workspace(self) -> Project:
+        """As `uv run` does, this updates a stale lock, though only the copy."""
+        with suppress(InvalidInput):
+            if self._has(LOCK):
+                return self._lock(LOCK)
+        self._lock(PYPROJECT)
+        if (self.root / LOCK).exists():
+            warn(f"{self.root / LOCK} is stale or git-ignored, so the job's versions may differ from it")
+        return self
+
+    def source(self) -> str | None:
+        """The file that defines the dependencies, apart from a workspace or Poetry."""
+        project = self._document.get("project")
         declared = isinstance(project, dict) and (
             project.get("dependencies") or "dependencies" in str(project.get("dynamic"))
         )
         if self._has(LOCK):
-            source: str | None = LOCK
-        elif self._has(REQUIREMENTS) and not declared:
-            source = REQUIREMENTS
-        else:
-            source = PYPROJECT if document.keys() & {"project", "dependency-groups"} else None
-        for name in (LOCK, PYPROJECT, REQUIREMENTS, PYTHON):
-            if (self.root / name).exists() and not self._has(name):
-                warn(f"{self.root / name} is git-ignored or excluded, so the job does not use it")
-        unused = [*_UNSUPPORTED, REQUIREMENTS, *([] if source else [PYTHON, "setup.py"])]
-        if not source and "'poetry':" in str(document.get("tool")):
+            return LOCK
+        if (self._has(REQUIREMENTS) and not declared) or (self._flags and not project):
+            return REQUIREMENTS
+        return PYPROJECT if self._document.keys() & {"project", "dependency-groups"} else None
+
+    @functools.cached_property
+    def _document(self) -> dict[str, Any]:
+        try:
+            return parse_toml(
+                read_text(self.root / PYPROJECT, MAX_FILE_BYTES) if self._has(PYPROJECT) else ""
+            )
+        except InvalidInput as error:
+            raise InvalidInput(f"{self.root / PYPROJECT}: {error}") from error
+
+    def _is_poetry(self) -> bool:
+        return isinstance(tools := self._document.get("tool"), dict) and "poetry" in tools
+
+    def _has(self, name: str) -> bool:
+        return name in self.table["files"] or name in self.table["links"]
+
+    def _put(self, name: str, content: bytes) -> None:
+        self.contents[sha256 := hashlib.sha256(content).hexdigest()] = content
+        self.table["files"][name] = (sha256, False)
+
+    def _workspace(self) -> Project | None:
+        """The uv workspace that this project is the root or a member of."""
+        if "'workspace': {" in str(self._document.get("tool")):
+            return self
+        own = self.root.resolve()
+        if "project" not in self._document or not any((each / PYPROJECT).exists() for each in own.parents):
+            return None
+        if (root := Path(run_uv(own, own, "workspace", "dir", quiet=False).strip())) not in own.parents:
+            return None
+        prefix = f"{own.relative_to(root).as_posix()}/"
+        outer = Project(root, [*self._exclude, f"/{glob.escape(prefix)}"], self.selection, self._variables)
+        outer.directory = prefix
+        outer.contents |= self.contents
+        outer.table["files"] |= {prefix + name: each for name, each in self.table["files"].items()}
+        outer.table["links"] |= {prefix + name: each for name, each in self.table["links"].items()}
+        return outer
+
+    def _warn_about_unused(self, source: str | None) -> None:
+        unused = [*_OTHER_SOURCES, REQUIREMENTS, *([] if source else [PYTHON, "setup.py"])]
+        if not source and self._is_poetry():
             unused.append(PYPROJECT)
-        for name in [] if source == LOCK else filter(self._has, unused):
+        for name in filter(self._has, unused):
             if name != source:
                 warn(f"{name} is not used; the job's libraries come from {source or 'the node'}")
-        if source != LOCK and (outer := [each for each in self.root.parents if (each / LOCK).exists()]):
-            warn(f"{outer[0] / LOCK} is not used; for a workspace, give --project {outer[0]}")
-        return source
+        if outer := [each for each in self.root.parents if (each / LOCK).exists()]:
+            warn(f"{outer[0] / LOCK} is not used; to use it, give --project {outer[0]}")
 
-    def _resolve(self, source: str, directory: Path) -> bytes:
-        for name in (*self.table["files"], *self.table["links"]):
-            (directory / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(self.root / name, directory / name, follow_symlinks=False)
-        subject, options = self.root / source, ["--no-header", "--no-annotate"]
+    def _lock(self, source: str | None) -> Project:
+        if source not in {LOCK, POETRY_LOCK}:
+            self._warn_about_unused(source)
+        if source is None:
+            return self
+        # Whether Poetry finds a package to install depends on these.
+        modules = sorted(name for name in self.table["files"] if "/" not in name or "__init__" in name)
+        lock, requirements, *python = self._in_copy(self._resolve, source, *modules * (source == POETRY_LOCK))
+        packages, versions = [], {}
+        for editable, path, marker in _LOCAL.findall(requirements):
+            if not path.startswith(".") or os.path.normpath(path).startswith(".."):
+                raise InvalidInput(f"{self.root} depends on {path}, which is not a relative path inside it")
+            packages.append(f"--editable={path}" if editable else path + marker)
+            if self._uses_git([Path(path, name).as_posix() for name in _BUILD_FILES]):
+                name, version = self._in_copy(self._version, path, version_inputs(self.root))
+                versions[packages[-1]] = version
+                # Most backends take the version from this file, as in a source distribution.
+                metadata = f"Metadata-Version: 2.2\nName: {name}\nVersion: {version}\n"
+                self._put(Path(path, "PKG-INFO").as_posix(), metadata.encode())
+        self.table["packages"] = packages
+        if versions:
+            self.table["versions"] = versions
+        shared = filter(self._has, (PYPROJECT, PYTHON, self.directory + PYTHON))
+        self.environment = {name: (self.root / name).read_bytes() for name in shared}
+        if lock:
+            self._put(LOCK, self.environment.setdefault(LOCK, lock.encode()))
+        if not lock or self.directory or self._flags:  # Beside a lock, it keeps members' environments apart.
+            self.environment[REQUIREMENTS] = _LOCAL.sub("", requirements).encode()
+        if options := self._flags if lock else [f"--python={each}" for each in python if each]:
+            self.environment[layout.UV_OPTIONS_FILE] = msgspec.json.encode(options)
+        return self
+
+    def _uses_git(self, names: Sequence[str]) -> bool:
+        """Whether one of these files names a build plugin that takes the version from git."""
+        files = (
+            self.root / name for name in names if name.endswith(_BUILD_FILES) and name in self.table["files"]
+        )
+        return bool(self.commit) and any(_GIT_PLUGIN.search(each.read_bytes()) for each in files)
+
+    def _in_copy(self, action: Callable[[str, Path], Sequence[str]], subject: str, *key: object) -> list[str]:
+        """The cached result of an action on a copy of the files."""
+
+        def call(empty: Path) -> bytes:
+            copy = share_history(self.root, empty) if self._uses_git([*self.table["files"]]) else empty
+            for name in (*self.table["files"], *self.table["links"]):
+                (copy / name).parent.mkdir(parents=True, exist_ok=True)
+                if os.path.lexists(self.root / name):
+                    shutil.copy(self.root / name, copy / name, follow_symlinks=False)
+            return msgspec.json.encode(action(subject, copy))
+
+        files = sorted(
+            (name, each[0]) for name, each in self.table["files"].items() if name.endswith(_AFFECTS_LOCK)
+        )
+        key = (subject, files, *filter(None, (self.directory, self._flags, self._variables)), *key)
+        return msgspec.json.decode(resolve_once(key, call), type=list[str])
+
+    def _version(self, path: str, copy: Path) -> Sequence[str]:
+        """The name and version of a local package."""
+        run_uv(self.root / path, copy, "build", "--sdist", "--out-dir=.raftos", path, env=self._variables)
+        return next(copy.glob(".raftos/*-*")).name.removesuffix(".tar.gz").rsplit("-", 1)
+
+    def _resolve(self, source: str, copy: Path) -> Sequence[str]:
+        """The text of `uv.lock`, the requirements, and for Poetry the required Python."""
+        subject, options = self.root / source, ["--no-header", "--no-annotate", *self._flags]
+        uv = functools.partial(
+            run_uv, subject if self._has(source) else self.root, copy / self.directory, env=self._variables
+        )
+        if self.selection.package and source not in {LOCK, PYPROJECT}:
+            raise InvalidInput(f"--package needs a uv workspace, and {self.root} is not in one")
+        if source == POETRY_LOCK:
+            requirements, python = export_poetry(uv, copy, self._flags)
+            return "", requirements, "" if self._has(PYTHON) else python
         if source == REQUIREMENTS:
             # This also checks `requires-python`.
-            found = run_uv(subject, directory, "python", "find", "--show-version", quiet=False)
-            options += ["--universal", "--emit-index-url", "--emit-find-links"]
+            found = uv("python", "find", "--show-version", quiet=False)
+            options += ["--universal", "--emit-index-url", "--emit-find-links", *[source] * self._has(source)]
             version = found.strip() if self._has(PYTHON) else OLDEST_PYTHON
-            compiled = run_uv(
-                subject, directory, "pip", "compile", *options, "--python-version", version, source
-            )
-            return msgspec.json.encode(("", compiled))
-        if source == PYPROJECT and "requires-python" not in read_text(subject, MAX_FILE_BYTES):
+            own = [*filter(self._has, _BUILD_FILES)][:1] if any(self.selection.extras) else []
+            return "", uv("pip", "compile", *options, "--python-version", version, *own) + "-e .\n" * len(own)
+        if source == PYPROJECT and "requires-python" not in read_text(
+            copy / self.directory / source, MAX_FILE_BYTES
+        ):
             warn(f"{subject} has no `requires-python`, so nodes need at least this machine's version")
-        check = ["--locked"] if source == LOCK else []
-        exported = run_uv(subject, directory, "export", *check, *options, "--no-hashes")
-        return msgspec.json.encode(((directory / LOCK).read_bytes().decode(), exported))
+        exported = uv("export", *["--locked"] * (source == LOCK), *options, "--no-hashes")
+        return (copy / LOCK).read_bytes().decode(), exported

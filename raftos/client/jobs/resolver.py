@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from raftos.errors import InvalidInput, RaftosError
 
 LOCK_S = 600
 OLDEST_PYTHON = "3.11"
+_TRACEBACK = re.compile(r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*")
 
 
 def resolve_once(key: tuple[object, ...], resolve: Callable[[Path], bytes]) -> bytes:
@@ -40,7 +42,13 @@ def find_uv() -> str | None:
     return shutil.which("uv", path=_search_path())
 
 
-def run_uv(subject: Path, directory: Path | None, *arguments: str | Path, quiet: bool = True) -> str:
+def run_uv(
+    subject: Path,
+    directory: Path | None,
+    *arguments: str | Path,
+    quiet: bool = True,
+    env: dict[str, str] | None = None,
+) -> str:
     """Return uv's output. Errors name `subject`. Raises InvalidInput."""
     from raftos.client.process_tree import run_command
 
@@ -49,14 +57,14 @@ def run_uv(subject: Path, directory: Path | None, *arguments: str | Path, quiet:
     try:
         done = run_command(
             [uv, *["--quiet"] * quiet, "--color", "never", *arguments],
-            env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, "PATH": _search_path()}, cwd=directory,
+            env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, **(env or {}), "PATH": _search_path()},
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, encoding="utf-8",
-            timeout_s=LOCK_S,
+            cwd=directory, timeout_s=LOCK_S,
         )  # fmt: skip
         done.check_returncode()
         return str(done.stdout)
     except subprocess.CalledProcessError as error:
-        message = " ".join(error.stderr.split())
+        message = " ".join(_TRACEBACK.sub("", error.stderr).split())
         raise InvalidInput(f"cannot resolve the dependencies of {subject}: {message}") from error
     except subprocess.TimeoutExpired as error:
         raise RaftosError(f"uv did not resolve the dependencies of {subject} within {LOCK_S} s") from error

@@ -51,17 +51,25 @@ def project_files(root: Path, excludes: Excludes) -> dict[str, os.stat_result]:
     return found
 
 
-def _git_files(root: Path) -> Iterator[str]:
-    """Tracked and untracked files, also of submodules. Any failure is an error: secrets might be sent."""
-    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+def run_git(root: Path, *arguments: str, stdin: str = "") -> str:
+    """Return git's output. Raises InvalidInput."""
     env = {name: value for name, value in os.environ.items() if name not in _GIT_LOCATIONS}
     try:
-        done = subprocess.run(command, cwd=root, env=env, capture_output=True, timeout=GIT_S, check=False)
+        done = subprocess.run(
+            ["git", "--no-optional-locks", *arguments],
+            cwd=root, env=env, input=os.fsencode(stdin), capture_output=True, timeout=GIT_S, check=False,
+        )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:
         raise InvalidInput(f"{root} is in a git repository, but git did not run: {error}") from error
     if done.returncode:
         raise InvalidInput(f"git cannot list {root}: {' '.join(os.fsdecode(done.stderr).split())}")
-    for name in filter(None, os.fsdecode(done.stdout).split("\0")):
+    return os.fsdecode(done.stdout).removesuffix("\n")
+
+
+def _git_files(root: Path) -> Iterator[str]:
+    """Tracked and untracked files, also of submodules. Any failure is an error: secrets might be sent."""
+    listed = run_git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    for name in filter(None, listed.split("\0")):
         path = f"{root}/{name}"
         if os.path.isfile(path) or os.path.islink(path):  # noqa: PTH113, PTH114 - faster than Path
             yield name

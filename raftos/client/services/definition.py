@@ -33,6 +33,9 @@ class ServiceOptions(TaskOptions, total=False):
     project: str | Path
     module: str
     exclude: Sequence[str]
+    package: str
+    extras: Sequence[str]
+    groups: Sequence[str]
     volumes: Sequence[str]
     before: str
     replicas: int
@@ -145,7 +148,7 @@ def _without_launcher(spec: Spec) -> Spec:
     """The spec without what staging a script added to it."""
     if spec.argv[:1] != (layout.PROGRAM,):
         return spec
-    added = {layout.LAUNCHER_LABEL, layout.V2_LABEL, layout.UV_LABEL}
+    added = {layout.LAUNCHER_LABEL, layout.V2_LABEL, layout.V3_LABEL, layout.UV_LABEL}
     return replace(
         spec,
         # `none` and `viewer` were chosen by the user, and must not widen to the default of a script.

@@ -1,9 +1,10 @@
-"""What an update keeps of a service's staged script: its arguments and `keep_logs`, but not its inputs."""
+"""What an update keeps of a service's staged script: its arguments and options, but not its files."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import cast
 
 import msgspec
 
@@ -32,6 +33,11 @@ async def carry_over(
         raise InvalidInput(
             'this update would drop the project; give --project again, or remove it with --project ""'
         )
+    if options.get("project"):
+        kept = {
+            name: each for name, each in manifest.get("selection", {}).items() if options.get(name) is None
+        }
+        options = cast("ServiceOptions", {**options, **kept})
     inputs = [
         name
         for name, (_, is_executable) in manifest["files"].items()

@@ -10,6 +10,7 @@ from packaging.specifiers import SpecifierSet
 
 from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
+from raftos.client.jobs.project import Selection
 from raftos.client.jobs.script import read_script
 from raftos.errors import InvalidInput, TooLarge
 from raftos.launcher.environment import satisfies
@@ -93,6 +94,19 @@ def test_paths_are_relative_to_the_project(script):
     args = ["app/data/a", "data/a", "app", "--data=../d.csv", "--url=http://a/b"]
     package = Package(script, args, ["../d.csv"], project="app")
     assert package.command == ["python3", "./src/job.py", "data/a", "data/a", "app", "--data=d.csv", args[-1]]
+
+
+def test_script_keeps_its_place_when_started_from_a_subdirectory():
+    write({"scripts/go.py": ""})
+    assert Package("go.py", project="..", directory=Path("scripts")).command == ["python3", "./scripts/go.py"]
+
+
+def test_selection_needs_a_project_and_lists_of_names():
+    with pytest.raises(InvalidInput, match="--project"):
+        Package(None, module="a", selection=Selection(extras=["a"]))
+    for wrong in (Selection(extras="fast"), Selection(groups=["a]\n-e b"]), Selection(package=1)):
+        with pytest.raises(InvalidInput, match="names"):
+            Package(None, module="a", project=".", selection=wrong)
 
 
 def test_only_jobs_that_use_new_features_need_the_new_launcher():

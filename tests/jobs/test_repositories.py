@@ -1,0 +1,225 @@
+"""A project gets what `uv run` or `poetry run` gives it: workspaces, extras, groups and versions from git."""
+
+import functools
+import http.server
+import json
+import subprocess
+import threading
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from raftos.client.jobs import tree
+from raftos.client.jobs.package import Package
+from raftos.client.jobs.project import Selection
+from raftos.state.domains.tasks.spec import Spec
+from tests.trees import write
+
+pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("project")]
+
+LIST = "import importlib.metadata as m; print(*sorted({each.name for each in m.distributions()}))"
+BACKEND = '[build-system]\nrequires = {}\nbuild-backend = "{}"\n'
+UV_BUILD = BACKEND.format(["uv_build"], "uv_build")
+HEAD = '[project]\nname = "{}"\nversion = "1"\nrequires-python = ">=3.11"\n'
+OPTIONAL = 'optional-dependencies = { fast = ["six"] }\n[dependency-groups]\ndocs = ["idna"]\n'
+WORKSPACE = {
+    "pyproject.toml": HEAD.format("top")
+    + '[tool.uv]\nworkspace.members = ["apps/*", "lib"]\nsources.lib.workspace = true',
+    "apps/web/pyproject.toml": HEAD.format("web") + 'dependencies = ["lib"]\n' + OPTIONAL + UV_BUILD,
+    "apps/web/src/web/__init__.py": "import lib",
+    "apps/web/a.py": LIST,
+    "lib/pyproject.toml": HEAD.format("lib") + UV_BUILD,
+    "lib/src/lib/__init__.py": "",
+    "lib/a.py": LIST,
+}
+POETRY = """
+[tool.poetry]
+name = "app"
+version = "1"
+extras.fast = ["idna"]
+group.test.dependencies.iniconfig = "*"
+group.docs = { optional = true, dependencies.mdurl = "*" }
+[tool.poetry.dependencies]
+python = "^3.11"
+six = "1.15.0"
+idna = { version = "*", optional = true }
+lib = { path = "lib", develop = true }
+plain = { path = "plain" }
+""" + BACKEND.format(["poetry-core"], "poetry.core.masonry.api")
+DYNAMIC = '[project]\nname = "app"\ndynamic = ["version"]\nrequires-python = ">=3.11"\n'
+FROM_GIT = {
+    "hatch": '[tool.hatch.version]\nsource = "vcs"\n'
+    + BACKEND.format(["hatchling", "hatch-vcs"], "hatchling.build"),
+    "setuptools": '[tool.setuptools_scm]\nversion_file = "src/app/v.py"\nroot = ".."\n'
+    + BACKEND.format(["setuptools", "setuptools-scm"], "setuptools.build_meta"),
+    "pdm": '[tool.pdm.version]\nsource = "scm"\n' + BACKEND.format(["pdm-backend"], "pdm.backend"),
+    "poetry": '[tool.poetry]\nversion = "0"\n[tool.poetry-dynamic-versioning]\nenable = true\n'
+    + BACKEND.format(["poetry-core", "poetry-dynamic-versioning"], "poetry_dynamic_versioning.backend"),
+}
+VERSIONED = {"src/app/__init__.py": "", "a.py": "import importlib.metadata as m; print(m.version('app'))"}
+COMMIT = "git add . && git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a"
+
+
+def shell(line):
+    return subprocess.check_output(["sh", "-c", line], text=True).strip()
+
+
+@pytest.fixture
+def printed(cluster):
+    def run(line):
+        ran = cluster.cli("run", "--node", "n1", "--project", *line.split())
+        assert ran.exit_code == 0, ran.stderr
+        return ran.stdout.strip()
+
+    return run
+
+
+def labels_of(directory, **options):
+    return {*Package(None, module="a", project=directory, **options).spec("/.jobs/a/staged", Spec(())).where}
+
+
+@pytest.mark.parametrize("is_locked", [True, False])
+def test_workspace_member_gets_the_packages_of_uv_run(printed, is_locked):
+    write(WORKSPACE)
+    if is_locked:
+        shell("uv lock -q")
+    assert printed("apps/web a.py --extra fast --group docs") == "idna lib six web"
+    assert printed("apps/web a.py") == "lib web"
+    assert printed("lib a.py") == "lib"
+    assert printed(". lib/a.py --package web --extra fast") == "lib six web"
+
+
+def test_member_runs_in_its_directory_with_its_inputs_and_secret_files(cluster, printed, monkeypatch):
+    write({**WORKSPACE, "top.txt": "top ", "../in.txt": "input ", "apps/web/big": ""})
+    write({"apps/web/a.sh": 'test ! -e big && cat ../../top.txt "$1" keys/a'})
+    with cluster.client() as client:
+        client.secrets.set("member", b"secret")
+    monkeypatch.chdir("apps/web")
+    line = ". a.sh --exclude /big --secret-file member=keys/a --input ../../../in.txt -- ../../../in.txt"
+    assert printed(line) == "top input secret"
+
+
+def test_only_what_an_older_launcher_would_ignore_needs_the_new_one():
+    write(WORKSPACE)
+    labels = [labels_of("."), labels_of("lib"), labels_of(".", selection=Selection("web"))]
+    assert ["launcher_v3" in each for each in labels] == [False, True, True]
+
+
+def test_stale_workspace_lock_is_updated_for_the_job(cluster):
+    write(WORKSPACE)
+    shell("uv lock -q && sed -i s/idna/mdurl/ apps/web/pyproject.toml")
+    ran = cluster.cli("run", "--project", "apps/web", "a.py", "--group", "docs")
+    assert (ran.stdout, "is stale" in ran.stderr) == ("lib mdurl web\n", True), ran.stderr
+    assert "mdurl" not in Path("uv.lock").read_text()
+
+
+def test_member_of_an_oversized_workspace_is_sent_alone(caplog, monkeypatch):
+    write(WORKSPACE)
+    monkeypatch.setattr(tree, "MAX_FILES", 3)
+    assert ("launcher_v3" in labels_of("lib"), "more than 3 files" in caplog.text) == (False, True)
+
+
+@pytest.mark.parametrize("flag", ["--package", "--extra", "--group"])
+@pytest.mark.parametrize(
+    "files",
+    [WORKSPACE, {"requirements.txt": ""}, {"setup.py": "import setuptools; setuptools.setup(name='a')"}],
+)
+def test_unknown_selection_fails_before_submitting(cluster, flag, files):
+    write(files)
+    ran = cluster.cli("run", "--project", ".", "-m", "a", flag, "nope")
+    assert (ran.exit_code, "Submitted" in ran.stderr, "No such option" in ran.stderr) == (2, False, False), (
+        ran.stderr
+    )
+
+
+def test_extra_of_setup_py_is_installed(printed):
+    write(
+        {
+            "setup.py": "import setuptools; setuptools.setup(name='a', extras_require={'t': ['six']})",
+            "a.py": LIST,
+        }
+    )
+    assert printed(". a.py --extra t") == "a six"
+
+
+def test_flows_services_and_triggers_take_the_selection(cluster):
+    keys = 'project = "."\npackage = "web"\nextra = "fast"\ngroups = ["docs"]\n'
+    write({**WORKSPACE, "a.py": "import web, six, idna", "flow.toml": keys + '[steps.a]\nscript = "a.py"'})
+    keys += 'script = "a.py"\n'
+    write({"all.toml": f'[service.chosen]\nreplicas = 0\n{keys}[trigger.chosen]\ncron = "0 0 1 6 *"\n{keys}'})
+    for line in ("flow run flow.toml", "apply -f all.toml"):
+        ran = cluster.cli(*line.split())
+        assert ran.exit_code == 0, ran.stderr
+    with cluster.client() as client:
+
+        def selection(found):
+            return json.loads(client.files.cat(found.spec.argv[1]))["selection"]
+
+        wanted = {"package": "web", "extras": ["fast"], "groups": ["docs"]}
+        assert selection(client.triggers.show("chosen")) == wanted
+        ran = cluster.cli("service", "update", "chosen", "--project", ".", "--script", "a.py", "--group", "")
+        assert ran.exit_code == 0, ran.stderr
+        assert selection(client.services.show("chosen").current) == {**wanted, "groups": [""]}
+
+
+@pytest.mark.parametrize("backend", FROM_GIT)
+def test_version_comes_from_the_checkout(printed, backend):
+    root = "sub" if backend == "setuptools" else "."
+    files = {**VERSIONED, "pyproject.toml": DYNAMIC + FROM_GIT[backend], "big": ""}
+    write({f"{root}/{name}": text for name, text in files.items()})
+    shell(f"git init -q && {COMMIT} && git tag v1.2.3")
+    assert printed(f"{root} a.py --exclude big") == "1.2.3"
+    assert shell("git status --porcelain --ignored") == ""
+
+
+def test_version_follows_changes_and_can_be_overridden(printed):
+    write({**VERSIONED, "pyproject.toml": DYNAMIC + FROM_GIT["hatch"]})
+    assert printed(". a.py --env SETUPTOOLS_SCM_PRETEND_VERSION=7") == "7"
+    shell(f"git init -q && {COMMIT} && git tag v1.2.3")
+    assert printed(". a.py --env SETUPTOOLS_SCM_PRETEND_VERSION=8") == "8"
+    shell("uv lock -q")
+    for change in (COMMIT, "git tag v2", "echo >> a.py"):
+        shell(change)
+        assert printed(". a.py") == shell("uv run -q --reinstall-package app a.py")
+
+
+def test_poetry_project_uses_its_lock(cluster, printed, monkeypatch, tmp_path):
+    monkeypatch.setenv("POETRY_VIRTUALENVS_PATH", str(tmp_path / "environments"))
+    write({"pyproject.toml": POETRY, "app/__init__.py": "", "a.py": f"{LIST}; print(m.version('six'))"})
+    for name in ("lib", "plain"):
+        write({f"{name}/pyproject.toml": HEAD.format(name) + UV_BUILD, f"{name}/src/{name}/__init__.py": ""})
+    shell("uv tool run -q poetry lock && sed -i 's/1.15.0/^1.15/' pyproject.toml")
+    ran = cluster.cli("run", "--project", ".", "a.py", "--extra", "fast")
+    assert (ran.exit_code, "poetry lock" in ran.stderr) == (2, True), ran.stderr
+    shell("uv tool run -q poetry lock")
+    assert printed(". a.py") == "app iniconfig lib plain six\n1.15.0"
+    assert printed(". a.py --extra fast --group docs") == "app idna iniconfig lib mdurl plain six\n1.15.0"
+    assert printed(". a.py --exclude /app/") == "iniconfig lib plain six\n1.15.0"
+    assert "uv" not in labels_of(".", task={"image": "python"})
+
+
+def test_poetry_project_without_a_lock_is_locked_for_the_job(printed):
+    write({"pyproject.toml": '[tool.poetry]\npackage-mode = false\ndev-dependencies.six = "*"', "a.py": LIST})
+    assert (printed(". a.py"), Path("poetry.lock").exists()) == ("six", False)
+
+
+def test_built_project_restarts_without_its_index(printed, tmp_path):
+    with zipfile.ZipFile(tmp_path / "raftos_test_tool-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr(
+            "raftos_test_tool-1.dist-info/METADATA",
+            "Metadata-Version: 2.1\nName: raftos-test-tool\nVersion: 1\n",
+        )
+        wheel.writestr("raftos_test_tool-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr("raftos_test_tool-1.dist-info/RECORD", "")
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as index:
+        threading.Thread(target=index.serve_forever, daemon=True).start()
+        settings = f'[tool.uv]\nfind-links = ["http://127.0.0.1:{index.server_port}/"]\n'
+        backend = BACKEND.format(["hatchling", "raftos-test-tool==1"], "hatchling.build")
+        write({**VERSIONED, "pyproject.toml": HEAD.format("app") + settings + backend})
+        try:
+            assert printed(". a.py") == "1"
+        finally:
+            index.shutdown()
+    assert printed(". a.py") == "1"
