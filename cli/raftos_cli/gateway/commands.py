@@ -129,6 +129,4 @@ def serve(
         certificates = Certificates(
             cert, secret_names, client.secrets, lambda pem: proxy.check(render(frontend, [], None, [pem]))
         )
-        GatewayController(
-            client.services, proxy, frontend, certificates, folder / "state.json", run.output
-        ).run()
+        GatewayController(client, proxy, frontend, certificates, folder / "state.json", run.output).run()

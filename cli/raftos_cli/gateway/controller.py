@@ -14,7 +14,7 @@ from typing import NoReturn
 
 import msgspec
 
-from raftos.client.services import BlockingServices
+from raftos.client import Client
 from raftos.client.services.identity import REFRESH_S, TlsIdentity
 from raftos.common.durable import write_file
 from raftos.errors import InvalidInput, RaftosError, Unavailable
@@ -39,14 +39,14 @@ class _State(msgspec.Struct):
 class GatewayController:
     def __init__(
         self,
-        services: BlockingServices,
+        client: Client,
         proxy: HAProxy,
         frontend: Frontend,
         certificates: Certificates,
         state_file: Path,
         output: Output,
     ) -> None:
-        self._services = services
+        self._services, self._access = client.services, client.access
         self._proxy = proxy
         self._frontend = frontend
         self._certificates = certificates
@@ -88,8 +88,18 @@ class GatewayController:
             self._state = saved
             self._output.warn(f"starting with the saved routes: {error.message}")
         else:
+            self._warn_of_hidden_services()
             self._refresh_identity()
             self._refresh_secrets()
+
+    def _warn_of_hidden_services(self) -> None:
+        with suppress(RaftosError):  # Older members cannot list grants, and routing does not need them.
+            grants = self._access.grants()
+            if grants.restricted and "service:" not in grants.read + grants.write:
+                self._output.warn(
+                    "this token's policy hides services, and their routes answer 404; to route to all, "
+                    "attach a policy made with `raftos policy set gateway --read service:`"
+                )
 
     def _read(self) -> None:
         # A partitioned member would answer stale reads forever, and the client would never fail over.
