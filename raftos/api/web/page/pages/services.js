@@ -1,6 +1,6 @@
-// Services: instances, health, rollout progress and scaling.
+// Services: instances, health, definition, rollout progress and scaling.
 
-import { Back, Command, Empty, Said, Split, html, ownCommand, shell, to, typed, useState } from "../lib.js";
+import { Back, Command, Empty, Said, Split, amount, bytes, clock, html, ownCommand, percent, shell, to, typed, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 import { LogOfTasks } from "../log.js";
 import { Table } from "../table.js";
@@ -14,6 +14,14 @@ const endpoint = ({ address, port }) => (!port ? address : address.includes(":")
 const words = (name) => name.replaceAll("_", " ");
 // A node that goes down changes the health of its instances without an event of their service.
 const TOPICS = ["services.", "agents."];
+const STATS_MS = 4000;
+
+function valueText(field, value) {
+  if (value == null) return "unset";
+  if (field.startsWith("needs.")) return amount(field.slice("needs.".length), value);
+  if (field === "routes") return value.map(({ host, path }) => host + path).join(", ");
+  return Array.isArray(value) ? typed(value) : String(value);
+}
 
 export function Services({ rest: [chosen] }) {
   const { answer, problem } = useAnswer("services/list", {}, TOPICS);
@@ -41,10 +49,13 @@ function Service({ name }) {
   };
   const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback", {}, "Rollback started.");
   const restart = () => confirm(`Replace all instances of ${name}?`) && send("restart", {}, "Restart started.");
+  const stop = () => confirm(`Stop all instances of ${name}?`) && send("stop", {}, "Stopping. Restart starts it again.");
+  const [showsDefinition, showDefinition] = useState(false);
   const mayChange = service && !problem && may("user");
   return html`
-    <header><${Back} page="services" /><h2>${name}</h2></header>
-    ${problem ? html`<p class="problem">${problem}</p>` : service && html`<${Details} service=${service} />`}
+    <header><${Back} page="services" /><h2>${name}</h2><span class="grow"></span>
+      ${service?.versions.length > 0 && html`<button class="quiet" onClick=${() => showDefinition(!showsDefinition)}>${showsDefinition ? "Instances" : "Definition"}</button>`}</header>
+    ${problem ? html`<p class="problem">${problem}</p>` : service && html`<${showsDefinition ? Definition : Details} service=${service} />`}
     <${Said} said=${said} />
     <footer>
       ${mayChange && service.settings.mode === "replicas" && html`
@@ -53,11 +64,31 @@ function Service({ name }) {
         </form>`}
       ${mayChange && service.versions.length > 1 && html`<button class="quiet" onClick=${rollBack}>Roll back</button>`}
       ${mayChange && service.versions.length > 0 && html`<button class="quiet" onClick=${restart}>Restart</button>`}
-      <span class="grow"></span><${Command}>${shell("raftos service show", name)}<//>
+      ${mayChange && service.versions.length > 0 && service.state !== "stopped" && html`<button class="quiet" onClick=${stop}>Stop</button>`}
+      <span class="grow"></span><${Command}>${shell(`raftos service ${showsDefinition ? "export" : "show"}`, name)}<//>
     </footer>`;
 }
 
+function Definition({ service }) {
+  const { answer, problem } = useAnswer("services/history", { name: service.name, consistency: null }, "services.");
+  const fieldColumns = { Field: ([field]) => field, Value: (entry) => html`<code>${valueText(...entry)}</code>` };
+  const changeLine = ({ field, old, new: next }) => html`<p><code>${field}: ${valueText(field, old)} → ${valueText(field, next)}</code></p>`;
+  const versionColumns = {
+    Version: ({ version }) => (version === service.version ? `${version} (current)` : version),
+    Command: ({ spec }) => html`<code>${ownCommand(typed(spec.argv))}</code>`,
+    Changes: ({ version }) => answer?.items.find((each) => each.previous && each.version === version)?.changes.map(changeLine),
+  };
+  return html`
+    <div class="scroll grow" tabindex="0">
+      ${problem && html`<p class="problem">${problem}</p>`}
+      ${answer && html`<${Table} caption="Definition" columns=${fieldColumns} items=${Object.entries(answer.definition)} />`}
+      <${Table} caption="Versions" columns=${versionColumns} items=${service.versions} />
+    </div>`;
+}
+
 function Details({ service }) {
+  const stats = useAnswer("services/stats", { name: service.name, consistency: null }, null, Math.floor(clock.value / STATS_MS));
+  const used = new Map(stats.problem ? [] : stats.answer?.items.map((each) => [each.id, each]));
   const { rollout, failure, settings: { autoscale, mode, routes } } = service;
   const facts = {
     State: service.state,
@@ -72,11 +103,9 @@ function Details({ service }) {
     Node: (each) => each.node && html`<a href=${to("nodes", each.node)}>${each.node}</a>`,
     Address: (each) => endpoint(each) + (each.tls ? " (TLS)" : ""),
     Version: (each) => each.version,
+    CPU: ({ id }) => percent(used.get(id)?.cpu_percent),
+    Memory: ({ id }) => bytes(used.get(id)?.memory_bytes),
     State: (each) => html`<${Mark} state=${each.state} /> ${each.state}${each.detail && `: ${each.detail}`}`,
-  };
-  const versionColumns = {
-    Version: ({ version }) => (version === service.version ? `${version} (current)` : version),
-    Command: ({ spec }) => html`<code>${ownCommand(typed(spec.argv))}</code>`,
   };
   const logs = new Map([
     ...(failure && service.state !== "healthy" ? [[failure.task, `Output of ${failure.task}, the last failure`]] : []),
@@ -95,6 +124,5 @@ function Details({ service }) {
       ${service.waits_for && html`<p class="hint">Waiting for: ${service.waits_for}</p>`}
       ${service.instances.length > 0 && html`<${Table} caption="Instances" columns=${instanceColumns} items=${service.instances} />`}
       <${LogOfTasks} label="Instance" tasks=${logs} />
-      ${service.versions.length > 0 && html`<${Table} caption="Versions" columns=${versionColumns} items=${service.versions} />`}
     </div>`;
 }
