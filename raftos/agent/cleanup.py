@@ -13,12 +13,14 @@ import structlog
 from raftos.agent.certificates import TLS_SUFFIX
 from raftos.agent.supervisor.commands import is_own_folder
 
+TMP_SUFFIX = ".tmp"
+
 _log = structlog.get_logger(__name__)
 
 
 def remove_finished(work: Path, runs: Iterable[str]) -> None:
     for run in runs:
-        for left in (f"{work}/{run}{TLS_SUFFIX}", f"{work}/{run}"):
+        for left in (f"{work}/{run}{TLS_SUFFIX}", f"{work}/{run}{TMP_SUFFIX}", f"{work}/{run}"):
             if os.access(left, os.F_OK):
                 _remove_tree(left)
 
@@ -34,7 +36,7 @@ def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
             _log.error("cannot run tasks: another user owns the task directory", folder=str(work))
             return
         for folder in work.iterdir():
-            if not is_running(folder.name.removesuffix(TLS_SUFFIX)):
+            if not is_running(folder.name.removesuffix(TLS_SUFFIX).removesuffix(TMP_SUFFIX)):
                 _remove_tree(str(folder))
 
 

@@ -11,6 +11,7 @@ import msgspec
 
 from raftos.agent.attempts import GRACE_S, Allocation
 from raftos.agent.certificates import InstanceCertificates
+from raftos.agent.cleanup import TMP_SUFFIX
 from raftos.agent.containers import Mount
 from raftos.agent.environment import with_thread_defaults
 from raftos.agent.preparations import CannotPrepare
@@ -54,6 +55,7 @@ class OrderBuilder:
         settings, spec, needs, account = self._settings, assigned.spec, taken.needs, taken.account
         assert account is not None
         argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
+        needs_tmp = settings.private_tmp and not spec.image and "TMPDIR" not in variables | spec.env
         order = Order(
             run=run,
             argv=argv,
@@ -61,6 +63,7 @@ class OrderBuilder:
             user=account.user, uid=account.uid, home=account.home,
             folder=spec.cwd,
             scratch=f"{settings.work}/{run}",
+            tmp=f"{settings.work}/{run}{TMP_SUFFIX}" if needs_tmp else None,
             output=self._output_of(run),
             until_s=until_s,
             time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,

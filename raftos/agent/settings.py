@@ -37,5 +37,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int | None = None
     """The memory limit of tasks that reserve no memory."""
     max_processes: int | None = None
+    private_tmp: bool = False
     advertised: str = ""
     """The host at which other nodes reach this node's tasks; empty to detect the address."""

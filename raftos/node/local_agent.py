@@ -35,7 +35,15 @@ from raftos.config import AgentConfig, Config, storage_id, task_directories
 from raftos.encryption import fscrypt
 from raftos.errors import StartupError
 from raftos.rpc.agents import About, Load
-from raftos.state.domains.agents import CONTAINERS, ENCRYPTED, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
+from raftos.state.domains.agents import (
+    CONTAINERS,
+    ENCRYPTED,
+    ENFORCES,
+    ISOLATED,
+    PRIVATE_TMP,
+    PRIVATE_UIDS,
+    TMUX,
+)
 
 UNPRIVILEGED = "nobody"
 MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
@@ -122,6 +130,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         task_env=config.task_env,
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,
+        private_tmp=config.task_private_tmp,
         containers=_container_engine(storage_id(config)) if config.containers else None,
         capabilities=_capabilities(config),
         jobs=JobRuntime(user, work, config.task_env),
@@ -156,10 +165,8 @@ def _capabilities(config: Config | AgentConfig) -> dict[str, str]:
     limits = containment.delegated_controllers(containment.writable_cgroup()).union(
         cgroup_v1.writable_groups()
     )
-    programs = {TMUX: shutil.which("tmux"), CONTAINERS: config.containers}
-    return {ENFORCES: ",".join(sorted(limits)) or "none"} | {
-        name: "yes" for name in programs if programs[name]
-    }
+    offers = {TMUX: shutil.which("tmux"), CONTAINERS: config.containers, PRIVATE_TMP: config.task_private_tmp}
+    return {ENFORCES: ",".join(sorted(limits)) or "none"} | {name: "yes" for name in offers if offers[name]}
 
 
 def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:

@@ -29,7 +29,7 @@ from raftos.levels import ETCD_VALUES_SINCE
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
 from raftos.state.domains import audit
-from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
+from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, PRIVATE_TMP, PRIVATE_UIDS
 from raftos.state.domains.cluster import BackupStatus
 from raftos.state.domains.tasks import SubmissionRow
 from raftos_cli.common.follow import local_time
@@ -161,6 +161,11 @@ async def _nodes(core: Core) -> AsyncIterator[Finding]:
             yield Finding("problem", f"node {node.name}", text, "install python3 there, and restart the node")
     if unlimited := [node.name for node in nodes if node.labels.get(ENFORCES) != ALL_LIMITS]:
         yield Finding("note", "limits", f"not all are enforced on {', '.join(unlimited)}", CGROUP_REMEDY)
+    if shared := [
+        node.name for node in nodes if PRIVATE_UIDS in node.labels and PRIVATE_TMP not in node.labels
+    ]:
+        text = f"the tasks of all users share /tmp on {', '.join(shared)}"
+        yield Finding("note", "temporary files", text, "set task_private_tmp there, and restart the node")
 
 
 async def _services(core: Core) -> AsyncIterator[Finding]:

@@ -129,6 +129,9 @@ class Commands:
             make_scratch(order.scratch, account)
             _write_files(order, account)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
+        if order.tmp is not None:
+            make_scratch(order.tmp, account)
+            own["TMPDIR"] = order.tmp
         group = self.containment.group(order.run, mark, order.limits)
         reads: list[int] = []
         stdio = streams or [self._devnull]

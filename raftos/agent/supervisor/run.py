@@ -122,6 +122,8 @@ class Order(NamedTuple):
     """A running command whose account, environment and limits it shares, and which gets its leftovers."""
     max_pause_s: float = 0.0
     """How long it may stay frozen after its lease has expired; 0 to stop it instead."""
+    tmp: str | None = None
+    """A directory to create as its `TMPDIR`. Supervisors before 0.5.0 start the command without it."""
 
     @property
     def limits(self) -> Limits:

@@ -66,10 +66,12 @@ class Person:
 
     @contextmanager
     def daemon(self, line, port, **variables):
+        settings, _, arguments = line.partition("raftos ")
+        variables |= dict(each.split("=") for each in settings.split())
         place = ("--advertise", "127.0.0.1", "--port", str(port), "--name", self.name)
         with (self.folder / "log").open("w") as log:
             process = subprocess.Popen(
-                [RAFTOS, *line.split()[1:], *place], env=self.environment | variables, stdout=log, stderr=log
+                [RAFTOS, *arguments.split(), *place], env=self.environment | variables, stdout=log, stderr=log
             )
         try:
             wait_until("the member answers", lambda: self.run("raftos whoami").returncode == 0, 60)

@@ -1,0 +1,49 @@
+"""The node setting `task_private_tmp`."""
+
+from pathlib import Path
+
+import pytest
+
+from raftos.agent.cleanup import remove_leftovers
+from tests.cluster.conftest import running_cluster
+from tests.cluster.harness.agents import needs_root
+from tests.cluster.harness.daemons import wait_until
+
+pytestmark = pytest.mark.timeout(120)
+
+
+def printed(node, script, *options):
+    return node.cli("task", "submit", "--wait", *options, "--", "sh", "-c", script).stdout.split()
+
+
+def test_task_gets_a_directory_that_ends_with_it(tmp_path):
+    with running_cluster(tmp_path, 1) as node:
+        node.configure(node.members[0], task_private_tmp=True)
+        node.start()
+        node.wait_registered()
+        file, mode = printed(node, "mktemp; stat -c %a $TMPDIR; ls -A")
+        assert mode == "700"
+        wait_until("the directory is removed", lambda: not Path(file).parent.exists(), 30)
+        assert printed(node, "echo $TMPDIR", "--env", "TMPDIR=/scratch") == ["/scratch"]
+
+
+@needs_root
+def test_it_is_off_by_default_and_doctor_advises_it(tmp_path):
+    with running_cluster(tmp_path, 1) as node:
+        node.configure(
+            node.members[0],
+            task_user="nobody",
+            task_uid_base=2_000_000_000,
+            task_home_dir=f"{tmp_path}/homes",
+        )
+        node.start()
+        node.wait_registered()
+        assert printed(node, "echo ${TMPDIR-unset}") == ["unset"]
+        assert "task_private_tmp" in node.cli("doctor").stdout
+
+
+def test_daemon_restart_keeps_only_the_directories_of_running_tasks(tmp_path):
+    for name in ("7-1.tmp", "8-1.tmp"):
+        (tmp_path / name).mkdir()
+    remove_leftovers(tmp_path, lambda run: run == "7-1")
+    assert [each.name for each in tmp_path.glob("*.tmp")] == ["7-1.tmp"]
