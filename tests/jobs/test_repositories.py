@@ -223,3 +223,13 @@ def test_built_project_restarts_without_its_index(printed, tmp_path):
         finally:
             index.shutdown()
     assert printed(". a.py") == "1"
+
+
+def test_job_records_its_commit(cluster, printed):
+    write({"a.sh": "echo $RAFTOS_GIT_COMMIT"})
+    shell("git init -q")
+    assert printed(". a.sh") == ""
+    commit = shell(f"{COMMIT} && git rev-parse HEAD")
+    assert printed(". a.sh") == commit
+    Path("new").touch()
+    assert printed(". a.sh") == f"{commit}-dirty"

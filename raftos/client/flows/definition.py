@@ -18,7 +18,7 @@ from msgspec import Meta
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Project, Selection
-from raftos.client.jobs.submission import task_arguments
+from raftos.client.jobs.submission import task_arguments, with_commit
 from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import options_of, to_arguments
@@ -116,6 +116,7 @@ def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedS
     if package.mentions("RAFTOS_TASK_COUNT"):
         relevant["count"] = count
     digest = _digest(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
+    arguments = with_commit(arguments, package)
     if step.source:
         del arguments["items"]
         return PlannedStep(name, step.after, None, arguments, digest, (), step.source, tuple(package.command))

@@ -24,7 +24,7 @@ from raftos.client.jobs.outputs import check_directory, download_outputs, has_ou
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
 from raftos.client.jobs.store import JobStore
-from raftos.client.jobs.submission import task_arguments, with_group_secret
+from raftos.client.jobs.submission import task_arguments, with_commit, with_group_secret
 from raftos.client.tasks import AsyncTasks
 from raftos.errors import Conflict, Denied, InvalidInput
 from raftos.launcher import layout
@@ -124,7 +124,7 @@ class AsyncJobs:
             selection=Selection(package, extras, groups), task=options,
         )  # fmt: skip
         folder = await self._store.folder()
-        arguments = task_arguments(job, folder, options)
+        arguments = with_commit(task_arguments(job, folder, options), job)
         await self._store.upload(folder, job.contents, progress)
         submitted = await self._tasks.submit(**with_group_secret(arguments))
         if "key" in arguments and (await self._tasks.show(submitted.id)).argv != arguments["argv"]:

@@ -10,7 +10,7 @@ from raftos.client.jobs.package import Package
 from raftos.client.options.spec import build_spec
 from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput
-from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.spec import COMMIT_VARIABLE, Spec
 
 
 def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -33,6 +33,12 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
     given.setdefault("lost_after_s", (spec.lost_after_ms or 0) / 1000)
     given |= {"argv": (*launcher, *command), "where": spec.where, "access": spec.access or "none"}
     return {**given, "cwd": spec.cwd} if spec.cwd else given
+
+
+def with_commit(arguments: dict[str, Any], package: Package) -> dict[str, Any]:
+    """Record the project's commit. It is not in the manifest, where it would change the job's identity."""
+    env = {COMMIT_VARIABLE: package.commit, **arguments.get("env", {})}
+    return {**arguments, "env": env} if package.commit else arguments
 
 
 def with_group_secret(arguments: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from packaging.specifiers import SpecifierSet
 
+from raftos.client.flows.definition import plan_flow
 from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
@@ -107,6 +108,18 @@ def test_selection_needs_a_project_and_lists_of_names():
     for wrong in (Selection(extras="fast"), Selection(groups=["a]\n-e b"]), Selection(package=1)):
         with pytest.raises(InvalidInput, match="names"):
             Package(None, module="a", project=".", selection=wrong)
+
+
+def test_commit_without_changes_keeps_steps_reusable_and_services_unchanged():
+    write({"a.sh": "", "flow.toml": 'project = "."\n[steps.a]\nscript = "a.sh"'})
+    git("init")
+    found = []
+    for _ in range(2):
+        git("-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "--allow-empty", "-m", "a")
+        step = plan_flow(Path("flow.toml"), "/.jobs/a/staged")[0].steps[0]
+        spec = Package("a.sh", project=".").spec("/.jobs/a/staged", Spec(()))
+        found.append((step.arguments["env"]["RAFTOS_GIT_COMMIT"], step.digest, spec))
+    assert [old == new for old, new in zip(*found, strict=True)] == [False, True, True]
 
 
 def test_only_jobs_that_use_new_features_need_the_new_launcher():
