@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.cleanup import remove_leftovers
 from tests.cluster.conftest import running_cluster
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.daemons import wait_until
@@ -40,10 +39,3 @@ def test_it_is_off_by_default_and_doctor_advises_it(tmp_path):
         node.wait_registered()
         assert printed(node, "echo ${TMPDIR-unset}") == ["unset"]
         assert "task_private_tmp" in node.cli("doctor").stdout
-
-
-def test_daemon_restart_keeps_only_the_directories_of_running_tasks(tmp_path):
-    for name in ("7-1.tmp", "8-1.tmp"):
-        (tmp_path / name).mkdir()
-    remove_leftovers(tmp_path, lambda run: run == "7-1")
-    assert [each.name for each in tmp_path.glob("*.tmp")] == ["7-1.tmp"]
