@@ -12,15 +12,15 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from raftos.common.histogram import Histogram
-from raftos.levels import TASKS_SINCE
-from raftos.scheduler.forecast import Forecaster
+from raftos.scheduler.nodes import Hold, Node, Ranked, Reservation, TaskLocation
 from raftos.scheduler.queues import DemandKey, DemandQueue, Queue, key_of
 from raftos.scheduler.shares import Owner, Shares
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
@@ -30,6 +30,7 @@ from raftos.state.domains.tasks import (
     PENDING,
     RUNNING,
     STOPPING,
+    Assignment,
     Demand,
     rank_of,
     task_of,
@@ -50,63 +51,6 @@ LOADED_SUBMISSIONS, LOADED_TASKS = 500, 10_000
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
-class Ranked(NamedTuple):
-    """An entry in the heap of nodes, least used first. Stale if its version, `rank`, is not the node's."""
-
-    used: float
-    load: int
-    name: str
-    rank: int
-
-
-class TaskLocation(msgspec.Struct, gc=False):
-    """The node, attempt number and state of an assigned task."""
-
-    node: str
-    attempt: int
-    state: int
-    node_fault: bool = False
-    """Whether the node reported that it cannot start tasks."""
-
-
-class Hold(NamedTuple):
-    """The resources of an ended service instance, kept for its successor."""
-
-    service: str
-    demand: Demand
-
-
-class Node(msgspec.Struct):
-    """A node as the scheduler sees it: its capacity, free resources and assigned tasks."""
-
-    name: str
-    agent: Agent | None = None
-    """The record of the agent that has, or last had, this name."""
-    is_known: bool = False
-    alive: bool = False
-    draining: bool = False
-    capacity: dict[str, int] = {}
-    free: dict[str, int] = {}
-    labels: dict[str, str] = {}
-    level: int = TASKS_SINCE
-    tasks: set[int] = set()
-    too_large: set[int] = set()
-    """Assigned tasks that no longer fit because the node's capacity has shrunk."""
-    load: int = 0
-    forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
-    failed_starts: int = 0
-    rests_until_ms: int = 0
-    obstacle: str = ""
-    """The agent's reason for the last failed start."""
-    rank: int = 0
-    """The version number of the node's current entry in the heap of nodes; older entries are stale."""
-
-    def used(self, free: dict[str, int]) -> float:
-        """The fraction in use of the node's scarcest resource, given these free amounts."""
-        shares = [1 - free[name] / total for name, total in self.capacity.items() if total]
-        return max(shares, default=0.0)
-
-
 class SchedulerCache:
     """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
@@ -116,6 +60,10 @@ class SchedulerCache:
         self.shares = Shares()
         self.reserving: dict[int, None] = {}
         """Submissions that keep their turn until a task is placed, because nodes are reserved for them."""
+        self.reservations: dict[str, Reservation] = {}
+        """Those of the last round of placement, by node."""
+        self.placing: dict[asyncio.Task[bool], list[Assignment]] = {}
+        """The placement rounds whose `tasks.Assign` command is in flight."""
         self.nodes: dict[str, Node] = {}
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
@@ -127,7 +75,7 @@ class SchedulerCache:
         self.instances: dict[int, str] = {}
         """The service of each task that is an instance, as the service planner last saw it."""
         self.holds: dict[str, dict[int, Hold]] = {}
-        """By node, and by the task that ended. The service planner releases those that are not needed."""
+        """By node, and by the instance to replace. The service planner releases those that are not needed."""
         self.avoid: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.resting: list[tuple[int, int]] = []
@@ -179,7 +127,7 @@ class SchedulerCache:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
             else:
-                self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state))
+                self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state), task.since_ms)
         for agent in agents:
             self.update_agent(agent)
         self._rank_used()
@@ -277,7 +225,7 @@ class SchedulerCache:
         for name, attempt in zip(event["tasks"], event["attempts"], strict=True):
             task = task_of(name)
             self._leave_queue(task)
-            self._place(task, TaskLocation(event["node"], attempt, state))
+            self._place(task, TaskLocation(event["node"], attempt, state), now_ms)
             if state == RUNNING:
                 self._observe_wait(task, now_ms)
         self._updates.setdefault(event["node"], [])
@@ -286,6 +234,7 @@ class SchedulerCache:
         started = self._updates.setdefault(event["node"], [])
         for task in map(task_of, event["tasks"]):
             self.places[task].state = RUNNING
+            self._set_end(task, self.places[task], now_ms + self.queues[task >> NUMBER_BITS].limit_ms)
             self.ahead.discard(task)
             started.append((task, self.places[task].attempt))
             self._observe_wait(task, now_ms)
@@ -368,9 +317,9 @@ class SchedulerCache:
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
         queue = self.queues.get(number)
         if queue is None:
-            principal, is_sensitive = self._owner_of(number)
+            principal, is_sensitive, limit_ms = self._owner_of(number)
             key = key_of(principal, demand)
-            queue = self.queues[number] = Queue(number, demand, key, since_ms, waits, is_sensitive)
+            queue = self.queues[number] = Queue(number, demand, key, since_ms, waits, is_sensitive, limit_ms)
             self.shares.add_submission(principal)
             if demand.secrets:
                 self.unchecked.add(number)
@@ -420,7 +369,7 @@ class SchedulerCache:
         if queue is not None:
             queue.waiting.pop(task, None)
 
-    def _place(self, task: int, place: TaskLocation) -> None:
+    def _place(self, task: int, place: TaskLocation, since_ms: int) -> None:
         queue = self.queues[task >> NUMBER_BITS]
         queue.under_way += 1
         self.shares[queue.line.principal].hold(queue.demand, 1, self._now_ms)
@@ -432,8 +381,19 @@ class SchedulerCache:
         node = self._node(place.node)
         node.tasks.add(task)
         self._use(node, queue.demand, 1)
+        if place.state == RUNNING or queue.demand.ports:  # Otherwise it is queued behind other tasks.
+            self._set_end(task, place, since_ms + queue.limit_ms)
         if self.holds and (ended := self.hold_for(task, place.node)) is not None:
             self.release_hold(place.node, ended)
+
+    def _set_end(self, task: int, place: TaskLocation, end_ms: float) -> None:
+        if end_ms == place.end_ms:
+            return
+        ends, number = self.nodes[place.node].ends, task >> NUMBER_BITS
+        for time_ms, change in ((place.end_ms, -1), (end_ms, 1)):
+            if time_ms < math.inf and (count := ends.pop((time_ms, number), 0) + change):
+                ends[time_ms, number] = count
+        place.end_ms = end_ms
 
     def hold_for(self, task: int, node: str) -> int | None:
         """The ended instance whose resources this task may take over on a node."""
@@ -456,12 +416,21 @@ class SchedulerCache:
             queue.under_way -= 1
             self.shares[queue.line.principal].hold(queue.demand, -1, self._now_ms)
             node.tasks.discard(task)
+            self._set_end(task, place, math.inf)
             self._use(node, queue.demand, -1)
             self._sync_demand_queue(queue)
             self._updates.setdefault(place.node, [])
             if task in self.instances and place.state != ASSIGNED:
-                self.holds.setdefault(place.node, {})[task] = Hold(self.instances[task], queue.demand)
+                self._hold(task, place.node, queue.demand)
         return place
+
+    def _hold(self, task: int, node: str, demand: Demand) -> None:
+        """Add an ended instance's resources to those secured for its successor, unless that moves."""
+        if (secured := self.holds.get(node, {}).get(task)) is not None:
+            demand = Demand(needs=Counter(demand.needs) + Counter(secured.demand.needs))
+        elif any(task in held for held in self.holds.values()):
+            return
+        self.holds.setdefault(node, {})[task] = Hold(self.instances[task], demand)
 
     def _drop(self, number: int) -> None:
         self.unchecked.discard(number)

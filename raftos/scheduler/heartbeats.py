@@ -34,7 +34,8 @@ from raftos.errors import UNDECODABLE
 from raftos.levels import GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
 from raftos.scheduler import stealing
-from raftos.scheduler.cache import Node, SchedulerCache, TaskLocation
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.nodes import Node, TaskLocation
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import (

@@ -93,8 +93,6 @@ class SchedulerTerm:
         self._services: ServiceController | None = None
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
-        self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
-        """The placement rounds whose `tasks.Assign` command is in flight."""
         self._explained_s = self._ticked_s = 0.0
         self._planned = -1
         """The cache's change counter at the last completed planning round. A different value means that there
@@ -120,7 +118,7 @@ class SchedulerTerm:
             for part in (self._services, self._triggers, self._commits):
                 if part is not None:
                     part.close()
-            for task in self._placing:
+            for task in self._cache.placing:
                 task.cancel()
 
     async def _try(self, step: Callable[[], Awaitable[object]]) -> bool:
@@ -234,7 +232,10 @@ class SchedulerTerm:
         explained: list[tuple[int, str]] = []
         if is_periodic_round:
             self._explained_s = now_s
-            explained = waiting.explain(self._cache, now_ms, AWAITING_RESTORE if is_paused else None)
+            ahead_ms = self._member.machine.tallies[CLOCK_AHEAD]
+            explained = waiting.explain(
+                self._cache, now_ms, AWAITING_RESTORE if is_paused else None, ahead_ms
+            )
             if explained:
                 commands.append(tasks.Explain(self._term, tuple(explained)))
             commands += self._forget_commands()
@@ -245,17 +246,17 @@ class SchedulerTerm:
 
     def _place(self, now_ms: int) -> None:
         """Submit new assignments without waiting for earlier rounds to commit."""
-        if len(self._placing) < MAX_ROUNDS_IN_FLIGHT:
-            in_flight = chain.from_iterable(self._placing.values())
+        if len(self._cache.placing) < MAX_ROUNDS_IN_FLIGHT:
+            in_flight = chain.from_iterable(self._cache.placing.values())
             assignments = placement.plan(self._cache, now_ms, under_way=in_flight)
             if assignments:
                 assign = tasks.Assign(self._term, tuple(assignments))
                 task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
-                self._placing[task] = assignments
+                self._cache.placing[task] = assignments
                 task.add_done_callback(self._on_placed)
 
     def _on_placed(self, task: asyncio.Task[bool]) -> None:
-        del self._placing[task]
+        del self._cache.placing[task]
         # Plan again, after a delay if placement failed.
         if not task.cancelled() and self._cache.demand_queues:
             asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)

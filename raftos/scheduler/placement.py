@@ -15,9 +15,9 @@ turns out to be long, the node returns those queued behind it. Tasks queued in a
 principal's turn, so a node that several principals wait for gets them only if all their tasks are short.
 
 **Large tasks.** Smaller tasks would starve a large one by taking all capacity as it becomes free. So after a
-few seconds, the node that is closest to fitting the large task is reserved for it. Shares change while that
-node empties, so the submission keeps its turn in `cache.reserving`, the only part of the cache that a plan
-changes.
+few seconds, nodes are reserved for it, and take only tasks that can backfill (`reservations.py`). Shares
+change while those nodes empty, so the submission keeps its turn in `cache.reserving`. That and
+`cache.reservations` are the only parts of the cache that a plan changes.
 
 **Service instances.** When an instance ends, its resources are held for its successor, which is placed first.
 
@@ -28,6 +28,7 @@ reserved for it, provided that enough exist.
 from __future__ import annotations
 
 import heapq
+import math
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import cached_property
@@ -35,9 +36,11 @@ from itertools import chain, groupby, islice
 
 import msgspec
 
-from raftos.scheduler.cache import Node, Ranked, SchedulerCache
-from raftos.scheduler.queues import Queue, Shape
-from raftos.scheduler.shares import add_needs
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE, can_take, count_fitting, fits, matches
+from raftos.scheduler.nodes import Ranked
+from raftos.scheduler.queues import DemandKey, Queue, Shape
+from raftos.scheduler.reservations import Reservations
 from raftos.scheduler.turns import Turns
 from raftos.state.domains.agents import PRIVATE_UIDS
 from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand
@@ -53,10 +56,8 @@ MAX_AHEAD = 64
 """The limit on tasks queued in advance, as a multiple of the node's capacity."""
 TURNS_EACH = 4
 """In about how many turns a principal gets its part of the free capacity. Fewer are faster, but less even."""
-MAX_TASKS_PER_NODE = 4_000
-"""Maximum tasks assigned to one node, however few resources they need, because each of the node's heartbeats
-lists them all (`MAX_HELD`).
-"""
+MAX_BACKFILL_TRIES = 500
+"""How many submissions a round passes over in search of one whose time limit allows it to backfill."""
 WAITS = ""
 """Returned instead of a node name when the task fits only on the node of its last failed attempt."""
 
@@ -75,9 +76,10 @@ def plan(
     while most > 0 and (queue := round_.turns.next()) is not None:
         most -= round_.place_reserving(most)
         most -= round_.take_turn(queue, most)
-    for queue in round_.short:
+    for queue in round_.short.values():
         if most > 0 and not queue.demand.together:
             most -= round_.place_ahead(queue, min(round_.placeable(queue), most))
+    cache.reservations = dict(round_.reserved)
     return round_.assignments()
 
 
@@ -91,29 +93,6 @@ def _times_ahead(queue: Queue) -> int:
     return max(1, min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms, 1))))
 
 
-def matches(node: Node, demand: Demand) -> bool:
-    return node.level >= demand.level and has_labels(node, demand)
-
-
-def has_labels(node: Node, demand: Demand) -> bool:
-    return all(node.labels.get(label) == value for label, value in demand.where.items())
-
-
-def fits(amounts: dict[str, int], demand: Demand) -> bool:
-    return all(amounts.get(name, 0) >= amount for name, amount in demand.needs.items())
-
-
-def can_take(node: Node, demand: Demand) -> bool:
-    """Whether the node could run a task with this demand if it were idle."""
-    return matches(node, demand) and fits(node.capacity, demand)
-
-
-def room_of(node: Node, demand: Demand) -> int:
-    """How many tasks with this demand the node could run if it were idle."""
-    shares = (node.capacity.get(name, 0) // amount for name, amount in demand.needs.items() if amount)
-    return min((*shares, MAX_TASKS_PER_NODE))
-
-
 class _Round:
     """One planning round of the scheduler: tentative task assignments, kept apart from the cache."""
 
@@ -125,14 +104,16 @@ class _Round:
         self._free: dict[str, dict[str, int]] = {}
         self._given: defaultdict[str, int] = defaultdict(int)
         """The number of tasks assigned to each node that are not in the cache yet."""
-        self._reserved: set[str] = set()
-        self._reserved_for: set[int] = set()
+        self.reserved = Reservations(cache, now_ms, self._free)
+        self._reserved_for: dict[int, None] = {}
         self._placed: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
         self.turns = Turns(cache, now_ms, cache.demand_queues)
         self._reserving = list(cache.reserving)
-        self.short: list[Queue] = []
-        """The submissions for which capacity ran out, in the order of their turns."""
-        self._full: set[Shape] = set()
+        self.short: dict[DemandKey, Queue] = {}
+        """The first submission of each demand for which capacity ran out, in the order of their turns."""
+        self._full: dict[Shape, float] = {}
+        """The shortest time limit with which each shape has found no room."""
+        self._backfill_tries = MAX_BACKFILL_TRIES
         self._full_private: set[Shape] = set()
         self._full_ahead: set[tuple[Shape, int]] = set()
         self._slots: dict[Shape, int] = {}
@@ -152,6 +133,7 @@ class _Round:
                 if (queue := cache.queues.get(number)) is not None:
                     pending = [task for task in tasks if task not in cache.places]
                     self._use(given.node, queue.demand, len(pending))
+                    self.reserved.note_assigned(given.node, queue, len(pending))
                     self._take(queue, pending)
         self._pending = waiting - sum(map(len, self._in_flight.values()))
 
@@ -209,25 +191,36 @@ class _Round:
 
     def take_turn(self, queue: Queue, most: int) -> int:
         """Place some of a submission's tasks, at most `most`, and pass the turn on; return how many."""
-        together = queue.demand.together or 1
+        together, shape = queue.demand.together or 1, queue.line.shape
+        is_known_full = shape in self._full and queue.limit_ms >= self._full[shape]
+        if is_known_full and queue.line in self.short:
+            self._pass_over(queue)
+            return 0
         count = self.count_to_place(queue, min(most, self._turn_size(queue)))
         if not count and self._allowance(queue) < together:
             self._withhold(queue)
             self.turns.skip(queue)
             return 0
-        is_known_full = queue.line.shape in self._full and together == 1
-        placed, is_short = (0, count > 0) if is_known_full else self.place(queue, count)
+        placed, is_short = (0, count > 0) if is_known_full and together == 1 else self.place(queue, count)
         if is_short:
-            self.short.append(queue)
-            self.turns.skip(queue)
-            if self._has_waited(queue) and queue.line.shape not in self._full and self._has_other_shapes():
+            self.short.setdefault(queue.line, queue)
+            self._pass_over(queue)
+            if self._has_waited(queue) and shape not in self._full and self._has_other_shapes():
                 self.reserve(queue)
-            self._full.add(queue.line.shape)
+            self._full[shape] = min(queue.limit_ms, self._full.get(shape, math.inf))
         elif placed and self._unplaced(queue):
             self.turns.again(queue)
         else:
             self.turns.advance(queue)
         return placed
+
+    def _pass_over(self, queue: Queue) -> None:
+        """A later submission with the same demand can start only if a shorter limit lets it backfill."""
+        if self._backfill_tries and self.reserved.has_idle_room(queue.demand):
+            self._backfill_tries -= 1
+            self.turns.advance(queue)
+        else:
+            self.turns.skip(queue)
 
     def _turn_size(self, queue: Queue) -> int:
         """How many tasks to place in a turn: one, unless there are no rivals or much capacity is free."""
@@ -340,7 +333,7 @@ class _Round:
         else:
             placed = 0
             for tasks in self._groups(queue, count):
-                if not self._place_all(tasks, demand, aside):
+                if not self._place_all(queue, tasks, demand, aside):
                     break
                 self._take(queue, tasks)
                 placed += len(tasks)
@@ -360,16 +353,17 @@ class _Round:
         avoid, placed = self._cache.avoid, 0
         tasks = list(islice(self._waiting(queue), count))
         while placed < count:
-            name = self._node_for(tasks[placed], demand, aside)
+            name = self._node_for(queue, tasks[placed], demand, aside)
             if not name:
                 return placed, name is None
             share = self._even_share - len(self._cache.nodes[name].tasks)
-            share = max(1, min(share, self._fitting(name, demand)))
+            share = max(1, min(share, self._fitting(name, demand), self.reserved.allowance(name, queue)))
             given = tasks[placed : placed + share]
             # Tasks that should avoid the node of their last failed attempt are placed one by one.
             if not avoid.keys().isdisjoint(given):
                 given = given[:1]
             self._use(name, demand, len(given))
+            self.reserved.note_assigned(name, queue, len(given))
             self._placed[name, not demand.ports] += given
             self._take(queue, given)
             placed += len(given)
@@ -378,8 +372,7 @@ class _Round:
     def _fitting(self, name: str, demand: Demand) -> int:
         """How many more tasks with this demand fit on a node."""
         free = self._free.get(name) or self._cache.nodes[name].free
-        shares = (free.get(what, 0) // amount for what, amount in demand.needs.items() if amount)
-        return min((*shares, self._places_left(name)))
+        return min(count_fitting(free, demand), self._places_left(name))
 
     def _places_left(self, name: str) -> int:
         return MAX_TASKS_PER_NODE - len(self._cache.nodes[name].tasks) - self._given[name]
@@ -419,7 +412,7 @@ class _Round:
         found = [
             (node.used(self._free.get(node.name, node.free)), node.name)
             for node in self._cache.nodes.values()
-            if node.alive and not node.draining and node.name not in self._reserved
+            if node.alive and not node.draining and node.name not in self.reserved
             and node.rests_until_ms <= self._now_ms and node.name not in self._cache.holds
             and matches(node, demand) and self._has_room_ahead(node.name, demand, times)
             and not any(can_take(node, other) for other in rivals.values())
@@ -453,21 +446,23 @@ class _Round:
             )
         )
 
-    def _place_all(self, tasks: list[int], demand: Demand, aside: list[Ranked]) -> bool:
+    def _place_all(self, queue: Queue, tasks: list[int], demand: Demand, aside: list[Ranked]) -> bool:
         chosen: list[tuple[int, str]] = []
         for task in tasks:
-            name = self._node_for(task, demand, aside)
+            name = self._node_for(queue, task, demand, aside)
             if not name:
                 for _, given in chosen:
                     self._use(given, demand, -1)
+                    self.reserved.note_assigned(given, queue, -1)
                 return False
+            self.reserved.note_assigned(name, queue, 1)
             self._use(name, demand, 1)
             chosen.append((task, name))
         for task, name in chosen:
             self._placed[name, not demand.ports].append(task)
         return True
 
-    def _node_for(self, task: int, demand: Demand, aside: list[Ranked]) -> str | None:
+    def _node_for(self, queue: Queue, task: int, demand: Demand, aside: list[Ranked]) -> str | None:
         """Return the best node on which the task fits, or None if it fits nowhere.
 
         `WAITS` means that the task should wait instead of returning to the node of its last failed attempt.
@@ -480,13 +475,14 @@ class _Round:
             entry = heapq.heappop(self._ranking)
             name = entry.name
             node = self._cache.nodes[name]
-            if entry.rank != self._ranks.get(name, node.rank) or name in self._reserved:
+            if entry.rank != self._ranks.get(name, node.rank):
                 continue
             if (
                 node.rests_until_ms > self._now_ms
                 or not matches(node, demand)
                 or not fits(self._free.get(name, node.free), demand)
                 or self._places_left(name) <= 0
+                or self.reserved.allowance(name, queue) <= 0
             ):
                 aside.append(entry)
             elif name == avoided:
@@ -524,54 +520,23 @@ class _Round:
         heapq.heappush(self._ranking, Ranked(node.used(free), node.load, name, rank))
 
     def reserve(self, queue: Queue) -> bool:
-        """Keep other tasks off the nodes closest to fitting this submission; False if there are too few."""
-        demand = queue.demand
+        """Reserve nodes for this submission; False if there are too few."""
         if len(self._reserved_for) >= MAX_RESERVED or queue.number in self._reserved_for:
             return False
-        lacks = sorted(
-            (self._shortfall(node, demand), node.name)
-            for node in self._cache.nodes.values()
-            if node.alive and not node.draining and node.name not in self._reserved
-            and can_take(node, demand)
-        )  # fmt: skip
-        chosen: list[Node] = []
-        left = demand.together or 1
-        for _, name in lacks:
-            if left > 0 and (room := self._room_once_emptied(self._cache.nodes[name], demand)):
-                chosen.append(self._cache.nodes[name])
-                left -= room
-        if left > 0:
+        if not self.reserved.reserve(queue):
             return False
-        self._reserved.update(node.name for node in chosen)
-        self._reserved_for.add(queue.number)
-        if self._holds_back_others(queue, chosen):
-            self._cache.reserving[queue.number] = None
+        self._reserved_for[queue.number] = None
+        if self._holds_back_others(queue):
+            self._cache.reserving.update(self._reserved_for)
         return True
 
-    def _holds_back_others(self, queue: Queue, nodes: list[Node]) -> bool:
-        """Whether smaller tasks could use the capacity that is already free on these nodes."""
+    def _holds_back_others(self, queue: Queue) -> bool:
+        """Whether smaller tasks could use the capacity that is already free on the reserved nodes."""
         others = (self._cache.queues[each.order[0]] for each in self._cache.demand_queues.values())
         return any(
-            matches(node, other.demand) and fits(self._free.get(node.name, node.free), other.demand)
+            self.reserved.has_idle_room(other.demand)
             for other in others
             if other.line.shape != queue.line.shape and self.placeable(other)
-            for node in nodes
-        )
-
-    def _room_once_emptied(self, node: Node, demand: Demand) -> int:
-        """How many such tasks fit beside the node's sessions and service instances, which do not end soon."""
-        capacity = node.capacity.copy()
-        for task in node.tasks:
-            other = self._cache.queues[task >> NUMBER_BITS].demand
-            if other.session or task in self._cache.instances:
-                add_needs(capacity, other, -1)
-        return max(0, room_of(msgspec.structs.replace(node, capacity=capacity), demand))
-
-    def _shortfall(self, node: Node, demand: Demand) -> float:
-        free = self._free.get(node.name, node.free)
-        return max(
-            ((amount - free.get(name, 0)) / amount for name, amount in demand.needs.items() if amount),
-            default=0.0,
         )
 
     def assignments(self) -> list[Assignment]:

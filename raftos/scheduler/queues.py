@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
@@ -43,6 +44,8 @@ class Queue(msgspec.Struct, gc=False):
     """
     is_sensitive: bool = False
     """Whether its tasks get secrets or credentials."""
+    limit_ms: float = math.inf
+    """The longest that an attempt can run: its time limit and its stop timeout."""
     waiting: dict[int, None] = {}
     under_way: int = 0
     explained: str = ""

@@ -5,6 +5,7 @@ Nothing here is replicated. A new leader derives it from unfinished tasks, polic
 
 from __future__ import annotations
 
+import math
 import sqlite3
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -27,17 +28,19 @@ NO_GRANT = "its owner to regain the grant `tasks`; an admin can add it to a poli
 
 
 class Owner(NamedTuple):
-    """Whose tasks a submission has, and whether they get secrets or credentials."""
+    """Whose tasks a submission has, whether they get secrets or credentials, and how long each can run."""
 
     principal: str = CLUSTER_PRINCIPAL
     is_sensitive: bool = False
+    limit_ms: float = math.inf
 
 
 def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
     if (kept := submission_of_task(db, submission << NUMBER_BITS)) is None:
         return Owner()
     is_sensitive = bool(kept.spec.access or kept.spec.has_launcher_token or kept.spec.secret_names)
-    return Owner(kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL, is_sensitive)
+    limit_ms = math.inf if kept.service else (kept.spec.time_limit_ms or math.inf) + kept.spec.stop_timeout_ms
+    return Owner(kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL, is_sensitive, limit_ms)
 
 
 class Share(msgspec.Struct):

@@ -19,8 +19,9 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable
 
-from raftos.scheduler.cache import Node, SchedulerCache
-from raftos.scheduler.placement import MAX_TASKS_PER_NODE, can_take, fits, matches
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE, can_take, fits, matches
+from raftos.scheduler.nodes import Node
 from raftos.scheduler.queues import Shape
 from raftos.scheduler.shares import Share
 from raftos.state.domains.tasks import ASSIGNED, MAX_BULK, NUMBER_BITS, Demand

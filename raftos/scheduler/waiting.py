@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from raftos.scheduler.cache import Node, SchedulerCache
-from raftos.scheduler.placement import fits, has_labels, room_of
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.fit import fits, has_labels, matches, room_of
+from raftos.scheduler.nodes import Node, Reservation
 from raftos.scheduler.queues import DemandKey, Shape
 from raftos.scheduler.turns import Turns
 from raftos.state.domains.tasks import NUMBER_BITS, Demand, amount_of
@@ -19,10 +22,12 @@ EXACT_POSITIONS = 20
 MAX_NAMED = 5
 
 
-def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
+def explain(
+    cache: SchedulerCache, now_ms: int, common: str | None = None, ahead_ms: int = 0
+) -> list[tuple[int, str]]:
     """Explain why submissions wait, as (submission, reason) for changed reasons only.
 
-    `common` is a reason that applies to all submissions.
+    `common` is a reason that applies to all submissions. The wall clock is `ahead_ms` ahead of cluster time.
     """
     changed = (cache.queues[number] for number in cache.unexplained)
     found = {queue.number: queue.blocked for queue in changed if not queue.waits}
@@ -39,16 +44,21 @@ def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> li
             reasons += ((number, reason) for number in islice(demand_queue.oldest_first(), MAX_EXPLAINED))
         else:
             in_line.append(key)
-    for number, reason in (*reasons, *_positions(cache, now_ms, in_line)):
+    for number, reason in (*reasons, *_positions(cache, now_ms, in_line, ahead_ms)):
         queue = cache.queues[number]
         if now_ms - queue.since_ms >= EXPLAIN_AFTER_MS and (queue.explained != reason or number in found):
             found[number] = reason
     return list(islice(found.items(), MAX_EXPLAINED))
 
 
-def _positions(cache: SchedulerCache, now_ms: int, keys: Iterable[DemandKey]) -> Iterator[tuple[int, str]]:
+def _positions(
+    cache: SchedulerCache, now_ms: int, keys: Iterable[DemandKey], ahead_ms: int
+) -> Iterator[tuple[int, str]]:
     """Number the submissions in the order in which each would start its next task if no task ended."""
     turns = Turns(cache, now_ms, keys)
+    reserved = {name: each for name, each in cache.reservations.items() if each.submission in cache.reserving}
+    own = {each.submission: each for each in reserved.values()}
+    in_the_way: dict[Shape, Reservation | None] = {}
     for position, queue in enumerate(islice(iter(turns.next, None), MAX_POSITION), 1):
         turns.charge(queue, queue.placeable())
         turns.advance(queue)
@@ -57,7 +67,24 @@ def _positions(cache: SchedulerCache, now_ms: int, keys: Iterable[DemandKey]) ->
         )
         # An instance with a reason stays on its node, but one that only waits for capacity should move.
         is_instance = queue.number << NUMBER_BITS in cache.instances
-        yield queue.number, "" if is_instance else f"free capacity; its position in the queue is {shown}"
+        if (shape := queue.line.shape) not in in_the_way:
+            nodes = (cache.nodes[name] for name in reserved)
+            idle = (node for node in nodes if fits(node.free, queue.demand) and matches(node, queue.demand))
+            in_the_way[shape] = next((reserved[node.name] for node in idle), None)
+        reason = f"free capacity; its position in the queue is {shown}"
+        if reservation := own.get(queue.number) or in_the_way[shape]:
+            reason += _describe(reservation, queue.number, ahead_ms)
+        yield queue.number, "" if is_instance else reason
+
+
+def _describe(reservation: Reservation, waiting: int, ahead_ms: int) -> str:
+    is_own = reservation.submission == waiting
+    text = "; nodes are reserved for " + ("it" if is_own else f"task {reservation.submission}")
+    if reservation.start_ms < math.inf:
+        minute = time.gmtime(math.ceil((reservation.start_ms + ahead_ms) / 60_000) * 60)
+        text += time.strftime(" until %Y-%m-%d %H:%M UTC at the latest", minute)
+    limit = "that ends before then" if reservation.slots else "of up to 10m"
+    return text if is_own else f"{text}, but take tasks with a --time-limit {limit}"
 
 
 def obstacle(cache: SchedulerCache, demand: Demand) -> str:

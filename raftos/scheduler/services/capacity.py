@@ -1,18 +1,22 @@
 """Tracks the room for service instances on each node during one round of planning.
 
 An instance may go to a node that is busy with ordinary tasks, because those end. It may not go where other
-instances hold the resources or a fixed port.
+instances hold the resources or a fixed port. An instance is stopped for its successor only once the room that
+the successor needs in addition is free, and held for it.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from itertools import chain
 
-from raftos.scheduler import placement, waiting
-from raftos.scheduler.cache import Node, SchedulerCache
-from raftos.scheduler.services.view import Footprint, ServiceView
-from raftos.state.domains.tasks import NUMBER_BITS
+from raftos.scheduler import waiting
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.fit import can_take, fits
+from raftos.scheduler.nodes import Hold, Node
+from raftos.scheduler.services.view import Footprint, Instance, ServiceView
+from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, Demand, amount_of
 
 
 class Capacity:
@@ -43,23 +47,70 @@ class Capacity:
         """The nodes that could run such an instance if they were empty."""
         nodes = self._cache.nodes.values()
         return [
-            node
-            for node in nodes
-            if node.alive and not node.draining and placement.can_take(node, footprint.demand)
+            node for node in nodes if node.alive and not node.draining and can_take(node, footprint.demand)
         ]
 
-    def has_room(self, node: Node, footprint: Footprint) -> bool:
-        return footprint.ports.isdisjoint(self._ports[node.name]) and _fits(
-            footprint, node.capacity, self._held[node.name]
+    def has_room(self, node: Node, footprint: Footprint, replaces: Instance | None = None) -> bool:
+        ports, held = self._ports[node.name], self._held[node.name]
+        if replaces and replaces.node == node.name:
+            ports, held = ports - replaces.footprint.ports, held - Counter(replaces.footprint.demand.needs)
+        return footprint.ports.isdisjoint(ports) and _fits(footprint, node.capacity, held)
+
+    def secure(self, service: ServiceView, nodes: list[Node], key: int, old: Instance | None) -> str:
+        """Hold what the successor of `old` needs in addition, on the best of these nodes, for one round.
+
+        Returns what it waits for; empty if it can start as soon as `old` has ended.
+        """
+        demand = service.footprint.demand
+        returned = Counter(old.footprint.demand.needs if old else {})
+        share = self._cache.shares[service.record.origin.principal]
+        if share.exceeded(demand, Counter(share.held) - returned):
+            return share.obstacle(demand)
+
+        def extra(node: Node) -> Counter[str]:
+            return Counter(demand.needs) - (returned if old and old.node == node.name else Counter())
+
+        def lack(node: Node) -> Counter[str]:
+            free = self._free_for(node, service)
+            return +Counter({name: amount - free[name] for name, amount in extra(node).items()})
+
+        def rank(node: Node) -> tuple[float, bool, float, str]:
+            shortfall = max((amount / demand.needs[name] for name, amount in lack(node).items()), default=0)
+            return shortfall, not old or old.node != node.name, self.cpu_share(node), node.name
+
+        node = min(nodes, key=rank)
+        lacks = " and ".join(amount_of(name, extra(node)[name]) for name in sorted(lack(node)))
+        self._cache.holds.setdefault(node.name, {})[key] = Hold(
+            service.record.name, Demand(needs=extra(node))
         )
+        return lacks and f"{lacks} to become free on {node.name}, which is busy with tasks"
+
+    def _free_for(self, node: Node, service: ServiceView) -> Counter[str]:
+        """What is neither used nor promised, except to the service's instances that have not started."""
+        cache, free = self._cache, Counter(node.free)
+        free.subtract(self._unassigned[node.name])
+        for each in service.instances:
+            if each.node == node.name and each.task_state < RUNNING:
+                free.update(each.footprint.demand.needs)
+        for hold in cache.holds.get(node.name, {}).values():
+            free.subtract(hold.demand.needs)
+        for given in chain.from_iterable(cache.placing.values()):
+            for task in given.tasks if given.node == node.name else ():
+                if task not in cache.places and (queue := cache.queues.get(task >> NUMBER_BITS)):
+                    free.subtract(queue.demand.needs)
+        return free
 
     def can_start_now(self, node: Node, service: ServiceView, now_ms: int) -> bool:
         """Whether the node has the resources now, apart from those held for other services."""
         taken, holds = self._unassigned[node.name], self._cache.holds.get(node.name, {}).values()
-        if any(hold.service == service.record.name for hold in holds):
-            return node.rests_until_ms <= now_ms
         for hold in holds:
-            taken = taken + Counter(hold.demand.needs)
+            if hold.service != service.record.name:
+                taken = taken + Counter(hold.demand.needs)
+            elif fits(hold.demand.needs, service.footprint.demand):
+                return node.rests_until_ms <= now_ms
+        reservation = None if holds else self._cache.reservations.get(node.name)
+        if reservation and reservation.submission in self._cache.reserving:
+            return False
         return node.rests_until_ms <= now_ms and _fits(service.footprint, node.free, taken)
 
     def cpu_share(self, node: Node) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from raftos.scheduler.cache import Node
+from raftos.scheduler.nodes import Node
 from raftos.scheduler.services.planner import WATCH_MS
 from raftos.scheduler.services.view import ServiceView
 from raftos.state.domains.tasks import RUNNING

@@ -13,8 +13,9 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from raftos.rpc.agents import InstanceReport
-from raftos.scheduler.cache import Node
+from raftos.scheduler.fit import can_take
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.nodes import Node
 from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.scheduler.services.capacity import Capacity
 from raftos.scheduler.services.view import Instance, ServiceView
@@ -37,6 +38,7 @@ from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, 
 
 MAX_BACKOFF_MS = 60_000
 MOVE_PENDING_AFTER_MS = 5_000
+BLOCKED_AFTER_MS = 3_000
 WATCH_MS = 10_000
 MAX_LAUNCHES = 100
 """The maximum number of instances launched for one service in one planning round."""
@@ -68,7 +70,10 @@ class ServicePlanner:
         return commands
 
     def _update_holds(self, services: dict[str, ServiceView]) -> None:
-        """Keep one hold for each instance that a service is missing, the newest first."""
+        """Keep one hold for each instance that a service is missing, the newest first.
+
+        Those of instances that still run are released, and secured again in each round.
+        """
         cache = self._tracker.cache
         cache.instances = {
             each.task: name for name, service in services.items() for each in service.instances
@@ -84,6 +89,8 @@ class ServicePlanner:
                 and not service.suspended
                 and cache.nodes[node].alive
                 and not cache.nodes[node].draining
+                and task not in cache.places
+                and can_take(cache.nodes[node], service.footprint.demand)
             ):
                 placed = sum(each.phase in ACTIVE and each.task in cache.places for each in service.instances)
                 kept[name] += 1
@@ -351,39 +358,50 @@ class _Round:
         ready = sum(map(self._is_ready, current))
         outdated = [each for each in active if not self._is_current(each)]
         outdated = self._trim(outdated, min(desired - ready, sum(map(self._is_serving, outdated))))
-        if self._service.suspended or len(current) == desired:
+        if self._service.suspended or not desired:
             return
         if (self._settings.mode == "singleton" or self._service.volumes) and instances:
-            self._stop_first(outdated, nodes)
+            if not current:
+                self._stop_first(instances[0], self._with_room_after(instances[0], nodes))
             return
         count = desired - len(current) - max(0, len(outdated) - max(1, desired // 4))
         launches = self._launches
-        if self._launch(count, current, nodes):
-            return
-        self._waits_for = self._obstacle()
-        names = {node.name for node in nodes}
-        in_the_way = [each for each in outdated if each.node in names]
+        if len(current) == desired or self._launch(count, current, outdated, nodes):
+            blocked = [self._node(each) for each in current if self._waits_for_tasks(each)]
+            if not blocked or self._waits_for:
+                return
+            self._waits_for = f"room on {blocked[0].name}, which is busy with tasks or reserved for them"
+            old = {each.node: each for each in reversed(instances) if not self._is_current(each)}
+            in_the_way = [each for each in old.values() if any(each.node == node.name for node in blocked)]
+        else:
+            self._waits_for = self._obstacle()
+            names = {node.name for node in nodes}
+            in_the_way = [each for each in instances if each.node in names and not self._is_current(each)]
         if in_the_way and not self._settings.max_unavailable:
             self._waits_for += "; --max-unavailable 1 would stop an old instance first"
-        elif launches == self._launches and all(each.phase in ACTIVE for each in instances):
-            allowed = ready + len(outdated) - desired + self._settings.max_unavailable
-            for instance in in_the_way[: max(0, allowed)]:
-                self._retire(instance)
+            return
+        chosen = [each for each in in_the_way if each.phase not in ACTIVE]
+        if launches == self._launches and all(each.phase in ACTIVE for each in instances):
+            chosen = in_the_way[: max(0, ready + len(outdated) - desired + self._settings.max_unavailable)]
+        for instance in chosen:
+            self._stop_first(instance, [self._node(instance)])
 
-    def _stop_first(self, outdated: list[Instance], nodes: list[Node]) -> None:
-        """Retire the one instance, if its successor has somewhere to go."""
-        service, capacity = self._service, self._capacity
-        if outdated and self._node(outdated[0]).draining:
-            nodes = [
-                node
-                for node in nodes
-                if capacity.has_room(node, service.footprint)
-                and capacity.can_start_now(node, service, self._now_ms)
-            ]
+    def _waits_for_tasks(self, instance: Instance) -> bool:
+        return instance.task_state < RUNNING and self._now_ms - instance.phase_since_ms >= BLOCKED_AFTER_MS
+
+    def _with_room_after(self, old: Instance, nodes: list[Node]) -> list[Node]:
+        usable = (node for node in nodes if node.rests_until_ms <= self._now_ms)
+        return [node for node in usable if self._capacity.has_room(node, self._service.footprint, old)]
+
+    def _stop_first(self, old: Instance, nodes: list[Node]) -> None:
+        """Secure the room for an instance's successor on one of these nodes, and then retire the instance."""
         if not nodes:
             self._waits_for = self._obstacle()
-        elif outdated:
-            self._retire(outdated[0])
+        elif old.task in self._tracker.cache.places:
+            if obstacle := self._capacity.secure(self._service, nodes, old.task, old):
+                self._waits_for = obstacle
+            elif old.phase in ACTIVE:
+                self._retire(old)
 
     def _obstacle(self) -> str:
         for volume in (each for each in self._service.volumes if each.node):
@@ -411,7 +429,9 @@ class _Round:
             self._retire(instance)
         return ordered[:count]
 
-    def _launch(self, count: int, beside: list[Instance], nodes: list[Node]) -> bool:
+    def _launch(
+        self, count: int, beside: list[Instance], outdated: list[Instance], nodes: list[Node]
+    ) -> bool:
         """Launch instances unless the service is backing off. Returns False if one fits on no node."""
         failure, footprint, capacity = self._record.failure, self._service.footprint, self._capacity
         suspect = None
@@ -425,13 +445,19 @@ class _Round:
             phases = {each.phase for each in self._service.instances if self._is_current(each)}
             if "healthy" not in phases:
                 count = min(count, 0 if "starting" in phases or self._launches else 1)
-        on_node = Counter(each.node for each in beside)
+        on_node, replaced = Counter(each.node for each in beside), Counter(each.node for each in outdated)
         in_domain = Counter(self._domain(self._node(each)) for each in beside)
 
-        def rank(node: Node) -> tuple[bool, bool, int, int, float, str]:
+        def rank(node: Node) -> tuple[bool, bool, bool, int, int, float, str]:
             must_wait = not capacity.can_start_now(node, self._service, self._now_ms)
             crowding = in_domain[self._domain(node)], on_node[node.name], capacity.cpu_share(node)
-            return must_wait, node.name == suspect, *crowding, node.name
+            return (
+                must_wait,
+                must_wait and not replaced[node.name],
+                node.name == suspect,
+                *crowding,
+                node.name,
+            )
 
         for _ in range(min(count, MAX_LAUNCHES - self._launches)):
             node = min((each for each in nodes if capacity.has_room(each, footprint)), key=rank, default=None)
@@ -441,5 +467,6 @@ class _Round:
             self._launches += 1
             capacity.take(node.name, footprint)
             on_node[node.name] += 1
+            replaced -= Counter([node.name])
             in_domain[self._domain(node)] += 1
         return True

@@ -1,5 +1,7 @@
 """The service planner against the real state, with nodes that do as they are told."""
 
+from functools import partial
+
 from raftos.rpc.agents import InstanceReport, Sync
 from raftos.scheduler import placement
 from raftos.scheduler.cache import SchedulerCache
@@ -8,6 +10,7 @@ from raftos.scheduler.loop import _read_all
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import read_services
 from raftos.state.domains import agents, services, tasks
+from raftos.state.domains.agents.domain import found
 from raftos.state.domains.services import PutService, ServiceSettings
 from raftos.state.domains.tasks import ASSIGNED, STOPPING
 from raftos.state.domains.tasks.queries import work_of
@@ -33,8 +36,24 @@ class World:
         self.sent = []
         """What the nodes were given, in order."""
         self._since_ms = {}
+        self._cache = None
         for name in ZONES:
             self.register(name)
+
+    def keep_leader(self):
+        """From now on, the cache lasts and follows the events."""
+
+        def follow(batches):
+            for name in [name for each in batches for name in self._cache.follow(each)]:
+                self._cache.update_agent(self.read(partial(found, name=name)))
+
+        self._cache = self._load_cache()
+        self.state.machine.on_events(follow)
+
+    def _load_cache(self):
+        cache = SchedulerCache()
+        cache.load(*self.read(_read_all), self.state.now_ms)
+        return cache
 
     def register(self, name, level=5):
         labels = {"zone": ZONES[name], "containers": "yes", "isolated": "yes"}
@@ -57,8 +76,7 @@ class World:
 
     def _round(self):
         self.state.now_ms += 1000
-        cache, commands, now_ms = SchedulerCache(), [], self.state.now_ms
-        cache.load(*self.read(_read_all), now_ms)
+        cache, commands, now_ms = self._cache or self._load_cache(), [], self.state.now_ms
         tracker = HeartbeatTracker(cache, 1, leading_s=0, down_after_ms=5000, work_of=dict)
         for name, node in cache.nodes.items():
             if node.alive:
@@ -66,7 +84,8 @@ class World:
                 commands += [each for each in acts if each and not isinstance(each, InstanceReport)]
                 reports = tuple(each for each in acts if isinstance(each, InstanceReport))
                 tracker.receive([Sync(agent=name, instances=reports)], "n1", 0)
-        if assignments := placement.plan(cache, now_ms):
+        cache.placing = {None: placement.plan(cache, now_ms)}
+        if assignments := cache.placing[None]:
             commands.append(tasks.Assign(1, tuple(assignments)))
         self.planned = ServicePlanner(tracker, 1).plan(self.read(read_services), now_ms)
         self.state.do(*commands, *self.planned, *self.planned)  # A repeated step must do no harm.

@@ -354,6 +354,7 @@ class OpenTask(msgspec.Struct, frozen=True, gc=False):
     attempt: int
     node: str | None
     not_before_ms: int
+    since_ms: int = 0
 
 
 _OPEN_SUBMISSIONS = """
@@ -362,7 +363,8 @@ WHERE ended_ms IS NULL
 """
 _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
 _OPEN_TASKS = (
-    f"SELECT id, state, attempt, node, not_before_ms FROM tasks WHERE state < {SUCCEEDED} ORDER BY id"
+    "SELECT id, state, attempt, node, not_before_ms, since_ms "
+    f"FROM tasks WHERE state < {SUCCEEDED} ORDER BY id"
 )
 
 

@@ -1,0 +1,85 @@
+"""The nodes in the scheduler cache, and what occupies them."""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+import msgspec
+
+from raftos.levels import TASKS_SINCE
+from raftos.scheduler.forecast import Forecaster
+from raftos.state.domains.agents import Agent
+from raftos.state.domains.tasks import Demand
+
+
+class Ranked(NamedTuple):
+    """An entry in the heap of nodes, least used first. Stale if its version, `rank`, is not the node's."""
+
+    used: float
+    load: int
+    name: str
+    rank: int
+
+
+class TaskLocation(msgspec.Struct, gc=False):
+    """The node, attempt number and state of an assigned task."""
+
+    node: str
+    attempt: int
+    state: int
+    node_fault: bool = False
+    """Whether the node reported that it cannot start tasks."""
+    end_ms: float = math.inf
+    """When its time limit will have ended it."""
+
+
+class Reservation(NamedTuple):
+    """A node is kept for `slots` tasks of a submission, which starts by `start_ms`.
+
+    With no slots, the whole node is kept, because tasks without a time limit are in the way.
+    """
+
+    submission: int
+    start_ms: float
+    slots: int
+
+
+class Hold(NamedTuple):
+    """Resources that are kept for the successor of a service instance."""
+
+    service: str
+    demand: Demand
+
+
+class Node(msgspec.Struct):
+    """A node as the scheduler sees it: its capacity, free resources and assigned tasks."""
+
+    name: str
+    agent: Agent | None = None
+    """The record of the agent that has, or last had, this name."""
+    is_known: bool = False
+    alive: bool = False
+    draining: bool = False
+    capacity: dict[str, int] = {}
+    free: dict[str, int] = {}
+    labels: dict[str, str] = {}
+    level: int = TASKS_SINCE
+    tasks: set[int] = set()
+    ends: dict[tuple[float, int], int] = {}
+    """How many of its tasks have a time limit, by their latest end and their submission."""
+    too_large: set[int] = set()
+    """Assigned tasks that no longer fit because the node's capacity has shrunk."""
+    load: int = 0
+    forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
+    failed_starts: int = 0
+    rests_until_ms: int = 0
+    obstacle: str = ""
+    """The agent's reason for the last failed start."""
+    rank: int = 0
+    """The version number of the node's current entry in the heap of nodes; older entries are stale."""
+
+    def used(self, free: dict[str, int]) -> float:
+        """The fraction in use of the node's scarcest resource, given these free amounts."""
+        shares = [1 - free[name] / total for name, total in self.capacity.items() if total]
+        return max(shares, default=0.0)
