@@ -240,6 +240,9 @@ BACKUP_RECORD_SINCE = 6
 PAUSE_SINCE = 6
 """The feature level from which an attempt can be frozen, instead of stopped, when its lease ends."""
 
+TRANSFERS_SINCE = 6
+"""Volumes can be exported, imported and moved, and each owner has its own volume names."""
+
 
 def unknown(level: int) -> str:
     """Return the error message if this version does not support feature level `level`; else empty."""

@@ -161,7 +161,12 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
 
     if stranded := _volumes_on(run, name):
         run.output.warn(
-            f"these volumes exist only on {name}, and their services will not start without it: {stranded}"
+            f"these volumes exist only on {name}, and their services will not start without it: {stranded}; "
+            "see `raftos volume move`"
+        )
+    if users := _homes_on(run, name):
+        run.output.warn(
+            f"these users have a home that exists only on {name}: {users}; see `raftos volume export --home`"
         )
     confirm(f"Remove {name} from the cluster permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
@@ -180,6 +185,15 @@ def _volumes_on(run: Invocation, name: str) -> str:
         if volumes := [each for each in client.volumes.list(stale=True) if each.state != "removing"]:
             names = {name, *(each.name for each in client.machines.list(stale=True) if each.id == name)}
             return ", ".join(each.name for each in volumes if each.node in names)
+    return ""
+
+
+def _homes_on(run: Invocation, name: str) -> str:
+    """The users who have run tasks under their own uid on this node; empty if the cluster cannot tell."""
+    with suppress(RaftosError), run.client() as client:
+        for each in client.machines.list(stale=True):
+            if name in {each.name, each.id} and each.labels.get("private_uids") == "yes":
+                return ", ".join(repr(row.name) for row in client.usage.report(node=each.name))
     return ""
 
 
@@ -250,7 +264,7 @@ def drain(run: Invocation, name: str, wait: bool) -> None:
     """
     if pinned := _volumes_on(run, name):
         run.output.warn(
-            f"the instances that use these volumes stay on {name} until they are stopped: {pinned}"
+            f"the instances that use these volumes stay on {name} until they are stopped or moved: {pinned}"
         )
     with run.client() as client:
         drained = client.machines.drain(name)

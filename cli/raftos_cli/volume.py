@@ -1,4 +1,4 @@
-"""`raftos volume`: list and delete the volumes of services."""
+"""`raftos volume`: list, copy, move and delete the volumes of services."""
 
 from __future__ import annotations
 
@@ -9,19 +9,20 @@ import click
 
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.common.names import from_cluster
+from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
 from raftos_cli.task.display import age_text
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.state.domains.transfers import Transfer
 
 WAIT_S, POLL_S = 10.0, 0.2
 
 volume = Group(
     "volume",
-    help="List and delete the volumes of services.",
+    help="List, export, import, move and delete the volumes of services.",
     examples="""
         raftos service run db --volume data -- /opt/db
         raftos volume ls
@@ -63,7 +64,9 @@ def ls(run: Invocation) -> None:
 def rm(run: Invocation, name: str, yes: bool) -> None:
     """Delete a volume and its data. Exits 4 while a service uses it."""
     with run.client() as client:
-        if any(each.name == name and not each.service for each in client.volumes.list()):
+        if any(
+            each.short_name == name.partition(".")[0] and not each.service for each in client.volumes.list()
+        ):
             confirm(f"Delete the volume {name} and its data permanently?", yes=yes)
         removed, deadline_s = client.volumes.remove(name), time.monotonic() + WAIT_S
         while (remains := removed in client.volumes.list()) and time.monotonic() < deadline_s:
@@ -74,6 +77,92 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
         if remains
         else f"Deleted {name}."
     )
+
+
+def _wait(run: Invocation, client: Client, started: Transfer) -> Transfer:
+    run.output.say(f"The {started.kind} has started, and continues without this command.")
+    done = client.volumes.wait(started)
+    if done.warning:
+        run.output.warn(done.warning)
+    run.output.data(done, lambda: None)
+    return done
+
+
+@volume.command(
+    "export",
+    examples="""
+        raftos volume export data /exports/data.tar --stop
+        raftos volume export --home n2 /exports/home.tar
+    """,
+)
+@click.argument("name", type=Text(), shell_complete=volume_names)
+@click.argument("path", type=Text())
+@click.option("--stop", is_flag=True, help="Stop its service meanwhile, so that the export is consistent.")
+@click.option("--home", is_flag=True, help="Export your home on the node NAME.")
+@pass_invocation
+def export(run: Invocation, name: str, path: str, stop: bool, home: bool) -> None:
+    """Write the volume NAME to the tar file PATH in the file store."""
+    if stop and home:
+        raise click.UsageError("--stop does not apply to a home")
+    with run.client() as client:
+        volumes = client.volumes
+        _wait(run, client, volumes.export_home(name, path) if home else volumes.export(name, path, stop=stop))
+    run.output.say(f"Exported to {path}.")
+
+
+@volume.command("import", examples="raftos volume import data /exports/data.tar --node n2")
+@click.argument("name", type=Text(), shell_complete=volume_names)
+@click.argument("path", type=Text())
+@click.option("--node", type=Text(), shell_complete=nodes, help="Where to put it; by default, where it is.")
+@click.option(
+    "--replace", is_flag=True, help="Replace the data of an existing volume, and restart its service."
+)
+@pass_invocation
+def import_(run: Invocation, name: str, path: str, node: str | None, replace: bool) -> None:
+    """Create the volume NAME from the tar file PATH in the file store."""
+    with run.client() as client:
+        done = _wait(run, client, client.volumes.import_(name, path, node=node or "", replace=replace))
+    run.output.say(f"Imported {name} on {done.node}.")
+
+
+@volume.command("move", examples="raftos volume move data n2 --wait")
+@click.argument("name", type=Text(), shell_complete=volume_names)
+@click.argument("node", type=Text(), shell_complete=nodes)
+@click.option("--wait", is_flag=True, help="Wait until the move has ended and the service is healthy.")
+@pass_invocation
+def move(run: Invocation, name: str, node: str, wait: bool) -> None:
+    """Move the volume NAME to NODE, with its service and that service's other volumes.
+
+    The service runs during the copy, and stops only for the last changes.
+    """
+    with run.client() as client:
+        started = client.volumes.move(name, node)
+        if not wait:
+            run.output.data(started, lambda: None)
+            run.output.say("The move has started; `raftos volume transfers` shows its progress.")
+            return
+        _wait(run, client, started)
+        run.output.say(f"Moved {', '.join(each.name for each in started.volumes)} to {node}.")
+        if (service := started.volumes[0].service) and client.services.show(service).desired:
+            client.services.wait(service)
+
+
+@volume.command("transfers", examples="raftos volume transfers")
+@pass_invocation
+def transfers(run: Invocation) -> None:
+    """List the unfinished and recent exports, imports and moves."""
+    with run.client() as client:
+        items = client.volumes.transfers()
+    rows = [
+        [
+            str(each.id), each.kind, ", ".join(one.name for one in each.volumes) or "(home)", each.node,
+            each.steps[0] if each.steps else "failed" if each.error else "succeeded", each.task or None,
+            each.error or each.warning or None,
+        ]
+        for each in items
+    ]  # fmt: skip
+    columns = [Column(title) for title in ("ID", "KIND", "VOLUMES", "NODE", "STATE", "TASK", "MESSAGE")]
+    run.output.data({"items": items}, lambda: print_table(columns, rows))
 
 
 add_show(volume, "volume", "data", lambda client, _: client.volumes.list())

@@ -29,7 +29,7 @@ from raftos.agent.accounts import Account
 from raftos.common.limits import LEASE_GRACE_S, LEASE_SHARE, MIN_LEASE_S
 from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
-from raftos.state.domains.tasks.instance import ImageDigests, InstanceOptions, SessionOptions
+from raftos.state.domains.tasks.instance import STAGING, ImageDigests, InstanceOptions, SessionOptions
 
 GRACE_S = 10.0
 """The default time from the stop signal to SIGKILL for a cancelled task."""
@@ -64,8 +64,11 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def volumes(self) -> set[str]:
-        """The names of its volumes' directories."""
-        return {each.directory for each in self.service.volumes} if self.service else set()
+        """The names of the volumes' directories that it needs for itself."""
+        if self.service is None or (self.service.transfer and self.service.transfer.is_live):
+            return set()
+        suffixes = ("", STAGING) if self.service.transfer else ("",)
+        return {each.directory + suffix for each in self.service.volumes for suffix in suffixes}
 
     def grace_for(self, *, cancelled: bool) -> float:
         """An attempt that the node no longer owns is killed, unless a volume keeps its successor waiting."""

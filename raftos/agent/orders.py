@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import base64
 import signal
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -24,8 +25,10 @@ from raftos.common.limits import MAX_PAUSE_S
 from raftos.launcher import layout
 from raftos.rpc.agents import Assigned
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, Spec
+from raftos.state.domains.tasks.instance import TransferStep, VolumeMount
 from raftos.state.domains.volumes import volume_variable
 
+TRANSFER_MEMORY_BYTES = 1 << 30
 SERVICE_OPEN_FILES = 65_536
 _SECRET_FILE = ".raftos-secrets/{}"  # noqa: S105 - a path
 
@@ -92,11 +95,15 @@ class OrderBuilder:
     @staticmethod
     def needs_preparation(assigned: Assigned) -> bool:
         service = assigned.service
-        return assigned.spec.image is not None or bool(service and (service.tls or service.volumes))
+        return assigned.spec.image is not None or bool(
+            service and (service.tls or service.volumes or service.transfer)
+        )
 
     async def prepare(self, assigned: Assigned, order: Order) -> Order:
         """Provide its volumes, certificate and container. Raises CannotPrepare."""
         service, in_container = assigned.service, assigned.spec.image is not None
+        if service and service.transfer:
+            return await self._as_transfer(order, service.transfer, service.volumes)
         variables, mounts = {}, []
         for volume in service.volumes if service else ():
             owner = None if in_container else (order.uid, order.uid) if order.uid else user(order.user)[1:3]
@@ -110,6 +117,27 @@ class OrderBuilder:
             mounts.append(Mount(folder, folder, is_read_only=True))
         order = order._replace(environment={**order.environment, **variables})
         return await self._in_container(assigned, order, mounts) if in_container else order
+
+    async def _as_transfer(self, order: Order, step: TransferStep, volumes: Sequence[VolumeMount]) -> Order:
+        """Only the state machine submits such a task, so no user has chosen its command or variables."""
+        if not (volumes or order.home):
+            raise CannotPrepare("this node keeps no home for you, because your tasks have no private uid")
+        await asyncio.to_thread(self._volumes.make_root)
+        paths = [str(self._volumes.path(each)) for each in volumes] or [str(order.home)]
+        argv = [
+            sys.executable,
+            "-P",
+            "-X",
+            "utf8",
+            "-m",
+            "raftos.agent.transfer",
+            step.action,
+            step.path,
+            *paths,
+        ]
+        return order._replace(
+            argv=argv, user=None, uid=None, home=None, cpu_weight=100, memory_bytes=TRANSFER_MEMORY_BYTES
+        )
 
     async def _in_container(self, assigned: Assigned, order: Order, mounts: list[Mount]) -> Order:
         engine, spec, service = self._settings.containers, assigned.spec, assigned.service

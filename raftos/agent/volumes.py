@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +20,7 @@ import structlog
 from raftos.agent.preparations import CannotPrepare
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.common.durable import sync_folder
+from raftos.common.trees import remove_tree
 from raftos.state.domains.tasks.instance import VolumeMount
 
 RETRY_S = 10.0
@@ -47,14 +47,19 @@ class VolumeStore:
             raise ValueError(f"{directory!r} is not the name of a volume's directory")
         return self._root / directory
 
+    def make_root(self) -> None:
+        """Blocks. Raises OSError."""
+        for folder in (self._root.parent, self._root):
+            _make_own(folder, 0o711)
+
     def prepare(self, mount: VolumeMount, owner: tuple[int, int] | None) -> None:
         """Give a volume to a uid and gid, or to a container. Blocks. Raises CannotPrepare."""
         data = self.path(mount)
         try:
             if not (mount.is_new or data.is_dir()):
                 raise CannotPrepare(f"the volume {mount.name} is missing on this node; restore {data}")
-            for folder in (self._root.parent, self._root, data.parent):
-                _make_own(folder, 0o700 if folder == data.parent else 0o711)
+            self.make_root()
+            _make_own(data.parent, 0o700)
             if not data.is_dir():
                 data.mkdir(0o700)
                 # An image may run as any user, and the outer directory keeps the host's users out.
@@ -92,7 +97,7 @@ class VolumeStore:
         if os.path.lexists(folder):
             for parent in (self._root.parent, self._root):
                 _require_own(parent)
-            shutil.rmtree(folder)
+            remove_tree(folder)
             sync_folder(self._root)
 
 

@@ -29,10 +29,10 @@ class AsyncUsage:
         self._core = core
 
     async def report(
-        self, by: Grouping = "user", *, since: date | None = None, until: date | None = None
+        self, by: Grouping = "user", *, since: date | None = None, until: date | None = None, node: str = ""
     ) -> Sequence[UsageRow]:
         """Sum usage by user, node or day. The dates are UTC days, and both are included."""
-        query = usage.GetUsage(by, _unix_ms(since or date.min), _unix_ms(until or date.max))
+        query = usage.GetUsage(by, _unix_ms(since or date.min), _unix_ms(until or date.max), node=node)
         if query.since_ms > (query.until_ms or 0):
             raise InvalidInput(f"the first day, {since}, is after the last, {until}")
         return (await self._core.query(query, _decode_report)).items

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.errors import Conflict, NotFound, Unavailable
+from raftos.state.domains.transfers import ListTransfers, StartTransfer, Transfer, Transfers
 from raftos.state.domains.volumes import ListVolumes, RemoveVolume, Volume, Volumes
 
+POLL_S = 0.25
+MAX_FAILED_POLLS = 12
+
+_decode_transfer = msgspec.msgpack.Decoder(Transfer).decode
+_decode_transfers = msgspec.msgpack.Decoder(Transfers).decode
 _decode_volume = msgspec.msgpack.Decoder(Volume).decode
 _decode_volumes = msgspec.msgpack.Decoder(Volumes).decode
 
@@ -31,9 +39,55 @@ class AsyncVolumes:
         """
         return await self._core.command(RemoveVolume(name), _decode_volume)
 
+    async def export(self, name: str, path: str, *, stop: bool = False) -> Transfer:
+        """Start writing a volume to a tar file in the file store. `stop` stops its service meanwhile."""
+        return await self._core.command(StartTransfer("export", name, path=path, stop=stop), _decode_transfer)
+
+    async def export_home(self, node: str, path: str) -> Transfer:
+        """Start writing the caller's home on a node to a tar file in the file store."""
+        return await self._core.command(StartTransfer("export", node=node, path=path), _decode_transfer)
+
+    async def import_(self, name: str, path: str, *, node: str = "", replace: bool = False) -> Transfer:
+        """Start creating a volume from a tar file in the file store, or replacing one's data."""
+        command = StartTransfer("import", name, node, path, replace=replace)
+        return await self._core.command(command, _decode_transfer)
+
+    async def move(self, name: str, node: str) -> Transfer:
+        """Start moving a volume to another node, with its service and that service's other volumes."""
+        return await self._core.command(StartTransfer("move", name, node), _decode_transfer)
+
+    async def transfers(self) -> Sequence[Transfer]:
+        """List the unfinished and recent exports, imports and moves, oldest first."""
+        return (await self._core.query(ListTransfers(), _decode_transfers)).items
+
+    async def wait(self, transfer: Transfer, *, timeout_s: float | None = None) -> Transfer:
+        """Wait until a transfer has ended. Raises Conflict if it failed, and TimeoutError."""
+        failures = 0
+        async with asyncio.timeout(timeout_s):
+            while transfer.steps:
+                await asyncio.sleep(POLL_S)
+                try:
+                    found = (await self._core.query(ListTransfers(transfer.id), _decode_transfers)).items
+                except Unavailable:
+                    if (failures := failures + 1) < MAX_FAILED_POLLS:
+                        continue
+                    raise
+                if not found:
+                    raise NotFound(f"the {transfer.kind} {transfer.id} is no longer on record")
+                transfer, failures = found[0], 0
+        if transfer.error:
+            raise Conflict(f"the {transfer.kind} failed, and changed no volume: {transfer.error}")
+        return transfer
+
 
 class BlockingVolumes(Blocking):
     """`client.volumes`: directories on one node that outlast a service's instances."""
 
     list = blocking(AsyncVolumes.list)
     remove = blocking(AsyncVolumes.remove)
+    export = blocking(AsyncVolumes.export)
+    export_home = blocking(AsyncVolumes.export_home)
+    import_ = blocking(AsyncVolumes.import_)
+    move = blocking(AsyncVolumes.move)
+    transfers = blocking(AsyncVolumes.transfers)
+    wait = blocking(AsyncVolumes.wait)

@@ -30,7 +30,7 @@ _ADDED: dict[Role, str] = {
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations tasks.defaults
         triggers.list triggers.show sessions.list sessions.show
         services.list services.show services.instances services.catalog services.prometheus services.traefik
-        services.history services.stats volumes.list
+        services.history services.stats volumes.list transfers.list
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk files.retained files.rules
@@ -46,7 +46,7 @@ _ADDED: dict[Role, str] = {
         definitions.compare
         sessions.open sessions.extend sessions.connect sessions.read sessions.write sessions.disconnect
         services.put services.scale services.rollback services.stop services.remove services.sign_client
-        services.restart volumes.remove
+        services.restart volumes.remove transfers.start
         chunks.group chunks.lacking chunks.store files.warm
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
@@ -111,7 +111,7 @@ _NOT_AUDITED = {
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED
-    | {"login", "secrets.get", "secrets.set", "secrets.remove", "volumes.remove"}
+    | {"login", "secrets.get", "secrets.set", "secrets.remove", "volumes.remove", "transfers.start"}
     | NEEDS_PASSWORD_LOGIN
 )
 """The names of the requests that are recorded in the audit log."""
@@ -142,6 +142,7 @@ OWNED = {
     "services.put": "owner",
     "services.register": "owner",
     "triggers.put": "owner",
+    "transfers.start": "owner",
     "files.commit": "author",
     "files.commit_many": "author",
     "files.join": "author",

@@ -25,4 +25,6 @@ ACTIONS = (
             CROSS JOIN file_entries AS e ON e.parent = p.id WHERE substr(p.path, -1) = '/'
     ) SELECT path, version, content FROM paths CROSS JOIN file_versions ON file = id
     WHERE substr(path, -1) <> '/'""",
+    # `ended` is the revision at which a transfer ended.
+    "CREATE TABLE transfers (id INTEGER PRIMARY KEY, ended INTEGER, record BLOB NOT NULL) STRICT",
 )

@@ -190,6 +190,7 @@ DOMAIN_USES = {
     "sessions": {"access", "agents", "tasks"},
     "services": {"access", "agents", "secrets", "tasks", "volumes"},
     "volumes": {"access"},
+    "transfers": {"access", "agents", "files", "services", "tasks", "volumes"},
     "triggers": {"access", "services", "tasks"},
 }
 

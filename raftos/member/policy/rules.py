@@ -122,6 +122,8 @@ _TABLE: dict[str, Rule] = {
     "services.list": Rule(answer=services.list_services),
     "volumes.list": Rule(answer=services.list_volumes),
     "volumes.remove": Rule(lookup=services.check_volume_owner),
+    "transfers.start": Rule(services.check_transfer, services.check_transfer_owner),
+    "transfers.list": Rule(answer=services.list_transfers),
     # Triggers
     "triggers.put triggers.resume triggers.fire": Rule(triggers.check_launch),
     "triggers.pause triggers.remove": needs("write", "trigger", "name"),

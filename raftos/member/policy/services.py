@@ -6,7 +6,7 @@ import sqlite3
 
 from raftos.errors import NotFound
 from raftos.rpc.base import Identity
-from raftos.state.domains.access import Origin
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.services import (
     Catalog,
     ListServices,
@@ -15,6 +15,8 @@ from raftos.state.domains.services import (
     Services,
     queries,
 )
+from raftos.state.domains.transfers import ListTransfers, StartTransfer, Transfers
+from raftos.state.domains.transfers import records as transfers
 from raftos.state.domains.volumes import ListVolumes, RemoveVolume, Volumes
 from raftos.state.domains.volumes import domain as volumes
 
@@ -41,6 +43,22 @@ def list_volumes(db: sqlite3.Connection, who: Identity, query: ListVolumes) -> V
 
 
 def check_volume_owner(db: sqlite3.Connection, who: Identity, command: RemoveVolume) -> None:
-    volume = volumes.find(db, command.name)
+    volume = volumes.resolve(db, command.name.removesuffix(".0"), Origin(who.principal))
     if volume is None or not volumes.belongs_to(db, volume, Origin(who.principal)):
         raise NotFound(f"you have no volume {command.name}; your policy shows only your own volumes")
+
+
+def check_transfer(who: Identity, command: StartTransfer) -> None:
+    who.grants.require("write", "tasks")
+    if command.kind != "move":
+        who.grants.require("write" if command.kind == "export" else "read", "files", command.path)
+
+
+def check_transfer_owner(db: sqlite3.Connection, who: Identity, command: StartTransfer) -> None:
+    if command.volume and (command.kind != "import" or "." in command.volume):
+        check_volume_owner(db, who, RemoveVolume(command.volume))
+
+
+def list_transfers(db: sqlite3.Connection, who: Identity, query: ListTransfers) -> Transfers:
+    found = transfers.list_transfers(db, query).items
+    return Transfers([each for each in found if principals.belongs_to(db, each.origin, who.principal)])

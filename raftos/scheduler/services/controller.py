@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -14,6 +15,7 @@ from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from raftos.errors import RaftosError
+from raftos.levels import TRANSFERS_SINCE
 from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
 from raftos.probes.health import HealthMonitor, Prober
@@ -25,11 +27,14 @@ from raftos.scheduler.services.view import ServiceView, read_services
 from raftos.state.command import Command
 from raftos.state.domains.services import SERVICES, HealthCheck, host_for_checks
 from raftos.state.domains.services.steps import MarkExternal
+from raftos.state.domains.transfers import Transfer
+from raftos.state.domains.transfers.records import unfinished
 from raftos.state.domains.volumes import VOLUMES, ForgetVolume, ListVolumes, Volume
 from raftos.state.domains.volumes.domain import list_volumes
 from raftos.state.tally import SCHEDULING
 
 TICK_S = 0.5
+LOCKED_TICK_S = 0.1
 PAUSE_S = 0.02
 """The shortest time between two rounds."""
 COMMANDS_AT_ONCE = 500
@@ -70,20 +75,31 @@ class ServiceController:
                 _log.error("services: a round failed unexpectedly", traceback=format_exc())
             await asyncio.sleep(PAUSE_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(TICK_S):
+                async with asyncio.timeout(
+                    LOCKED_TICK_S if any(each.is_locked for each in self._services) else TICK_S
+                ):
                     await self._woken.wait()
 
     async def _round(self) -> None:
         member = self._member
         is_needed = member.machine.tallies.get(SERVICES) and member.machine.limits.get(SCHEDULING) != 0
-        self._services = (await member.read_at_once(read_services))[1] if is_needed else []
+        may_transfer = member.machine.level >= TRANSFERS_SINCE and member.machine.limits.get(SCHEDULING) != 0
+
+        def read(db: sqlite3.Connection) -> tuple[list[ServiceView], list[Transfer]]:
+            return read_services(db) if is_needed else [], unfinished(db) if may_transfer else []
+
+        self._services, transfers = (
+            (await member.read_at_once(read))[1] if is_needed else member.read_now(read)
+        )
         self._volumes = []
         if member.machine.tallies.get(VOLUMES) and member.machine.limits.get(SCHEDULING) != 0:
             self._volumes = member.read_now(lambda db: list_volumes(db, ListVolumes())).items
         now_ms = member.consensus.cluster_time_ms()
         self._outages.observe(self._services, self._nodes, now_ms)
         commands = (
-            self._check_externals() + self._remove_volumes() + self._planner.plan(self._services, now_ms)
+            self._check_externals()
+            + self._remove_volumes()
+            + self._planner.plan(self._services, now_ms, transfers)
         )
         for at in range(0, len(commands), COMMANDS_AT_ONCE):
             await self._submit(commands[at : at + COMMANDS_AT_ONCE])

@@ -18,6 +18,7 @@ from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.nodes import Node
 from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.scheduler.services.capacity import Capacity
+from raftos.scheduler.services.transfers import plan_transfer
 from raftos.scheduler.services.view import Instance, ServiceView
 from raftos.state.command import Command
 from raftos.state.domains.agents import SHUTTING_DOWN
@@ -35,6 +36,7 @@ from raftos.state.domains.services.steps import (
     SetStatus,
 )
 from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, SUCCEEDED, Lose, name_of
+from raftos.state.domains.transfers import Transfer
 
 MAX_BACKOFF_MS = 60_000
 MOVE_PENDING_AFTER_MS = 5_000
@@ -57,12 +59,18 @@ class ServicePlanner:
         self._term = term
         self._autoscalers: dict[str, Autoscaler] = {}
 
-    def plan(self, services: Sequence[ServiceView], now_ms: int) -> list[Command]:
+    def plan(
+        self, services: Sequence[ServiceView], now_ms: int, transfers: Sequence[Transfer] = ()
+    ) -> list[Command]:
         capacity, reports = Capacity(self._tracker.cache, services), self._tracker.instance_reports()
         managed = {each.record.name: each for each in services if each.record.settings.mode != "external"}
         self._autoscalers = {name: self._autoscalers.get(name) or Autoscaler() for name in managed}
         commands: list[Command] = []
         self._update_holds(managed)
+        users = {volume.name: each for each in services for volume in each.held_volumes}
+        for transfer in transfers:
+            user = next((users[each.name] for each in transfer.volumes if each.name in users), None)
+            commands += plan_transfer(transfer, user, self._tracker, capacity, self._term, now_ms)
         for name, service in managed.items():
             commands += _Round(service, self._tracker, capacity, self._term, now_ms).plan(
                 reports, self._autoscalers[name]
@@ -132,6 +140,11 @@ class _Round:
             return [*self._commands, EndRollout(*self._head, failure)]
         if record.stopped:
             self._reconcile(instances, 0, [])
+        elif self._service.is_locked:
+            self._reconcile(instances, 0, [])
+            self._waits_for = "the export, import or move of its volume"
+        elif len({each.node for each in self._service.volumes} - {""}) > 1:
+            self._waits_for = "all its volumes to be imported on one node"
         elif record.target and self._settings.mode == "every_node":
             self._reconcile_nodes()
         elif record.target:
@@ -301,6 +314,7 @@ class _Round:
         if (
             record.rollout.state != "running"
             or record.stopped
+            or self._service.is_locked
             or not (desired or settings.mode == "every_node")
         ):
             return ""

@@ -7,7 +7,7 @@ from collections import defaultdict
 
 import msgspec
 
-from raftos.levels import ROLLOUTS_SINCE
+from raftos.levels import ROLLOUTS_SINCE, VOLUMES_SINCE
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.services import HealthCheck, queries, records
@@ -60,12 +60,18 @@ class ServiceView(msgspec.Struct):
     """Why the service's owner cannot launch tasks; empty if the owner can."""
     volumes: list[Volume] = []
     """Those of a new instance."""
+    held_volumes: list[Volume] = []
+    """Also those that an old instance uses, or that a rollback would need."""
     unpinned: set[int] = set()
     """Which of the current, target and stable versions have an image whose digest is not pinned yet."""
     stop_timeout_ms: int = 0
     """The longest that an instance of the current or the stable version may take to stop."""
     before_state: int | None = None
     """The state of the task of the `before` command, if there is one."""
+
+    @property
+    def is_locked(self) -> bool:
+        return any(each.state == "locked" for each in self.held_volumes)
 
 
 def read_services(db: sqlite3.Connection) -> list[ServiceView]:
@@ -86,8 +92,8 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
     spec = template.spec
     if principals.needs_isolation(db, record.origin):
         spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
-    attached = volumes.of_service(db, record.name) if template.volumes else []
-    attached = [each for each in attached if each.name in template.volumes]
+    held = volumes.of_service(db, record.name) if enabled_level(db) >= VOLUMES_SINCE else []
+    attached = [each for each in held if each.short_name in template.volumes]
     if node := next((each.node for each in attached if each.node), None):
         spec = msgspec.structs.replace(spec, where={**spec.where, "node": node})
     mounts = tuple(VolumeMount(each.name, each.directory) for each in attached)
@@ -108,6 +114,7 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
         footprint=footprint,
         suspended=records.suspension(db, record, spec),
         volumes=attached,
+        held_volumes=held,
         unpinned={version for version, each in templates.items() if _awaits_digest(db, each)},
         stop_timeout_ms=max(each.spec.stop_timeout_ms for each in templates.values()),
         before_state=state_of(db, record.before.task) if record.before else None,

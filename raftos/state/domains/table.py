@@ -24,6 +24,7 @@ from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import domain as services
 from raftos.state.domains.sessions import domain as sessions
 from raftos.state.domains.tasks import domain as tasks
+from raftos.state.domains.transfers import domain as transfers
 from raftos.state.domains.triggers import domain as triggers
 from raftos.state.domains.usage import domain as usage
 from raftos.state.domains.volumes import domain as volumes
@@ -38,6 +39,7 @@ DOMAINS: tuple[Domain, ...] = (
     tasks.DOMAIN,
     services.DOMAIN,
     volumes.DOMAIN,
+    transfers.DOMAIN,
     triggers.DOMAIN,
     sessions.DOMAIN,
     access.DOMAIN,

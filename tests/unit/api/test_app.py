@@ -378,7 +378,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "etcd.expire", "etcd.trim", "tasks.cancel_revoked", "tasks.restart_group",
         "services.launch", "services.mark", "services.mark_external", "services.retire", "services.reap",
         "services.end_rollout", "services.set_status", "services.pin_image", "services.run_before",
-        "services.end_before", "volumes.forget",
+        "services.end_before", "volumes.forget", "transfers.advance",
     }  # fmt: skip
 
     async def scenario(api: Api) -> None:

@@ -85,11 +85,30 @@ def test_volume_has_one_owner(world):
     world.put("x", extra={**DATA, "origin": first})
     state.ok(services.ChownService("web", "second"))
     state.ok(services.RemoveService("web"))
-    assert rejection_code(state, world.command("x", extra={**DATA, "origin": first})) == "denied"
     for caller in (first, Origin("user:second", "user", "task:1")):
         assert rejection_code(state, RemoveVolume("data", caller)) == "denied"
     state.ok(RemoveVolume("data", second))
     assert state.ask(ListVolumes()).items == []
+
+
+def test_each_owner_has_its_own_volume_names(world):
+    state, user = world.state, Origin("user:first")
+    state.ok(PutUser("first", "user"))
+    world.put("x", name="theirs", extra={**DATA, "origin": user})
+    for program in "xy":
+        world.put(program, extra=DATA)
+        world.run(16)
+    theirs, own = state.ask(ListVolumes()).items
+    assert (theirs.name, own.short_name, own.service) == ("data", "data", "web")
+    mounts = {
+        (work.service.name, each.name, each.directory) for work in world.sent for each in work.service.volumes
+    }
+    assert mounts == {("theirs", "data", theirs.directory), ("web", "data", own.directory)}
+    state.do(services.RemoveService("web"), services.RemoveService("theirs"))
+    world.run(8)
+    assert rejection_code(state, RemoveVolume("data")) == "conflict"
+    assert rejection_code(state, RemoveVolume(own.name, user)) == "denied"
+    assert state.ok(RemoveVolume("data.0"))["directory"] == theirs.directory
 
 
 def test_volume_has_one_writer(database):

@@ -14,6 +14,7 @@ from raftos.state.domains.agents.domain import found
 from raftos.state.domains.services import PutService, ServiceSettings
 from raftos.state.domains.tasks import ASSIGNED, STOPPING
 from raftos.state.domains.tasks.queries import work_of
+from raftos.state.domains.transfers.records import unfinished
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
 
@@ -87,7 +88,9 @@ class World:
         cache.placing = {None: placement.plan(cache, now_ms)}
         if assignments := cache.placing[None]:
             commands.append(tasks.Assign(1, tuple(assignments)))
-        self.planned = ServicePlanner(tracker, 1).plan(self.read(read_services), now_ms)
+        self.planned = ServicePlanner(tracker, 1).plan(
+            self.read(read_services), now_ms, self.read(unfinished)
+        )
         self.state.do(*commands, *self.planned, *self.planned)  # A repeated step must do no harm.
         return next((self.state.ask(services.ShowService(each.name)) for each in self._listed()), None)
 

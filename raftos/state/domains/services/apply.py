@@ -211,7 +211,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
         refuse_routes(db, record, settings.routes)
         or refuse_omissions(record, command, current)
         or refuse_volumes(db, record, command)
-        or volumes.refuse_new(db, template.volumes, context)
+        or volumes.refuse_new(db, template.volumes, record.origin, context)
         or Admission(db, record.origin, context).check_work(template.spec, together=settings.replicas)
     ):
         return refusal
@@ -275,7 +275,7 @@ def apply_rollback(db: sqlite3.Connection, command: RollBackService, context: Co
         wanted = f"version {version}" if version else "earlier version that was healthy"
         return Rejected("not_found", f"the service {record.name} has no {wanted}")
     for name in template.volumes:
-        if volumes.find(db, name) is None:
+        if volumes.resolve(db, name, record.origin, record.name) is None:
             return Rejected("not_found", f"version {version} needs the volume {name}, which was removed")
     if template.volumes and not record.settings.has_one_instance:
         return Rejected("conflict", f"version {version} has a volume; {ONE_WRITER}")

@@ -141,7 +141,7 @@ def _release_volumes(db: sqlite3.Connection, record: ServiceRecord, context: Con
         versions |= {record.version, record.target, record.stable} - {0}
     templates = [template_of(db, record.name, version) for version in sorted(versions)]
     for volume in attached:
-        if all(each is not None and volume.name not in each.volumes for each in templates):
+        if all(each is not None and volume.short_name not in each.volumes for each in templates):
             volumes.save(db, replace(volume, service=""))
 
 
@@ -179,6 +179,15 @@ def amend_version(db: sqlite3.Connection, name: str, version: int, context: Cont
             (blob, name, version),
         )
         context.counts[STATE_BYTES] += len(blob) - len(encode(old))
+
+
+def repin(db: sqlite3.Connection, name: str, node: str, context: Context) -> None:
+    """Make the versions that have volumes and ask for a node follow the volumes to their new one."""
+    for version, _ in db.execute(_VERSIONS, (name,)).fetchall():
+        if (old := template_of(db, name, version)) and old.volumes and "node" in old.spec.where:
+            amend_version(
+                db, name, version, context, spec=replace(old.spec, where=old.spec.where | {"node": node})
+            )
 
 
 class _VersionSize(NamedTuple):

@@ -97,9 +97,9 @@ class Launch(Step, frozen=True, tag="services.launch"):
             return _STALE
         attached = volumes.of_service(db, record.name) if template.volumes else []
         attached = [
-            each for each in attached if each.name in template.volumes and each.node in {"", self.node}
+            each for each in attached if each.short_name in template.volumes and each.node in {"", self.node}
         ]
-        if len(attached) < len(template.volumes):
+        if len(attached) < len(template.volumes) or any(each.state == "locked" for each in attached):
             return _STALE
         spec = template.spec
         # A singleton's short lease keeps it from running twice. Other instances outlive a loss of quorum.
@@ -111,7 +111,12 @@ class Launch(Step, frozen=True, tag="services.launch"):
             options = replace(
                 options,
                 volumes=tuple(
-                    VolumeMount(each.name, each.directory, template.volumes[each.name], each.state == "new")
+                    VolumeMount(
+                        each.short_name,
+                        each.directory,
+                        template.volumes[each.short_name],
+                        each.state == "new",
+                    )
                     for each in attached
                 ),
                 host=template.check_host or host_for_checks(record.settings.routes),

@@ -7,12 +7,14 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from raftos.levels import VOLUMES_SINCE
+from raftos.levels import TRANSFERS_SINCE, VOLUMES_SINCE
 from raftos.state.command import described
 from raftos.state.features import since
 
 App = Literal["shell", "jupyter", "desktop"]
 APP_PORT = "app"
+STAGING = "-staging"
+"""The suffix of the directory in which a volume's copy is built."""
 
 
 class SessionOptions(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -59,6 +61,14 @@ class VolumeMount(msgspec.Struct, frozen=True, omit_defaults=True):
     is_new: bool = False
 
 
+class TransferStep(msgspec.Struct, frozen=True):
+    """Makes a task copy its volumes, or else its owner's home, to or from a path in the file store."""
+
+    action: str
+    path: str
+    is_live: Annotated[bool, described("An instance may use the volumes meanwhile.")]
+
+
 class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     """The service that a task belongs to."""
 
@@ -73,3 +83,4 @@ class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     pull: Annotated[bool, described("Look up the image's tag again, even if the node has it.")] = False
     secret_times: Annotated[dict[str, int], described("When each secret was last written, or 0.")] = {}
     is_host_fixed: Annotated[bool, described("The check never tries the address in place of `host`.")] = False
+    transfer: Annotated[TransferStep | None, since(TRANSFERS_SINCE)] = None

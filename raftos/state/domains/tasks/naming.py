@@ -67,7 +67,7 @@ class Identity(NamedTuple):
 def identity_of(kept: Kept, key: str | None) -> Identity:
     argv = kept.spec.argv
     if kept.service:
-        return Identity("service", kept.service.name)
+        return Identity("task" if kept.service.transfer else "service", kept.service.name)
     if kept.session:
         return Identity("session", kept.session.app)
     if step := _STEP_KEY.match(key or ""):

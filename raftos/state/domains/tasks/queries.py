@@ -223,7 +223,7 @@ def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:
         "priority": kept.priority,
         "after": list(kept.after),
         "owner": kept.owner,
-        "service": kept.service.name if kept.service else msgspec.UNSET,
+        "service": kept.service.name if kept.service and not kept.service.transfer else msgspec.UNSET,
         "principal": kept.origin.principal if kept.origin else msgspec.UNSET,
     }
 

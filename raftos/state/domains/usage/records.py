@@ -20,7 +20,7 @@ _STORED = """
 SELECT CASE ?1 WHEN 'user' THEN owner WHEN 'node' THEN node ELSE date(day * 86400, 'unixepoch') END,
     iif(?1 = 'user', principal, ''), total(attempts), total(cpu), total(memory), total(gpu),
     total(used_cpu_ms), total(used_memory_mib_s), total(cost)
-FROM usage WHERE day BETWEEN ?2 AND ?3 AND (?4 IS NULL OR principal = ?4) GROUP BY 1, 2
+FROM usage WHERE day BETWEEN ?2 AND ?3 AND (?4 IS NULL OR principal = ?4) AND ?5 IN ('', node) GROUP BY 1, 2
 """
 _UNMETERED = f"""
 SELECT node, total(max(0, ? - max(since_ms, metered_ms))), kept
@@ -61,12 +61,12 @@ def _parts(
         query.since_ms // DAY_MS,
         (MAX_INTEGER if query.until_ms is None else query.until_ms) // DAY_MS,
     )
-    for row in db.execute(_STORED, (query.by, first, last, principal)):
+    for row in db.execute(_STORED, (query.by, first, last, principal, query.node)):
         yield row[:2], Totals(*map(int, row[2:]))
     [(today, date)] = db.execute(_TODAY, (query.now_ms,))
     for node, duration_ms, blob in db.execute(_UNMETERED, (query.now_ms,)) if first <= today <= last else ():
         work = decode_metered(blob)
-        if principal in {None, work.origin.principal}:
+        if principal in {None, work.origin.principal} and query.node in {"", node}:
             keys = {"user": (work.owner, work.origin.principal), "node": (node, ""), "day": (date, "")}
             yield keys[query.by], Totals(0, *work.reserved(int(duration_ms)))
 

@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import USAGE_SINCE, USED_CPU_SINCE
+from raftos.levels import TRANSFERS_SINCE, USAGE_SINCE, USED_CPU_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.ledger import MAX_ID_BYTES, check_account
 from raftos.state.features import since
@@ -75,6 +75,7 @@ class GetUsage(Query, frozen=True, tag="usage.report"):
         None
     )
     now_ms: Annotated[int, described("Cluster time. The member sets it and ignores any given value.")] = 0
+    node: Annotated[str, described("Only the tasks on this node."), since(TRANSFERS_SINCE)] = ""
 
     def validate(self) -> None:
         check_number("now_ms", self.now_ms, 0)

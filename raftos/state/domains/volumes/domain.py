@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 import msgspec
 from msgspec.structs import astuple, replace
 
-from raftos.levels import VOLUMES_SINCE
+from raftos.levels import TRANSFERS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
@@ -24,7 +24,7 @@ from raftos.state.domains.volumes.types import (
     Volumes,
 )
 from raftos.state.limits import shown
-from raftos.state.tally import Tally
+from raftos.state.tally import Tally, enabled_level
 
 
 def find(db: sqlite3.Connection, name: str) -> Volume | None:
@@ -51,16 +51,45 @@ def belongs_to(db: sqlite3.Connection, volume: Volume, origin: Origin) -> bool:
     return (volume.principal, volume.principal_number) == (origin.principal, number)
 
 
+def resolve(db: sqlite3.Connection, name: str, origin: Origin, service: str = "") -> Volume | None:
+    """The volume that an owner or its service means by a name; below level 6, it can be another owner's."""
+    if enabled_level(db) < TRANSFERS_SINCE:
+        return find(db, name)
+    rows = db.execute(
+        "SELECT * FROM volumes WHERE name = ?1 OR name BETWEEN ?1 || '.' AND ?1 || '/' ORDER BY 1", (name,)
+    )
+    found = [Volume(*row) for row in rows]
+    attached = (each for each in found if service and each.service == service)
+    return next(attached, None) or next((each for each in found if belongs_to(db, each, origin)), None)
+
+
+def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Rejected:
+    """The volume that its owner or an admin names in a command. `NAME.0` is the one stored as `NAME`."""
+    own, exact = resolve(db, name, caller), find(db, name.removesuffix(".0"))
+    is_admin = principals.role_of(db, caller) == "admin"
+    if (volume := own or exact) is None:
+        return _missing(name)
+    if is_admin and exact and exact != volume:
+        return Rejected(
+            "conflict", f"write {volume.name} for your volume, or {name}.0 for that of {exact.owner!r}"
+        )
+    if not is_admin and not belongs_to(db, volume, caller):
+        return Rejected("denied", f"the volume {volume.name} belongs to another owner; this needs an admin")
+    return volume
+
+
 def refuse_use(
     db: sqlite3.Connection, names: Collection[str], service: str, origin: Origin, node: str | None
 ) -> Rejected | None:
     """Why a service cannot use those of these volumes that exist. `node` is the one that it asks for."""
-    for volume in filter(None, (find(db, name) for name in names)):
+    for volume in filter(None, (resolve(db, name, origin, service) for name in names)):
         subject = f"the volume {volume.name}"
         if not belongs_to(db, volume, origin):
             return Rejected("denied", f"{subject} belongs to another owner; choose another name")
         if volume.state == "removing":
             return Rejected("conflict", f"{subject} is being removed; wait, or choose another name")
+        if volume.state == "locked" and not volume.service:
+            return Rejected("conflict", f"{subject} is being copied; wait until that has ended")
         if volume.service not in {"", service}:
             return Rejected("conflict", f"{subject} is used by the service {volume.service}")
         if volume.node and volume.node != (node := node or volume.node):
@@ -68,8 +97,10 @@ def refuse_use(
     return None
 
 
-def refuse_new(db: sqlite3.Connection, names: Collection[str], context: Context) -> Rejected | None:
-    if (count := sum(find(db, name) is None for name in names)) and (
+def refuse_new(
+    db: sqlite3.Connection, names: Collection[str], origin: Origin, context: Context
+) -> Rejected | None:
+    if (count := sum(resolve(db, name, origin) is None for name in names)) and (
         context.counts[VOLUMES] + count > context.most[VOLUMES]
     ):
         return Rejected("limit_reached", f"the quota `{VOLUMES}` of {context.most[VOLUMES]} is reached")
@@ -78,20 +109,24 @@ def refuse_new(db: sqlite3.Connection, names: Collection[str], context: Context)
 
 def attach(
     db: sqlite3.Connection, name: str, service: str, owner: str, origin: Origin, context: Context
-) -> None:
+) -> Volume:
     """Give a volume to a service, and create it if necessary. `origin` has its number."""
-    if (volume := find(db, name)) is None:
+    if (volume := resolve(db, name, origin, service)) is None:
         # A restored cluster can repeat a revision, so the time is part of the directory's name.
         directory, created_ms = (
             f"{name}-{context.revision}-{context.time_ms}",
             context.wall_of(context.time_ms),
         )
-        volume = Volume(name, "new", "", "", "", "", 0, directory, created_ms)
+        stored_name = f"{name}.{context.revision}" if find(db, name) else name
+        volume = Volume(stored_name, "new", "", "", "", "", 0, directory, created_ms)
         context.counts[VOLUMES] += 1
-    number = origin.number or 0
-    save(
-        db, replace(volume, service=service, owner=owner, principal=origin.principal, principal_number=number)
-    )
+    return _hand_over(db, replace(volume, service=service), owner, origin)
+
+
+def _hand_over(db: sqlite3.Connection, volume: Volume, owner: str, origin: Origin) -> Volume:
+    volume = replace(volume, owner=owner, principal=origin.principal, principal_number=origin.number or 0)
+    save(db, volume)
+    return volume
 
 
 def _missing(name: str) -> Rejected:
@@ -108,18 +143,16 @@ def apply_chown(db: sqlite3.Connection, command: ChownVolume, context: Context) 
         return Rejected(
             "conflict", f"the volume {volume.name} changes owner with the service {volume.service}"
         )
-    attach(db, volume.name, volume.service, name, principals.bind(db, origin, context), context)
-    return Ok(find(db, volume.name))
+    return Ok(_hand_over(db, volume, name, principals.bind(db, origin, context)))
 
 
 def apply_remove(db: sqlite3.Connection, command: RemoveVolume, context: Context) -> Result:
     caller = Origin(CLUSTER_PRINCIPAL) if command.origin is msgspec.UNSET else command.origin
-    if (volume := find(db, command.name)) is None:
-        return _missing(command.name)
-    if caller.delegate:
+    volume = editable(db, command.name, caller)
+    if caller.delegate and volume != _missing(command.name):
         return Rejected("denied", "a JWT or task credential cannot remove a volume; use a login's own token")
-    if not belongs_to(db, volume, caller) and principals.role_of(db, caller) != "admin":
-        return Rejected("denied", f"the volume {volume.name} belongs to another owner; this needs an admin")
+    if isinstance(volume, Rejected):
+        return volume
     if volume.service:
         return Rejected(
             "conflict",

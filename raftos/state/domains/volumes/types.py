@@ -1,11 +1,13 @@
 """Volumes: directories on one node that outlast the instances of a service. They are not replicated.
 
 A service creates a volume by naming it. The volume has that service's owner, and one service at a time.
+If another owner has the name, the volume is stored as `NAME.NUMBER`, and its owner still calls it `NAME`.
 
 | state    | meaning                                                                            |
 |----------|------------------------------------------------------------------------------------|
 | new      | no instance has run on it, so any node may create its directory                    |
 | ready    | it is on `node`; an instance fails if the directory is missing                     |
+| locked   | a transfer needs it unchanged, so no instance may start                            |
 | removing | the node deletes the directory; the record goes then, or when the node is removed  |
 """
 
@@ -17,7 +19,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import VOLUMES_SINCE
+from raftos.levels import TRANSFERS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access import MAX_PRINCIPAL_BYTES, OriginField
 from raftos.state.limits import check_name, shown
@@ -26,7 +28,7 @@ VOLUMES = "volumes.count"
 MAX_VOLUMES = 1_000
 MAX_VOLUMES_PER_SERVICE = 8
 
-VolumeName = Annotated[str, described("The volume's name.", minLength=1, maxLength=63, examples=["data"])]
+VolumeName = Annotated[str, described("The volume's name.", minLength=1, maxLength=83, examples=["data"])]
 
 
 def check_volume_name(name: str) -> None:
@@ -34,6 +36,10 @@ def check_volume_name(name: str) -> None:
         raise InvalidInput(
             f"{shown(name)} is not a valid volume name; use up to 63 lower-case letters, digits and hyphens"
         )
+
+
+def check_volume_reference(name: str) -> None:
+    check_volume_name(re.sub(r"\.[0-9]{1,19}\Z", "", name))
 
 
 def volume_variable(name: str) -> str:
@@ -49,8 +55,11 @@ class RemoveVolume(Command, frozen=True, tag="volumes.remove"):
     name: VolumeName
     origin: OriginField = msgspec.UNSET
 
+    def value_level(self) -> int:
+        return TRANSFERS_SINCE if "." in self.name else VOLUMES_SINCE
+
     def validate(self) -> None:
-        check_volume_name(self.name)
+        check_volume_reference(self.name)
 
 
 class ChownVolume(Command, frozen=True, tag="volumes.chown"):
@@ -61,8 +70,11 @@ class ChownVolume(Command, frozen=True, tag="volumes.chown"):
     name: VolumeName
     principal: Annotated[str, described("A user name, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
 
+    def value_level(self) -> int:
+        return TRANSFERS_SINCE if "." in self.name else VOLUMES_SINCE
+
     def validate(self) -> None:
-        check_volume_name(self.name)
+        check_volume_reference(self.name)
         check_name("principal", self.principal, MAX_PRINCIPAL_BYTES)
 
 
@@ -86,7 +98,7 @@ class Volume(msgspec.Struct, frozen=True):
     """A volume."""
 
     name: str
-    state: Annotated[str, described("new, ready or removing.")]
+    state: Annotated[str, described("new, ready, locked or removing.")]
     node: Annotated[str, described("Empty until an instance is placed.")]
     service: Annotated[str, described("The service that uses it, if any.")]
     owner: str
@@ -94,6 +106,10 @@ class Volume(msgspec.Struct, frozen=True):
     principal_number: int
     directory: Annotated[str, described("Its name in the node's directory of volumes; never reused.")]
     created_ms: int
+
+    @property
+    def short_name(self) -> str:
+        return self.name.partition(".")[0]
 
 
 class Volumes(msgspec.Struct, frozen=True):

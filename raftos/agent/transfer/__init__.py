@@ -1,0 +1,1 @@
+"""The program that copies volumes to and from the file store."""

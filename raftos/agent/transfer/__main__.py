@@ -1,0 +1,105 @@
+"""Runs one step of a transfer: `python -m raftos.agent.transfer ACTION PATH DIRECTORY...`.
+
+It runs as the daemon's user, because a container's files can have any owner, and reaches the file store with
+its task's credential. A copy is built beside the volume's directory, and gets that name only once it is
+complete and durable. Every step can be repeated.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import io
+import json
+import os
+import sqlite3
+import sys
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+from raftos.agent.transfer.pack import pack, sign
+from raftos.agent.transfer.tree import COPY_BYTES, TransferError
+from raftos.agent.transfer.unpack import Unpacker, require_room
+from raftos.client import Client
+from raftos.common.durable import sync_folder
+from raftos.common.trees import remove_tree
+from raftos.errors import RaftosError
+from raftos.state.domains.tasks.instance import STAGING
+
+TIMEOUT_S = 120
+
+
+def upload(client: Client, data: Path, path: str, signature: sqlite3.Connection | None = None) -> None:
+    if not data.is_dir():
+        raise TransferError(f"{data} does not exist on this node")
+    buffer = bytearray()
+    with client.files.open(path, "wb") as file:
+        for piece in pack(data, signature):
+            buffer += piece
+            if len(buffer) >= COPY_BYTES:
+                file.write(buffer)
+                buffer = bytearray()
+        file.write(buffer)
+
+
+def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> None:
+    """Extract an archive into a new `folder`, and make that durable."""
+    remove_tree(folder)
+    folder.parent.mkdir(0o700, exist_ok=True)
+    folder.mkdir(0o700)
+    descriptor = os.open(folder, os.O_RDONLY)  # `syncfs` reports the write errors from now on.
+    with client.files.open(path, "rb") as archive:
+        require_room(folder, archive.seek(0, io.SEEK_END))
+        archive.seek(0)
+        unpacker.unpack(archive)
+    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
+        raise TransferError(f"cannot write to the disk: {os.strerror(ctypes.get_errno())}")
+    os.close(descriptor)
+
+
+def run(client: Client, action: str, path: str, data: Path) -> list[str]:
+    """Run a step for one volume. Returns the files that lost a setuid or setgid bit."""
+    staging, local = Path(f"{data.parent}{STAGING}"), Path(f"{data.parent.name}.signature")
+    first, final = staging / "first", staging / "final"
+    match action:
+        case "export" | "upload":
+            upload(client, data, path)
+        case "download":
+            download(client, path, first, Unpacker(first / "data", metadata=False))
+            with closing(sqlite3.connect(local)) as signature:
+                sign(first / "data", signature)
+            client.files.put(f"{path}.signature", local)
+        case "upload_rest":
+            client.files.get(f"{path}.signature", local)
+            with closing(sqlite3.connect(local)) as signature:
+                upload(client, data, f"{path}.rest", signature)
+        case _:
+            unpacker = Unpacker(final / "data", None if action == "import" else first / "data")
+            if not data.exists():
+                download(client, path if action == "import" else f"{path}.rest", final, unpacker)
+                final.rename(data.parent)
+            sync_folder(staging.parent)
+            return unpacker.cleared
+    return []
+
+
+def main(action: str, path: str, *directories: str) -> str | None:
+    cleared: list[str] = []
+    try:
+        with Client(timeout_s=TIMEOUT_S) as client:
+            for number, data in enumerate(directories):
+                cleared += run(
+                    client, action, path if action in {"export", "import"} else f"{path}/{number}", Path(data)
+                )
+    except (tarfile.TarError, EOFError) as error:
+        return f"{path} is not a complete tar archive ({str(error).splitlines()[0].rstrip(':')})"
+    except (TransferError, RaftosError, OSError) as error:
+        return str(error)
+    if cleared:
+        warning = f"the setuid and setgid bits of {len(cleared)} file(s) were cleared, such as {cleared[0]!r}"
+        Path(os.environ["RAFTOS_RESULT"]).write_text(json.dumps(warning), "ascii")
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,17 @@
+"""Deletes directory trees."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+
+def remove_tree(root: Path) -> None:
+    """Delete a tree if it exists, even one with read-only directories. Raises OSError."""
+    for parent, folders, _ in os.walk(root) if os.geteuid() else ():
+        for folder in (Path(parent, name) for name in folders):
+            if not folder.is_symlink():
+                folder.chmod(0o700)
+    if os.path.lexists(root):
+        shutil.rmtree(root)

@@ -1,0 +1,79 @@
+"""Plans the next step of a volume's export, import or move. No I/O."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.services.capacity import Capacity
+from raftos.scheduler.services.view import ServiceView
+from raftos.state.command import Command
+from raftos.state.domains import files
+from raftos.state.domains.tasks import RUNNING, STOPPING, Assign, Assignment, task_of
+from raftos.state.domains.transfers import AdvanceTransfer, Transfer
+from raftos.state.domains.transfers.steps import LOST_AFTER_MS, TIME_LIMIT_MS
+
+RESERVE_MS = 120_000
+"""How long the service's room on the new node is waited for."""
+
+
+def plan_transfer(
+    transfer: Transfer,
+    service: ServiceView | None,
+    tracker: HeartbeatTracker,
+    capacity: Capacity,
+    term: int,
+    now_ms: int,
+) -> list[Command]:
+    cache, step, age_ms = tracker.cache, transfer.steps[0], now_ms - transfer.step_since_ms
+    advance = partial(AdvanceTransfer, term, transfer.id, step)
+    if step == "clean_up":
+        temporary = [files.Remove(transfer.path, recursive=True), files.Purge(transfer.path)]
+        return [*(temporary if transfer.kind == "move" else ()), advance()]
+    names = [transfer.node, *([transfer.volumes[0].node] if "upload_rest" in transfer.steps else ())]
+    for name in names:
+        if (
+            name not in cache.nodes
+            or not cache.nodes[name].is_known
+            or tracker.silent_ms(name) >= LOST_AFTER_MS
+        ):
+            return [advance(f"the node {name} is down")]
+    if not all(cache.nodes[name].alive for name in names):
+        return []
+    if service and service.instances and service.suspended and "stop" in transfer.steps[1:]:
+        return [advance(f"{service.record.name} could not start again: {service.suspended}")]
+    if service and service.record.desired and transfer.volumes[0].node != transfer.node:
+        obstacle, may_pass = _secure_room(transfer, service, capacity)
+        if obstacle:
+            error = f"{service.record.name} cannot run on {transfer.node}: it needs {obstacle}"
+            return [] if may_pass and age_ms < RESERVE_MS else [advance(error)]
+    if age_ms > TIME_LIMIT_MS:
+        return [advance(f"the step {step} took more than a day")]
+    if step == "stop" and service and service.instances:
+        return []
+    if not transfer.task or (queue := cache.queues.get(int(transfer.task))) is None:
+        return [advance()]
+    if not queue.waiting:
+        return []
+    if cache.nodes[transfer.task_node].rests_until_ms > now_ms:
+        return [
+            advance(f"{transfer.task_node} cannot start tasks: {cache.nodes[transfer.task_node].obstacle}")
+        ]
+    # It needs no resources, and must also run on a node that is draining or reserved.
+    return [Assign(term, (Assignment(transfer.task_node, (task_of(transfer.task),), start=True),))]
+
+
+def _secure_room(transfer: Transfer, service: ServiceView, capacity: Capacity) -> tuple[str, bool]:
+    """Hold the service's room on its new node. Returns what is lacking, and whether that may pass."""
+    demand = replace(service.footprint.demand, where=service.footprint.demand.where | {"node": transfer.node})
+    footprint = replace(service.footprint, demand=demand)
+    nodes = [each for each in capacity.eligible(footprint) if capacity.has_room(each, footprint)]
+    if not nodes:
+        return capacity.obstacle(footprint), False
+    if "reserve" in transfer.steps[1:]:
+        return "", True
+    old = next((each for each in service.instances if each.task_state in {RUNNING, STOPPING}), None)
+    obstacle = capacity.secure(service, nodes, -transfer.id, old)
+    return obstacle if transfer.steps[0] == "reserve" else "", True

@@ -1,0 +1,147 @@
+"""The start of a transfer, the invariants, and `DOMAIN`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.levels import TRANSFERS_SINCE
+from raftos.state.command import Rejected, Result
+from raftos.state.domain import Context, Domain
+from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.agents.domain import found
+from raftos.state.domains.transfers import records, steps
+from raftos.state.domains.transfers.types import (
+    ANSWERS,
+    AdvanceTransfer,
+    ListTransfers,
+    StartTransfer,
+    Transfer,
+)
+from raftos.state.domains.volumes import ListVolumes, Volume
+from raftos.state.domains.volumes import domain as volumes
+from raftos.state.limits import shown
+
+MAX_UNFINISHED = 8
+"""The transfers that one principal may have at a time."""
+_STEPS = {
+    "export": ["upload"],
+    "import": ["download", "reserve", "stop"],
+    "move": ["upload", "download", "reserve", "stop", "upload_rest", "download_rest"],
+}
+
+
+def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context) -> Result:
+    caller = Origin(CLUSTER_PRINCIPAL) if command.origin is msgspec.UNSET else command.origin
+    if caller.delegate:
+        return Rejected(
+            "denied", "a JWT or task credential cannot transfer a volume; use a login's own token"
+        )
+    if isinstance(chosen := _choose(db, command, caller, context), Rejected):
+        return chosen
+    node = command.node or next((each.node for each in chosen), "")
+    if rejected := _refuse_overlap(db, chosen, caller) or _refuse_nodes(db, command, chosen, node, caller):
+        return rejected
+    if reason := principals.launch_refusal(db, caller):
+        return Rejected("denied", f"the transfer cannot run: {reason}")
+    origin, suffix = principals.bind(db, caller, context), f"-{context.revision}-{context.time_ms}"
+    if command.volume and not chosen:
+        created = volumes.attach(db, command.volume, "", command.owner, origin, context)
+        volumes.save(db, created := replace(created, state="locked", node=node))
+        chosen = [created]
+    folder = f"/.jobs/{command.owner.replace('/', '%2F')}/runs/{context.revision}"
+    transfer = Transfer(
+        context.revision, command.kind, chosen, node, folder if command.kind == "move" else command.path,
+        ["check", *["stop"] * (command.stop and command.kind == "export"), *_STEPS[command.kind], "clean_up"],
+        command.owner, origin, suffix, context.time_ms,
+    )  # fmt: skip
+    if command.kind == "export" and not command.stop and all(each.service for each in chosen):
+        transfer.warning = "files that change during the export may be inconsistent in it"
+    return records.save(db, transfer, context.revision)
+
+
+def _choose(
+    db: sqlite3.Connection, command: StartTransfer, caller: Origin, context: Context
+) -> list[Volume] | Rejected:
+    """The existing volumes that a transfer concerns."""
+    name = command.volume
+    if not name:
+        return []
+    volume = volumes.editable(db, name, caller)
+    if isinstance(volume, Rejected):
+        if command.kind != "import" or "." in name or volume.code == "conflict":
+            return volume
+        return volumes.refuse_new(db, [name], caller, context) or []
+    if command.kind == "import" and not command.replace:
+        return Rejected("conflict", f"the volume {volume.name} exists; --replace deletes its data")
+    chosen = volumes.of_service(db, volume.service) if volume.service and command.kind == "move" else [volume]
+    for each in chosen:
+        if each.state == "new":
+            return Rejected(
+                "conflict", f"the volume {each.name} has no data yet; let its service run, or remove it"
+            )
+        if each.state != "ready" or each.node != volume.node:
+            return Rejected("conflict", f"the volume {each.name} is {each.state} on {each.node}")
+    return chosen
+
+
+def _refuse_overlap(db: sqlite3.Connection, chosen: list[Volume], caller: Origin) -> Rejected | None:
+    others, names = records.unfinished(db), {each.name for each in chosen}
+    for other in others:
+        if shared := names.intersection(each.name for each in other.volumes):
+            return Rejected("conflict", f"the volume {min(shared)} has an unfinished {other.kind}")
+    if sum(each.origin.principal == caller.principal for each in others) >= MAX_UNFINISHED:
+        return Rejected("limit_reached", f"you have {MAX_UNFINISHED} unfinished transfers; wait for one")
+    return None
+
+
+def _refuse_nodes(
+    db: sqlite3.Connection, command: StartTransfer, chosen: list[Volume], node: str, caller: Origin
+) -> Rejected | None:
+    if not node:
+        return Rejected("invalid", "a new volume needs a node; give --node")
+    source, service = (chosen[0].node, chosen[0].service) if chosen else (node, "")
+    if command.kind == "move" and source == node:
+        return Rejected("conflict", f"the volume {command.volume} is already on {node}")
+    for name in (node, source) if command.kind == "move" else (node,):
+        if (agent := found(db, name)) is None:
+            return Rejected("not_found", f"there is no node {shown(name)} that runs tasks")
+        if agent.state != "alive":
+            return Rejected("conflict", f"the node {name} is down")
+        if agent.supported_level < TRANSFERS_SINCE:
+            return Rejected(
+                "conflict",
+                f"{name} lacks feature level {TRANSFERS_SINCE}; upgrade it, and let it become idle once",
+            )
+        if agent.draining and name == node and (command.kind != "export" or (command.stop and service)):
+            return Rejected("conflict", f"the node {name} is draining, so no service can start there")
+        if agent.labels.get(ISOLATED) != "yes" and principals.needs_isolation(db, caller):
+            return Rejected("denied", f"the node {name} is not isolated, so it runs only admins' tasks")
+    has_siblings = service and len(volumes.of_service(db, service)) > len(chosen)
+    if has_siblings and source != node and (agent := found(db, source)) and agent.state == "alive":
+        return Rejected(
+            "conflict", f"{service} has other volumes on {source}; import there, and then move them"
+        )
+    return None
+
+
+def check(db: sqlite3.Connection) -> Iterator[str]:
+    names = {each.name for transfer in records.unfinished(db) for each in transfer.volumes}
+    for each in volumes.list_volumes(db, ListVolumes()).items:
+        if each.state == "locked" and each.name not in names:
+            yield f"the volume {each.name} is locked without a transfer"
+
+
+DOMAIN = Domain(
+    name="transfers",
+    schema="",
+    since=TRANSFERS_SINCE,
+    commands={StartTransfer: apply_start, AdvanceTransfer: steps.apply_advance},
+    queries={ListTransfers: records.list_transfers},
+    answers=ANSWERS,
+    check=check,
+)

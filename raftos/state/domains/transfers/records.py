@@ -1,0 +1,32 @@
+"""The rows of transfers. The table is in `state/level6.py`."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.state.command import Ok
+from raftos.state.domains.transfers.types import KEPT_TRANSFERS, ListTransfers, Transfer, Transfers
+
+_decode = msgspec.msgpack.Decoder(Transfer).decode
+_PRUNE = (
+    "DELETE FROM transfers WHERE ended IN (SELECT ended FROM transfers ORDER BY 1 DESC LIMIT -1 OFFSET ?)"
+)
+
+
+def list_transfers(db: sqlite3.Connection, query: ListTransfers) -> Transfers:
+    rows = db.execute("SELECT record FROM transfers WHERE ? IN (0, id) ORDER BY id", (query.id,))
+    return Transfers([_decode(blob) for (blob,) in rows])
+
+
+def unfinished(db: sqlite3.Connection) -> list[Transfer]:
+    rows = db.execute("SELECT record FROM transfers WHERE ended IS NULL ORDER BY id")
+    return [_decode(blob) for (blob,) in rows]
+
+
+def save(db: sqlite3.Connection, transfer: Transfer, revision: int) -> Ok:
+    row = transfer.id, None if transfer.steps else revision, msgspec.msgpack.encode(transfer)
+    db.execute("REPLACE INTO transfers VALUES (?, ?, ?)", row)
+    db.execute(_PRUNE, (KEPT_TRANSFERS,))
+    return Ok(transfer)

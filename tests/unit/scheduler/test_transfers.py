@@ -1,0 +1,187 @@
+"""Exports, imports and moves in the state and the planner."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from raftos.state.adoption import adopt
+from raftos.state.domains import agents, services, tasks
+from raftos.state.domains.access import Origin, PutUser
+from raftos.state.domains.services.steps import Launch
+from raftos.state.domains.transfers import AdvanceTransfer, ListTransfers, StartTransfer
+from raftos.state.domains.volumes import ListVolumes, RemoveVolume
+from tests.unit.scheduler.world import ZONES
+from tests.unit.state.test_tasks import rejection_code
+
+OPTIONS = {"extra": {"volumes": {"data": "", "wal": ""}}, "spec": {"needs": {"cpu": 600}}}
+MOVE = StartTransfer("move", "data", "n2", owner="admin")
+STEPS = ["check", "upload", "download", "reserve", "stop", "upload_rest", "download_rest"]
+
+
+@pytest.fixture
+def database(world):
+    for name in ZONES:
+        world.register(name, 6)
+    world.behaviours |= dict.fromkeys(("data", "wal", "new"), lambda age_s: 0 if age_s else None)
+    world.put("db", **OPTIONS | {"spec": {"needs": {"cpu": 600}, "where": {"node": "n1"}}})
+    world.run(16)
+    return world
+
+
+def transfer(world):
+    return world.state.ask(ListTransfers()).items[-1]
+
+
+def run_until(world, step=None):
+    for _ in range(200):
+        if transfer(world).steps[:1] == ([step] if step else []):
+            return transfer(world)
+        world.run(1)
+    pytest.fail(f"stuck at {transfer(world)}")
+
+
+def places(world, state="ready"):
+    return {
+        (each.node, each.directory) for each in world.state.ask(ListVolumes()).items if each.state == state
+    }
+
+
+def serving(world):
+    return [each.node for each in world.run(5)[-1].instances if each.state == "healthy"]
+
+
+def test_move_from_a_draining_node_takes_all_volumes_and_the_service(database):
+    old = places(database)
+    database.state.do(agents.Drain("n1"), MOVE)
+    run_until(database, "reserve")
+    assert database.state.ask(services.ShowService("web")).healthy == 1
+    run_until(database, "download_rest")
+    assert (places(database, "locked"), places(database, "removing")) == (old, set())
+    assert not run_until(database).error
+    assert serving(database) == ["n2"]
+    assert old <= places(database, "removing")
+    assert {("n2", each.directory) for each in database.sent[-1].service.volumes} == places(database)
+    assert database.state.ask(services.ShowService("web")).current.spec.where == {"node": "n2"}
+    assert [each.service.transfer.is_live for each in database.sent if each.service.transfer] == [True] + [
+        False
+    ] * 3
+
+
+@pytest.mark.parametrize("step", STEPS)
+def test_aborted_move_leaves_the_source(database, step):
+    old = places(database)
+    database.state.ok(MOVE)
+    database.state.ok(AdvanceTransfer(1, run_until(database, step).id, step, "a node is down"))
+    assert run_until(database).error == "a node is down"
+    assert (places(database), serving(database)) == (old, ["n1"])
+    assert {node for node, _ in places(database, "removing")} == {"n2"}
+
+
+def test_failed_verification_keeps_the_source(database):
+    old = places(database)
+    database.state.ok(MOVE)
+    run_until(database, "download_rest")
+    database.behaviours["wal"] = lambda _: 1
+    assert run_until(database).error
+    assert (places(database), serving(database)) == (old, ["n1"])
+
+
+def test_state_keeps_instances_and_the_last_copy_apart(database):
+    state = database.state
+    state.ok(MOVE)
+    number = run_until(database, "stop").id
+    assert rejection_code(state, AdvanceTransfer(1, number, "stop")) == "conflict"
+    run_until(database, "upload_rest")
+    assert rejection_code(state, AdvanceTransfer(1, number, "upload_rest")) == "conflict"
+    revision = state.ask(services.ShowService("web")).revision
+    assert rejection_code(state, Launch("web", 1, revision, "n1", 1)) == "conflict"
+    assert rejection_code(state, StartTransfer("export", "wal", path="/a")) == "conflict"
+
+
+@pytest.mark.parametrize("by_service", [False, True])
+def test_full_target_is_refused_before_the_service_stops(database, by_service):
+    spec = {"needs": {"cpu": 600}, "where": {"node": "n2"}}
+    database.state.ok(
+        database.command("x", name="x", spec=spec) if by_service else tasks.Submit(tasks.Spec(("x",), **spec))
+    )
+    before = database.run(3)[-1].instances
+    database.state.ok(MOVE)
+    assert "web cannot run on n2" in run_until(database).error
+    assert database.run(1)[-1].instances == before
+
+
+@pytest.mark.parametrize(("exit_code", "node"), [(0, "n2"), (1, "n1")])
+def test_room_is_held_on_both_nodes_while_the_service_is_stopped(database, exit_code, node):
+    database.keep_leader()
+    database.state.ok(MOVE)
+    run_until(database, "stop")
+    database.state.ok(tasks.Submit(tasks.Spec(("x",), needs={"cpu": 600}), count=9, together=1))
+    run_until(database, "download_rest")
+    database.behaviours["wal"] = lambda _: exit_code
+    run_until(database)
+    assert serving(database) == [node]
+
+
+def test_volume_that_is_added_meanwhile_aborts_the_move(database):
+    database.state.ok(MOVE)
+    run_until(database, "download")
+    database.put("db", extra={"volumes": {"data": "", "wal": "", "more": ""}})
+    assert "meanwhile" in run_until(database).error
+
+
+@pytest.mark.parametrize("stop", [False, True])
+def test_export_stops_the_service_or_warns(database, stop):
+    before = database.run(1)[-1].instances
+    database.state.ok(StartTransfer("export", "data", path="/a.tar", stop=stop))
+    run_until(database, "upload")
+    assert database.state.ask(services.ShowService("web")).instances == ([] if stop else before)
+    assert ("inconsistent" in run_until(database).warning) is not stop
+    assert (serving(database), places(database, "removing")) == (["n1"], set())
+
+
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_imported_volume_is_usable_only_when_complete(database, exit_code):
+    database.behaviours["new"] = lambda _: exit_code
+    database.state.ok(StartTransfer("import", "new", "n3", "/a.tar"))
+    user = database.command("x", name="x", extra={"volumes": {"new": ""}})
+    assert rejection_code(database.state, user) == "conflict"
+    run_until(database)
+    assert ("n3" in dict(places(database))) == (exit_code == 0)
+    assert places(database).isdisjoint(places(database, "removing"))
+
+
+def test_volume_that_is_removed_during_its_import_stays_removed(database):
+    database.state.do(StartTransfer("import", "new", "n3", "/a.tar"), RemoveVolume("new"))
+    assert run_until(database).error
+    assert "n3" not in dict(places(database))
+
+
+def test_refusals(database):
+    state, other = database.state, Origin("user:other")
+    database.register("n3", 5)
+    state.ok(PutUser("other", "operator"))
+    for code, command in (
+        ("denied", StartTransfer("export", "data", path="/a", origin=other)),
+        ("denied", StartTransfer("export", "data", path="/a", origin=Origin("cluster", "admin", "jwt"))),
+        ("denied", StartTransfer("import", "data.0", path="/a", replace=True, origin=other)),
+        ("conflict", StartTransfer("import", "data", path="/a")),
+        ("conflict", StartTransfer("import", "data", "n2", "/a", replace=True)),
+        ("conflict", StartTransfer("move", "data", "n1")),
+        ("conflict", StartTransfer("move", "data", "n3")),
+        ("not_found", StartTransfer("move", "data", "n4")),
+        ("not_found", StartTransfer("move", "none", "n2")),
+    ):
+        assert rejection_code(state, command) == code, command
+    assert not state.ask(ListTransfers()).items
+
+
+def test_restored_cluster_drops_unfinished_transfers_and_deletes_no_copy(database, tmp_path):
+    database.state.ok(MOVE)
+    run_until(database, "download_rest")
+    copy = tmp_path / "copy"
+    copy.write_bytes(database.read(sqlite3.Connection.serialize))
+    adopt(copy, "restored")
+    with closing(sqlite3.connect(copy)) as db:
+        assert db.execute("SELECT DISTINCT state, node FROM volumes").fetchall() == [("ready", "n1")]
+        assert not db.execute("SELECT * FROM transfers").fetchall()
