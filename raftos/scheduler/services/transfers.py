@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.capacity import Capacity
 from raftos.scheduler.services.view import ServiceView
@@ -53,16 +54,22 @@ def plan_transfer(
         return [advance(f"the step {step} took more than a day")]
     if step == "stop" and service and service.instances:
         return []
-    if not transfer.task or (queue := cache.queues.get(int(transfer.task))) is None:
+    return _follow_task(transfer, cache, term, now_ms) if transfer.task else [advance()]
+
+
+def _follow_task(transfer: Transfer, cache: SchedulerCache, term: int, now_ms: int) -> list[Command]:
+    node, advance = (
+        cache.nodes[transfer.task_node],
+        partial(AdvanceTransfer, term, transfer.id, transfer.steps[0]),
+    )
+    if (queue := cache.queues.get(int(transfer.task))) is None:
         return [advance()]
     if not queue.waiting:
         return []
-    if cache.nodes[transfer.task_node].rests_until_ms > now_ms:
-        return [
-            advance(f"{transfer.task_node} cannot start tasks: {cache.nodes[transfer.task_node].obstacle}")
-        ]
+    if node.rests_until_ms > now_ms:
+        return [advance(f"{node.name} cannot start tasks: {node.obstacle}")]
     # It needs no resources, and must also run on a node that is draining or reserved.
-    return [Assign(term, (Assignment(transfer.task_node, (task_of(transfer.task),), start=True),))]
+    return [Assign(term, (Assignment(node.name, (task_of(transfer.task),), start=True),))]
 
 
 def _secure_room(transfer: Transfer, service: ServiceView, capacity: Capacity) -> tuple[str, bool]:

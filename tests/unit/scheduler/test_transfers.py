@@ -2,9 +2,12 @@
 
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
+from raftos.agent.attempts import Attempts
+from raftos.rpc.agents import Assigned, Stop, Sync, Told
 from raftos.state.adoption import adopt
 from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.access import Origin, PutUser
@@ -155,6 +158,18 @@ def test_volume_that_is_removed_during_its_import_stays_removed(database):
     database.state.do(StartTransfer("import", "new", "n3", "/a.tar"), RemoveVolume("new"))
     assert run_until(database).error
     assert "n3" not in dict(places(database))
+
+
+@pytest.mark.parametrize(("step", "starts"), [("upload", 2), ("upload_rest", 1)])
+def test_only_a_live_copy_starts_beside_a_lost_instance(database, step, starts):
+    database.state.ok(MOVE)
+    run_until(database)
+    copy = next(each for each in database.sent if step in each.spec.argv)
+    attempts = Attempts(executor := Mock(), {"cpu": 1000})
+    for task, work, stop in (("1", database.sent[0], ()), ("2", copy, (Stop("1", 1),))):
+        assigned = Assigned(task=task, attempt=1, token=1, granted=True, spec=copy.spec, service=work.service)
+        attempts.apply_response(Sync(agent="n1"), 0, Told(lease_ms=4000, assigned=(assigned,), stop=stop), 0)
+    assert executor.start.call_count == starts
 
 
 def test_refusals(database):
