@@ -232,4 +232,4 @@ def test_job_records_its_commit(cluster, printed):
     commit = shell(f"{COMMIT} && git rev-parse HEAD")
     assert printed(". a.sh") == commit
     Path("new").touch()
-    assert printed(". a.sh") == f"{commit}-dirty"
+    assert f"{commit}-dirty" in cluster.cli("task", "show", printed(". a.sh --detach")).stdout

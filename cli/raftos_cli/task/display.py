@@ -105,6 +105,7 @@ def description(found: TaskDetail) -> str:
         "owner": found.owner or None,
         "state": found.state,
         "command": without_launcher(shlex.join(found.argv)),
+        "commit": found.commit or None,
         "item": found.item,
         "node": found.node,
         "exit code": found.exit_code,

@@ -23,6 +23,7 @@ from raftos.state.domains.tasks.naming import STATE_RANGES, Candidate, identity_
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     CANCELLED,
+    COMMIT_VARIABLE,
     FAILED,
     KEEP_MS,
     KEEP_TASKS,
@@ -218,6 +219,7 @@ def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:
         "secrets": kept.spec.secrets,
         "image": kept.spec.image or msgspec.UNSET,
         "env": sorted(kept.spec.env),
+        "commit": kept.spec.env.get(COMMIT_VARIABLE, msgspec.UNSET),
         "needs": demand_of(kept).needs,
         "where": kept.spec.where,
         "priority": kept.priority,

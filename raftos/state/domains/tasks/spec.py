@@ -54,6 +54,7 @@ MAX_REASON_BYTES = 1024
 RESULT_DROPPED = "its result was dropped"
 """The prefix of the `reason` of a task that succeeded, but whose result could not be stored."""
 COMMIT_VARIABLE = "RAFTOS_GIT_COMMIT"
+"""The only variable whose value `tasks.show` returns."""
 DEFAULT_OUTPUT_BYTES = 16 << 20
 LARGE_OUTPUT_BYTES = 1 << 30
 MAX_OUTPUT_BYTES = 8 << 30

@@ -463,6 +463,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     since_ms: int
     secrets: dict[str, str] = {}
     image: str | msgspec.UnsetType = msgspec.UNSET
+    commit: str | msgspec.UnsetType = msgspec.UNSET
     kind: Kind = "task"
     name: str = ""
 
