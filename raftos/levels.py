@@ -30,6 +30,7 @@ never falls.
 | 6     | 0.5.0   | views for backup clients, the event history across a restore                      |
 |       |         | the `Host` of a health check, S3 bucket tags                                      |
 |       |         | `on_disconnect` of tasks, and its cluster-wide default                            |
+|       |         | volume transfers, volume names and task keys per owner, usage of one node         |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.

@@ -44,12 +44,13 @@ def measure(team: TeamHosts, size_bytes: int) -> None:
             time.sleep(0.1)
         now_s = time.monotonic()
         ann.volumes.wait(move)
-        peak = max(ann.tasks.show(task).usage.peak_memory_bytes for task in tasks - {""})
+        peak = max(ann.tasks.show(task).usage.peak_memory for task in tasks - {""})
     whole_s = now_s - min(began.values())
     down_s = now_s - began.get("stop", began["upload_rest"])
     print(", ".join(f"{step} at {whole_s - now_s + at_s:.1f} s" for step, at_s in began.items()))
     print(
-        f"down for {down_s:.1f} of {whole_s:.1f} s: {down_s / whole_s:.2f} (target: 0.25); {peak >> 20} MiB (target: 200)"
+        f"down for {down_s:.1f} of {whole_s:.1f} s: {down_s / whole_s:.2f} (target: 0.25); "
+        f"{peak >> 20} MiB (target: 200)"
     )
 
 

@@ -131,9 +131,9 @@ def import_(run: Invocation, name: str, path: str, node: str | None, replace: bo
 @click.option("--wait", is_flag=True, help="Wait until the move has ended and the service is healthy.")
 @pass_invocation
 def move(run: Invocation, name: str, node: str, wait: bool) -> None:
-    """Move the volume NAME to NODE, with its service and that service's other volumes.
+    """Move the volume NAME to NODE, with its service.
 
-    The service runs during the copy, and stops only for the last changes.
+    The service's other volumes move too. It runs during the copy, and stops only for the last changes.
     """
     with run.client() as client:
         started = client.volumes.move(name, node)

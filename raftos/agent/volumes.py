@@ -19,8 +19,8 @@ import structlog
 
 from raftos.agent.preparations import CannotPrepare
 from raftos.agent.supervisor.commands import is_own_folder
+from raftos.agent.trees import remove_tree
 from raftos.common.durable import sync_folder
-from raftos.common.trees import remove_tree
 from raftos.state.domains.tasks.instance import VolumeMount
 
 RETRY_S = 10.0

@@ -20,9 +20,9 @@ from pathlib import Path
 from raftos.agent.transfer.pack import pack, sign
 from raftos.agent.transfer.tree import COPY_BYTES, TransferError
 from raftos.agent.transfer.unpack import Unpacker, require_room
+from raftos.agent.trees import remove_tree
 from raftos.client import Client
 from raftos.common.durable import sync_folder
-from raftos.common.trees import remove_tree
 from raftos.errors import RaftosError
 from raftos.state.domains.tasks.instance import STAGING
 

@@ -15,7 +15,6 @@ from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from raftos.errors import RaftosError
-from raftos.levels import TRANSFERS_SINCE
 from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
 from raftos.probes.health import HealthMonitor, Prober
@@ -27,7 +26,7 @@ from raftos.scheduler.services.view import ServiceView, read_services
 from raftos.state.command import Command
 from raftos.state.domains.services import SERVICES, HealthCheck, host_for_checks
 from raftos.state.domains.services.steps import MarkExternal
-from raftos.state.domains.transfers import Transfer
+from raftos.state.domains.transfers import StartTransfer, Transfer
 from raftos.state.domains.transfers.records import unfinished
 from raftos.state.domains.volumes import VOLUMES, ForgetVolume, ListVolumes, Volume
 from raftos.state.domains.volumes.domain import list_volumes
@@ -83,7 +82,9 @@ class ServiceController:
     async def _round(self) -> None:
         member = self._member
         is_needed = member.machine.tallies.get(SERVICES) and member.machine.limits.get(SCHEDULING) != 0
-        may_transfer = member.machine.level >= TRANSFERS_SINCE and member.machine.limits.get(SCHEDULING) != 0
+        may_transfer = (
+            member.machine.level >= StartTransfer.since and member.machine.limits.get(SCHEDULING) != 0
+        )
 
         def read(db: sqlite3.Connection) -> tuple[list[ServiceView], list[Transfer]]:
             return read_services(db) if is_needed else [], unfinished(db) if may_transfer else []

@@ -25,7 +25,7 @@ class TeamHosts:
 
     def environment(self, who):
         clean = {key: value for key, value in os.environ.items() if not key.startswith("RAFTOS_")}
-        return clean | {"RAFTOS_HOME": str(self.folder / who)}
+        return clean | {"RAFTOS_HOME": str(self.folder / who), "RAFTOS_TASK_PRIVATE_TMP": "true"}
 
     def run(self, who, line, stdin="", *, check=True):
         """Run a command as `ann`, or as root on a host."""

@@ -51,7 +51,7 @@ def postgres(ann, *argv):
 def count_rows(ann):
     """The number of pgbench's transactions, provided that its tables agree."""
     balance = "SELECT sum(abalance) FROM pgbench_accounts"
-    query = f"SELECT count(*) FROM pgbench_history HAVING sum(delta) = ({balance})"
+    query = f"SELECT count(*) FROM pgbench_history HAVING sum(delta) = ({balance})"  # noqa: S608
     return int(postgres(ann, "psql", "-Atc", query).stdout)
 
 
@@ -90,7 +90,7 @@ def test_postgres_moves_under_load_and_returns_from_a_backup(team):
         team.run("a", "node drain c")
         committed = move_under_load(team, ann)
         wait_until("the source is deleted", lambda: not team.volumes("c"), 60)
-        assert not list(ann.files.ls("/.jobs/ann/runs"))
+        assert "runs" not in [each.name for each in ann.files.ls("/.jobs/ann")]
         team.run("ann", "volume export --home c /home/ann/home.tar")
         with tarfile.open(fileobj=io.BytesIO(ann.files.read("/home/ann/home.tar"))) as home:
             assert home.extractfile("./notes").read() == b"kept\n"

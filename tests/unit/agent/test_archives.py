@@ -15,7 +15,7 @@ import pytest
 from raftos.agent.transfer.pack import pack, sign
 from raftos.agent.transfer.tree import MIN_BLOCK_BYTES, TransferError
 from raftos.agent.transfer.unpack import Unpacker
-from raftos.common.trees import remove_tree
+from raftos.agent.trees import remove_tree
 
 SPARSE = os.fsdecode(b"sparse \xff\n" + b"x" * 150)
 

@@ -30,9 +30,13 @@ class StartTransfer(Command, frozen=True, tag="transfers.start"):
 
     since: ClassVar[int] = TRANSFERS_SINCE
 
-    kind: Annotated[Kind, described("What to do.")]
-    volume: Annotated[str, described("The volume's name; empty to export the caller's home on `node`.")] = ""
-    node: Annotated[str, described("The destination. An import defaults to the volume's node.")] = ""
+    kind: Annotated[Kind, described("What to do.", examples=["move"])]
+    volume: Annotated[
+        str, described("The volume's name; empty to export the caller's home on `node`.", examples=["data"])
+    ] = ""
+    node: Annotated[
+        str, described("The destination. An import defaults to the volume's node.", examples=["n2"])
+    ] = ""
     path: Annotated[str, described("For an export or import: the tar file in the file store.")] = ""
     stop: Annotated[bool, described("Stop the service during an export.")] = False
     replace: Annotated[bool, described("Let an import replace a volume's data.")] = False
