@@ -242,7 +242,10 @@ PAUSE_SINCE = 6
 """The feature level from which an attempt can be frozen, instead of stopped, when its lease ends."""
 
 TRANSFERS_SINCE = 6
-"""Volumes can be exported, imported and moved, and each owner has its own volume names."""
+"""Volumes can be exported, imported and moved."""
+
+OWN_NAMES_SINCE = 6
+"""Each principal has its own volume names and idempotency keys."""
 
 
 def unknown(level: int) -> str:

@@ -4,7 +4,7 @@
 |---------------------------------|-----------------------------------------------------------------|
 | cancel                          | the owner, operators, admins                                    |
 | retry, extend                   | the owner, admins; for a task that is not isolated, admins only |
-| submit with a key that is taken | the owner, admins                                               |
+| submit with a key that is taken | the owner, admins; from level 6, others get a task of their own |
 
 A task credential counts as the owner only of the work that its own task created, and a JWT only of work
 created with a JWT. For compatibility, a JWT may also change tasks that use no feature above level 3, unless
@@ -112,7 +112,9 @@ def _check_all(db: sqlite3.Connection, who: Identity, commands: Mapping[int, Tas
 def _check(db: sqlite3.Connection, who: Identity, command: TaskCommand) -> None:
     if isinstance(command, Submit):
         assert command.key is not None
-        if (holder := submission_of_key(db, command.key)) is not None and not _owns(db, who, holder):
+        if (holder := submission_of_key(db, command.key, origin_of(who))) is not None and not _owns(
+            db, who, holder
+        ):
             raise Denied(f"the key {command.key!r} belongs to a task of {holder.owner!r}; choose another key")
         return
     submission = submission_of(db, command.id)

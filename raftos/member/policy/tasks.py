@@ -8,7 +8,7 @@ from typing import Any
 from raftos.errors import Denied, NotFound
 from raftos.rpc.base import Identity
 from raftos.state.domains import tasks
-from raftos.state.domains.access import principals
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.sessions import ListSessions, SessionPage
 from raftos.state.domains.sessions import queries as sessions
 from raftos.state.domains.tasks import queries, summaries
@@ -28,7 +28,9 @@ def check_owner(db: sqlite3.Connection, who: Identity, request: Any) -> None:
 def check_references(db: sqlite3.Connection, who: Identity, command: tasks.Submit) -> None:
     for task in command.after:
         _require_own(db, who, task)
-    holder = None if command.key is None else queries.submission_of_key(db, command.key)
+    holder = (
+        None if command.key is None else queries.submission_of_key(db, command.key, Origin(who.principal))
+    )
     if holder and not (holder.origin and principals.belongs_to(db, holder.origin, who.principal)):
         raise Denied(f"the key {shown(command.key or '')} is in use; choose another key")
 

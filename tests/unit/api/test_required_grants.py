@@ -207,7 +207,6 @@ def test_tasks_sessions_and_volumes_need_their_owner(db):
         for other in ("bob", "new"):
             assert not passes(send, db, user(write="tasks", name=other), tasks.Show(ANNS_TASK), name), name
     for request in (
-        tasks.Submit(SPEC, key="a"),
         tasks.Submit(SPEC, after=(ANNS_TASK,)),
         volumes.RemoveVolume("a"),
     ):

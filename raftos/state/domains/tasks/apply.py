@@ -36,7 +36,7 @@ from raftos.state.domains.tasks.lifecycle import (
     take_noted,
 )
 from raftos.state.domains.tasks.metering import meter
-from raftos.state.domains.tasks.naming import identity_of
+from raftos.state.domains.tasks.naming import identity_of, stored_key
 from raftos.state.domains.tasks.owners import LaunchCheck
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -101,7 +101,9 @@ def apply_submit(
     service: InstanceOptions | None = None,
     session: SessionOptions | None = None,
 ) -> Result:
-    if command.key is not None and (known := db.execute(_BY_KEY, (command.key,)).fetchone()):
+    origin = None if command.origin is msgspec.UNSET else command.origin
+    key = command.key and stored_key(db, command.key, origin)
+    if key is not None and (known := db.execute(_BY_KEY, (key,)).fetchone()):
         known_id, known_count = known
         return Ok(Submitted(str(known_id), known_count))
     is_array = command.count is not None or bool(command.items)
@@ -113,7 +115,6 @@ def apply_submit(
             return missing(str(each))
         if found[0]:
             del waits_for[each]
-    origin = None if command.origin is msgspec.UNSET else command.origin
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
         return rejected
     admission = Admission(db, origin, context)
@@ -144,7 +145,7 @@ def apply_submit(
     )
     blob = encode_compact(kept)
     counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)
-    row = (number, *counts, now, command.key, blob)
+    row = (number, *counts, now, key, blob)
     if context.level >= NAMES_SINCE:
         db.execute(_NEW_NAMED, (*row, origin and origin.number, *identity_of(kept, command.key), kept.owner))
     elif origin is None:

@@ -12,7 +12,8 @@ from collections.abc import Generator
 from contextlib import closing
 from typing import NamedTuple
 
-from raftos.levels import NAMES_SINCE
+from raftos.levels import NAMES_SINCE, OWN_NAMES_SINCE
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -62,6 +63,24 @@ STATE_RANGES: dict[State | None, tuple[int, int]] = {
 class Identity(NamedTuple):
     kind: Kind
     name: str
+
+
+def stored_key(db: sqlite3.Connection, key: str, caller: Origin | None) -> str:
+    """How a caller's idempotency key is stored: with the caller's principal, if another one had it first.
+
+    To an admin, a key still means the submission of whoever had it first.
+    """
+    if caller is None or enabled_level(db) < OWN_NAMES_SINCE:
+        return key
+    own = f"{key}\n{caller.principal}"
+    found = dict(db.execute("SELECT key, kept FROM submissions WHERE key IN (?, ?)", (key, own)))
+    holder = decode_kept(found[key]).origin if key in found else None
+    is_taken = holder is not None and not principals.belongs_to(db, holder, caller.principal)
+    return own if own in found or (is_taken and principals.role_of(db, caller) != "admin") else key
+
+
+def given_key(stored: str | None) -> str | None:
+    return stored and stored.partition("\n")[0]
 
 
 def identity_of(kept: Kept, key: str | None) -> Identity:

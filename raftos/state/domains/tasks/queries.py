@@ -19,7 +19,14 @@ from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import KEPT, Kept, decode_kept, demand_of, missing, range_of
-from raftos.state.domains.tasks.naming import STATE_RANGES, Candidate, identity_of, search
+from raftos.state.domains.tasks.naming import (
+    STATE_RANGES,
+    Candidate,
+    given_key,
+    identity_of,
+    search,
+    stored_key,
+)
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     CANCELLED,
@@ -118,9 +125,9 @@ def submission_of(db: sqlite3.Connection, name: str) -> Kept:
     return decode_kept(row[0])
 
 
-def submission_of_key(db: sqlite3.Connection, key: str) -> Kept | None:
+def submission_of_key(db: sqlite3.Connection, key: str, caller: Origin | None = None) -> Kept | None:
     """The submission with this idempotency key; None if the key is unused."""
-    row = db.execute("SELECT kept FROM submissions WHERE key = ?", (key,)).fetchone()
+    row = db.execute("SELECT kept FROM submissions WHERE key = ?", (stored_key(db, key, caller),)).fetchone()
     return None if row is None else decode_kept(row[0])
 
 
@@ -145,7 +152,7 @@ def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kep
         states={state: state_count for state, state_count in states.items() if state_count},
         since_ms=ended_ms or created_ms,
         created_ms=created_ms,
-        key=key,
+        key=given_key(key),
         **_submission_fields(kept, key),
     )
 
@@ -184,7 +191,7 @@ def _task(
         item=None if item is None else item.decode(),
         created_ms=created_ms,
         since_ms=since_ms,
-        key=key,
+        key=given_key(key),
         **_submission_fields(kept, key),
     )
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 import msgspec
 from msgspec.structs import astuple, replace
 
-from raftos.levels import TRANSFERS_SINCE, VOLUMES_SINCE
+from raftos.levels import OWN_NAMES_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
@@ -53,7 +53,7 @@ def belongs_to(db: sqlite3.Connection, volume: Volume, origin: Origin) -> bool:
 
 def resolve(db: sqlite3.Connection, name: str, origin: Origin, service: str = "") -> Volume | None:
     """The volume that an owner or its service means by a name; below level 6, it can be another owner's."""
-    if enabled_level(db) < TRANSFERS_SINCE:
+    if enabled_level(db) < OWN_NAMES_SINCE:
         return find(db, name)
     rows = db.execute(
         "SELECT * FROM volumes WHERE name = ?1 OR name BETWEEN ?1 || '.' AND ?1 || '/' ORDER BY 1", (name,)

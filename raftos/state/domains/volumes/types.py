@@ -19,7 +19,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TRANSFERS_SINCE, VOLUMES_SINCE
+from raftos.levels import OWN_NAMES_SINCE, VOLUMES_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access import MAX_PRINCIPAL_BYTES, OriginField
 from raftos.state.limits import check_name, shown
@@ -56,7 +56,7 @@ class RemoveVolume(Command, frozen=True, tag="volumes.remove"):
     origin: OriginField = msgspec.UNSET
 
     def value_level(self) -> int:
-        return TRANSFERS_SINCE if "." in self.name else VOLUMES_SINCE
+        return OWN_NAMES_SINCE if "." in self.name else VOLUMES_SINCE
 
     def validate(self) -> None:
         check_volume_reference(self.name)
@@ -71,7 +71,7 @@ class ChownVolume(Command, frozen=True, tag="volumes.chown"):
     principal: Annotated[str, described("A user name, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
 
     def value_level(self) -> int:
-        return TRANSFERS_SINCE if "." in self.name else VOLUMES_SINCE
+        return OWN_NAMES_SINCE if "." in self.name else VOLUMES_SINCE
 
     def validate(self) -> None:
         check_volume_reference(self.name)
