@@ -34,6 +34,8 @@ _CERTIFICATE = "(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----"
 _IGNORE_DATES = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME, as in `raftos.security.tls`."""
 
+Producer = Callable[[], Iterator[bytes]]
+
 
 class JobError(Exception):
     """A failure to show to the user; `code` is the API's error code, if there is one."""
@@ -90,6 +92,20 @@ class Api(threading.local):
                 raise JobError(_CHANGED) from error
             raise
 
+    def upload_stream(self, path: str, produce: Producer) -> None:
+        """Store contents of unknown size. A retry produces them again."""
+        digests = []
+
+        def blocks() -> Iterator[bytes]:
+            digests.append(digest := hashlib.sha256())
+            for block in produce():
+                digest.update(block)
+                yield block
+
+        written = self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, blocks)
+        if written["sha256"] != digests[-1].hexdigest():
+            raise JobError(f"{path} was damaged during the upload")
+
     def download(self, path: str, file: IO[bytes]) -> str:
         """Write a stored file to `file`, and return its SHA-256."""
 
@@ -123,7 +139,7 @@ class Api(threading.local):
         method: str,
         target: str,
         read: Callable[[HTTPResponse], Any],
-        body: IO[bytes] | None = None,
+        body: IO[bytes] | Producer | None = None,
         headers: dict[str, str] | None = None,
     ) -> Any:
         failed_s, waited_s = None, 0.0
@@ -151,11 +167,17 @@ class Api(threading.local):
             time.sleep(PAUSE_S)
 
     def _send(
-        self, method: str, target: str, body: IO[bytes] | None, headers: dict[str, str]
+        self, method: str, target: str, body: IO[bytes] | Producer | None, headers: dict[str, str]
     ) -> HTTPResponse:
         if self._connection is None or self._connection.sock is None:
             self._connection = self._connect()
-        blocks = None if body is None else _blocks(body, int(headers["Content-Length"]))
+        blocks = (
+            None
+            if body is None
+            else body()
+            if callable(body)
+            else _blocks(body, int(headers["Content-Length"]))
+        )
         try:
             self._connection.request(
                 method, target, blocks, {"Authorization": f"Bearer {self._token}", **headers}

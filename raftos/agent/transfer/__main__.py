@@ -14,7 +14,9 @@ import os
 import sqlite3
 import sys
 import tarfile
+from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from raftos.agent.transfer.pack import pack, sign
@@ -24,22 +26,23 @@ from raftos.agent.trees import remove_tree
 from raftos.client import Client
 from raftos.common.durable import sync_folder
 from raftos.errors import RaftosError
+from raftos.launcher.api import Api, JobError
 from raftos.state.domains.tasks.instance import STAGING
 
 TIMEOUT_S = 120
 
 
-def upload(client: Client, data: Path, path: str, signature: sqlite3.Connection | None = None) -> None:
-    if not data.is_dir():
-        raise TransferError(f"{data} does not exist on this node")
+def archive_blocks(data: Path, signature: sqlite3.Connection | None = None) -> Iterator[bytes]:
     buffer = bytearray()
-    with client.files.open(path, "wb") as file:
+    try:
         for piece in pack(data, signature):
             buffer += piece
             if len(buffer) >= COPY_BYTES:
-                file.write(buffer)
-                buffer = bytearray()
-        file.write(buffer)
+                yield bytes(buffer)
+                buffer.clear()
+    except OSError as error:
+        raise TransferError(f"cannot read {data}: {error.strerror}") from error
+    yield bytes(buffer)
 
 
 def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> None:
@@ -63,7 +66,8 @@ def run(client: Client, action: str, path: str, data: Path) -> list[str]:
     first, final = staging / "first", staging / "final"
     match action:
         case "export" | "upload":
-            upload(client, data, path)
+            # For a restricted user, the SDK would first store the whole archive on this node.
+            Api().upload_stream(path, partial(archive_blocks, data))
         case "download":
             download(client, path, first, Unpacker(first / "data", metadata=False))
             with closing(sqlite3.connect(local)) as signature:
@@ -71,8 +75,12 @@ def run(client: Client, action: str, path: str, data: Path) -> list[str]:
             client.files.put(f"{path}.signature", local)
         case "upload_rest":
             client.files.get(f"{path}.signature", local)
-            with closing(sqlite3.connect(local)) as signature:
-                upload(client, data, f"{path}.rest", signature)
+            with (
+                closing(sqlite3.connect(local)) as signature,
+                client.files.open(f"{path}.rest", "wb") as file,
+            ):
+                for block in archive_blocks(data, signature):
+                    file.write(block)
         case _:
             unpacker = Unpacker(final / "data", None if action == "import" else first / "data")
             if not data.exists():
@@ -93,7 +101,7 @@ def main(action: str, path: str, *directories: str) -> str | None:
                 )
     except (tarfile.TarError, EOFError) as error:
         return f"{path} is not a complete tar archive ({str(error).splitlines()[0].rstrip(':')})"
-    except (TransferError, RaftosError, OSError) as error:
+    except (TransferError, JobError, RaftosError, OSError) as error:
         return str(error)
     if cleared:
         warning = f"the setuid and setgid bits of {len(cleared)} file(s) were cleared, such as {cleared[0]!r}"

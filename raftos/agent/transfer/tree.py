@@ -37,7 +37,8 @@ class Entry(NamedTuple):
 def walk(root: Path) -> Iterator[Entry]:
     """Yield `.` and everything below it, parents first. Sockets, which hold no data, are left out."""
     first_names: dict[tuple[int, int], str] = {}
-    owner = root.lstat().st_uid
+    if not stat.S_ISDIR((top := root.lstat()).st_mode):
+        raise TransferError(f"{root} is not a directory")
 
     def visit(parent: int | None, base: str, name: str) -> Iterator[Entry]:
         try:
@@ -53,7 +54,7 @@ def walk(root: Path) -> Iterator[Entry]:
             elif stat.S_ISLNK(status.st_mode):
                 yield Entry(name, status, os.readlink("", dir_fd=descriptor))
             elif status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
-                if status.st_uid != owner and _PROTECTED_LINKS.read_bytes().strip() == b"0":
+                if status.st_uid != top.st_uid and _PROTECTED_LINKS.read_bytes().strip() == b"0":
                     raise TransferError(f"{name!r} is a hard link to another user's file; remove it")
                 first = first_names.setdefault((status.st_dev, status.st_ino), name)
                 yield Entry(name, status, handle, "" if first == name else first)

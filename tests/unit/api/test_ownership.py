@@ -48,7 +48,9 @@ async def test_permissions_by_owner_and_role(tmp_path, send):
             submit = {**ARRAY, "key": f"key-{number}"}
             made = await api.post("/v1/tasks/submit", submit, authorization=await login(api, *owner))
             array, header = made.json["id"], await login(api, *caller)
-            steps = [("submit", submit), ("extend", {"id": array, "count": 1})]
+            again = await api.post("/v1/tasks/submit", submit, authorization=header)
+            assert (again.json["id"] == array) == ("submit" in allowed), (owner, caller)
+            steps = [("extend", {"id": array, "count": 1})]
             steps += [
                 (action, {"id": name}) for name in (f"{array}.1", array) for action in ("cancel", "retry")
             ]
