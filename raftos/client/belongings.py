@@ -82,6 +82,8 @@ async def _delete_etcd_keys(core: Core, prefix: str) -> None:
 
 
 async def _delete_volume(core: Core, name: str) -> None:
+    if any(each.name.startswith(f"{name}.") for each in await AsyncVolumes(core).list()):
+        name += ".0"  # The bare name could mean the caller's own volume.
     for _ in range(VOLUME_WAIT_S):
         with suppress(Conflict):
             await AsyncVolumes(core).remove(name)

@@ -430,7 +430,9 @@ class SchedulerCache:
             demand = Demand(needs=Counter(demand.needs) + Counter(secured.demand.needs))
         elif any(task in held for held in self.holds.values()):
             return
-        self.holds.setdefault(node, {})[task] = Hold(self.instances[task], demand)
+        self.holds.setdefault(node, {})[task] = Hold(
+            self.instances[task], demand, self.queues[task >> NUMBER_BITS].line.principal
+        )
 
     def _drop(self, number: int) -> None:
         self.unchecked.discard(number)

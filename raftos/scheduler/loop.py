@@ -220,7 +220,7 @@ class SchedulerTerm:
         changes = self._cache.changes
         is_periodic_round = now_s - self._explained_s >= EXPLAIN_S
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        if self._cache.demand_queues and not is_paused:
+        if self._cache.demand_queues and not is_paused and self._services and self._services.has_planned:
             self._place(now_ms)
         if recalled := stealing.out_of_turn(self._cache):
             commands.append(tasks.Recall(self._term, tuple(recalled)))

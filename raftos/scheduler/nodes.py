@@ -50,6 +50,7 @@ class Hold(NamedTuple):
 
     service: str
     demand: Demand
+    principal: str
 
 
 class Node(msgspec.Struct):

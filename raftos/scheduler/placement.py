@@ -41,6 +41,7 @@ from raftos.scheduler.fit import MAX_TASKS_PER_NODE, can_take, count_fitting, fi
 from raftos.scheduler.nodes import Ranked
 from raftos.scheduler.queues import DemandKey, Queue, Shape
 from raftos.scheduler.reservations import Reservations
+from raftos.scheduler.shares import add_needs
 from raftos.scheduler.turns import Turns
 from raftos.state.domains.agents import PRIVATE_UIDS
 from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand
@@ -169,6 +170,15 @@ class _Round:
                 placed += 1
             else:
                 self._use(name, own.demand, 1)
+        # A hold also counts towards its owner's limits, until the successor itself is queued.
+        queued = {
+            name
+            for task, name in cache.instances.items()
+            if task >> NUMBER_BITS in cache.queues and task not in cache.places
+        }
+        for hold in chain.from_iterable(holds.values()):
+            if hold.service not in queued:
+                add_needs(self.turns.held(hold.principal), hold.demand, 1)
         return placed
 
     # Taking turns

@@ -10,6 +10,7 @@ from pathlib import Path
 from raftos.errors import StartupError
 from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RESTORED_EVENTS_SINCE, TRANSFERS_SINCE
 from raftos.state import migrations
+from raftos.state.domains.transfers.records import interrupt_transfers
 from raftos.state.recovery import RESTORED
 from raftos.state.restorability import BASE_SCHEMA
 from raftos.state.tally import CLUSTER_LEVEL, SCHEDULING, UNLIMITED, enabled_level
@@ -40,11 +41,8 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
             db.execute(_SET, (RESTORED, 1, UNLIMITED, FIRST_LEVEL))
             if paused:
                 db.execute(_SET, (SCHEDULING, 0, 0, FIRST_LEVEL))
-            if (
-                level >= TRANSFERS_SINCE
-            ):  # They may have gone on after the backup, so no copy is safe to delete.
-                db.execute("DELETE FROM transfers WHERE ended IS NULL")
-                db.execute("UPDATE volumes SET state = 'ready' WHERE state = 'locked'")
+            if level >= TRANSFERS_SINCE:
+                interrupt_transfers(db)
             db.execute("DELETE FROM members")
             db.execute("UPDATE machine SET cluster_id = ?", (cluster_id,))
             db.execute("COMMIT")

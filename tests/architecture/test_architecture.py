@@ -63,8 +63,8 @@ MAY_IMPORT = {
     "package": {"aliases", "client", "errors"},
     "probes": {"config", "state.domains"},
     "agent": {
-        "probes", "launcher.layout", "client", "rpc", "state", "common.durable", "levels", "config",
-        "common.system", "errors",
+        "probes", "launcher.api", "launcher.layout", "client", "rpc", "state", "common.durable", "levels",
+        "config", "common.system", "errors",
     },
     "client": {
         "bundled.catalog", "bundled.dask_tls", "launcher.layout",

@@ -65,7 +65,9 @@ def _member_of(entry: Entry) -> tarfile.TarInfo:
     member.mode, member.mtime = stat.S_IMODE(status.st_mode), status.st_mtime
     member.uid, member.gid = status.st_uid, status.st_gid
     member.pax_headers = {
-        XATTR + name: os.getxattr(entry.handle, name).decode(errors="surrogateescape")
+        XATTR + name.replace("%", "%25").replace("=", "%3D"): os.getxattr(entry.handle, name).decode(
+            errors="surrogateescape"
+        )
         for name in (os.listxattr(entry.handle) if member.isreg() or member.isdir() else ())
         if name.startswith(KEPT_XATTRS)
     }

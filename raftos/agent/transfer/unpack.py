@@ -59,6 +59,8 @@ class Unpacker:
             while rest := source.read(COPY_BYTES):
                 if rest.count(0) < len(rest):
                     raise TransferError("the archive has data after its end")
+        if not self._folders:
+            raise TransferError("the archive is empty")
         for folder in sorted(self._folders, reverse=True):
             self._set_metadata(folder, self._folders[folder])
 
@@ -150,6 +152,10 @@ class Unpacker:
         if not member.issym():
             for key, value in member.pax_headers.items():
                 if key.startswith(XATTR) and (name := key.removeprefix(XATTR)).startswith(KEPT_XATTRS):
-                    os.setxattr(path, name, value.encode(errors="surrogateescape"))
+                    os.setxattr(
+                        path,
+                        name.replace("%3D", "=").replace("%25", "%"),
+                        value.encode(errors="surrogateescape"),
+                    )
             path.chmod(mode)
         os.utime(path, (member.mtime, member.mtime), follow_symlinks=False)

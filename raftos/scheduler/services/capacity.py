@@ -11,6 +11,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from itertools import chain
 
+from msgspec.structs import replace
+
 from raftos.scheduler import waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.fit import can_take, fits
@@ -25,7 +27,13 @@ class Capacity:
         self._held: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._unassigned: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._ports: defaultdict[str, set[int]] = defaultdict(set)
+        self._promised: defaultdict[str, list[Footprint]] = defaultdict(list)
+        """The holds that no instance accounts for, each with its service's ports."""
         for service in services:
+            unplaced = {each.node for each in service.instances if each.task not in cache.places}
+            for node in cache.holds.keys() - unplaced:
+                own = (each for each in cache.holds[node].values() if each.service == service.record.name)
+                self._promised[node] += (replace(service.footprint, demand=each.demand) for each in own)
             for instance in service.instances:
                 queue, is_assigned = (
                     cache.queues.get(instance.task >> NUMBER_BITS),
@@ -54,6 +62,9 @@ class Capacity:
         ports, held = self._ports[node.name], self._held[node.name]
         if replaces and replaces.node == node.name:
             ports, held = ports - replaces.footprint.ports, held - Counter(replaces.footprint.demand.needs)
+        for other in self._promised[node.name]:
+            if other.service != footprint.service:
+                ports, held = ports | other.ports, held + Counter(other.demand.needs)
         return footprint.ports.isdisjoint(ports) and _fits(footprint, node.capacity, held)
 
     def secure(self, service: ServiceView, nodes: list[Node], key: int, old: Instance | None) -> str:
@@ -81,7 +92,7 @@ class Capacity:
         node = min(nodes, key=rank)
         lacks = " and ".join(amount_of(name, extra(node)[name]) for name in sorted(lack(node)))
         self._cache.holds.setdefault(node.name, {})[key] = Hold(
-            service.record.name, Demand(needs=extra(node))
+            service.record.name, Demand(needs=extra(node)), service.record.origin.principal
         )
         return lacks and f"{lacks} to become free on {node.name}, which is busy with tasks"
 

@@ -54,6 +54,8 @@ class ServiceController:
         self._planner = ServicePlanner(tracker, term)
         self._services: list[ServiceView] = []
         self._monitors: dict[tuple[tuple[str, int], HealthCheck, str, str], HealthMonitor] = {}
+        self.has_planned = False
+        """Whether the first round has secured the room of stopped services, or has failed."""
         self._woken = asyncio.Event()
         self.wake = tracker.on_health_change = self._woken.set
         self._task = asyncio.create_task(self._run(), name="services")
@@ -72,6 +74,7 @@ class ServiceController:
                 _log.warning("services: the next round tries again", code=error.code, reason=error.message)
             except Exception:  # noqa: BLE001 - a bug in one round must not end the planning
                 _log.error("services: a round failed unexpectedly", traceback=format_exc())
+            self.has_planned = True
             await asyncio.sleep(PAUSE_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(

@@ -141,8 +141,7 @@ class _Round:
         if record.stopped:
             self._reconcile(instances, 0, [])
         elif self._service.is_locked:
-            self._reconcile(instances, 0, [])
-            self._waits_for = "the export, import or move of its volume"
+            self._pause_for_transfer()
         elif len({each.node for each in self._service.volumes} - {""}) > 1:
             self._waits_for = "all its volumes to be imported on one node"
         elif record.target and self._settings.mode == "every_node":
@@ -158,6 +157,20 @@ class _Round:
         if (self._waits_for, desired) != (record.waits_for, record.desired):
             self._commands.append(SetStatus(*self._head, self._waits_for, desired))
         return self._commands
+
+    def _pause_for_transfer(self) -> None:
+        """Stop the instance. Its room stays held, which a new leader has to do again."""
+        service, cache = self._service, self._tracker.cache
+        self._reconcile(service.instances, 0, [])
+        self._waits_for = "the export, import or move of its volume"
+        held = {hold.service for node in self._eligible for hold in cache.holds.get(node.name, {}).values()}
+        if (
+            self._eligible
+            and self._record.desired
+            and not service.instances
+            and self._record.name not in held
+        ):
+            self._capacity.secure(service, self._eligible, -self._record.revision, None)
 
     def _observe_all(self, reports: dict[int, InstanceReport]) -> None:
         if self._has_worker_finished():

@@ -33,6 +33,8 @@ def plan_transfer(
     if step == "clean_up":
         temporary = [files.Remove(transfer.path, recursive=True), files.Purge(transfer.path)]
         return [*(temporary if transfer.kind == "move" else ()), advance()]
+    if step == "restored":
+        return [advance("the cluster was restored")]
     names = [transfer.node, *([transfer.volumes[0].node] if "upload_rest" in transfer.steps else ())]
     for name in names:
         if (
@@ -43,8 +45,13 @@ def plan_transfer(
             return [advance(f"the node {name} is down")]
     if not all(cache.nodes[name].alive for name in names):
         return []
-    if service and service.instances and service.suspended and "stop" in transfer.steps[1:]:
-        return [advance(f"{service.record.name} could not start again: {service.suspended}")]
+    hindrance = (
+        f"{transfer.node} is draining"
+        if cache.nodes[transfer.node].draining
+        else service and service.suspended
+    )
+    if service and service.instances and hindrance and "stop" in transfer.steps[1:]:
+        return [advance(f"{service.record.name} could not start again: {hindrance}")]
     if service and service.record.desired and transfer.volumes[0].node != transfer.node:
         obstacle, may_pass = _secure_room(transfer, service, capacity)
         if obstacle:

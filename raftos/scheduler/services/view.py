@@ -27,6 +27,7 @@ class Footprint(msgspec.Struct, frozen=True):
     demand: Demand = Demand()
     ports: frozenset[int] = frozenset()
     has_volumes: bool = False
+    service: str = ""
 
 
 class Instance(msgspec.Struct):
@@ -129,5 +130,8 @@ def _awaits_digest(db: sqlite3.Connection, template: Template) -> bool:
 def _footprint(kept: Kept) -> Footprint:
     assert kept.service is not None
     return Footprint(
-        demand_of(kept), frozenset(kept.service.fixed_ports.values()), bool(kept.service.volumes)
+        demand_of(kept),
+        frozenset(kept.service.fixed_ports.values()),
+        bool(kept.service.volumes),
+        kept.service.name,
     )

@@ -92,7 +92,7 @@ def test_postgres_moves_under_load_and_returns_from_a_backup(team):
         wait_until("the source is deleted", lambda: not team.volumes("c"), 60)
         assert "runs" not in [each.name for each in ann.files.ls("/.jobs/ann")]
         team.run("ann", "volume export --home c /home/ann/home.tar")
-        with tarfile.open(fileobj=io.BytesIO(ann.files.read("/home/ann/home.tar"))) as home:
+        with tarfile.open(fileobj=io.BytesIO(ann.files.cat("/home/ann/home.tar"))) as home:
             assert home.extractfile("./notes").read() == b"kept\n"
         assert "a home that exists only on c: 'ann'" in team.run("a", "node remove c --yes --force").stderr
         assert 100 < committed <= (rows := count_rows(ann)) <= committed + 2, (

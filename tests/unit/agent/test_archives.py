@@ -178,3 +178,17 @@ def test_full_disk_is_refused(source, tmp_path, monkeypatch):
     monkeypatch.setattr("raftos.agent.transfer.unpack.MIN_FREE_BYTES", 1 << 60)
     with pytest.raises(TransferError, match="MiB free"):
         Unpacker(tmp_path / "copy").unpack(io.BytesIO(b"".join(pack(source))))
+
+
+def test_file_of_zeros_is_no_archive(tmp_path):
+    with pytest.raises(TransferError, match="empty"):
+        Unpacker(tmp_path / "copy").unpack(io.BytesIO(bytes(10_240)))
+
+
+def test_extended_attributes_are_kept(source, tmp_path):
+    try:
+        os.setxattr(source / "table", "user.a=%3D", b"\xff\0")
+    except OSError:
+        pytest.skip("the file system has no user attributes")
+    Unpacker(tmp_path / "copy").unpack(io.BytesIO(b"".join(pack(source))))
+    assert os.getxattr(tmp_path / "copy/table", "user.a=%3D") == b"\xff\0"

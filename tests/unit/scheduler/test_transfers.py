@@ -13,6 +13,7 @@ from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services.steps import Launch
 from raftos.state.domains.transfers import AdvanceTransfer, ListTransfers, StartTransfer
+from raftos.state.domains.transfers.records import unfinished
 from raftos.state.domains.volumes import ListVolumes, RemoveVolume
 from tests.unit.scheduler.world import ZONES
 from tests.unit.state.test_tasks import rejection_code
@@ -121,6 +122,7 @@ def test_room_is_held_on_both_nodes_while_the_service_is_stopped(database, exit_
     run_until(database, "stop")
     database.state.ok(tasks.Submit(tasks.Spec(("x",), needs={"cpu": 600}), count=9, together=1))
     run_until(database, "download_rest")
+    database.change_leader()
     database.behaviours["wal"] = lambda _: exit_code
     run_until(database)
     assert serving(database) == [node]
@@ -199,4 +201,36 @@ def test_restored_cluster_drops_unfinished_transfers_and_deletes_no_copy(databas
     adopt(copy, "restored")
     with closing(sqlite3.connect(copy)) as db:
         assert db.execute("SELECT DISTINCT state, node FROM volumes").fetchall() == [("ready", "n1")]
-        assert not db.execute("SELECT * FROM transfers").fetchall()
+        assert [(each.steps[0], each.volumes) for each in unfinished(db)] == [("restored", [])]
+
+
+def test_node_that_is_drained_during_an_import_keeps_its_instance(database):
+    before = database.run(1)[-1].instances
+    database.state.do(StartTransfer("import", "data", path="/a", replace=True), agents.Drain("n1"))
+    assert "draining" in run_until(database).error
+    assert database.run(1)[-1].instances == before
+
+
+def test_detached_volume_is_locked_during_its_export(database):
+    database.state.ok(services.RemoveService("web"))
+    database.run(8)
+    database.state.ok(StartTransfer("export", "data", path="/a"))
+    run_until(database, "upload")
+    assert rejection_code(database.state, database.command("db", **OPTIONS)) == "conflict"
+
+
+def test_bare_name_replaces_neither_another_owners_volume_nor_one_of_two(database):
+    state, other = database.state, Origin("user:other")
+    state.ok(PutUser("other", "admin"))
+    command = StartTransfer("import", "data", path="/a", replace=True, origin=other)
+    assert rejection_code(state, command) == "conflict"
+    database.put("x", name="x", extra={"volumes": {"data": ""}, "origin": other})
+    state.do(services.ChownService("web", "other"), PutUser("other", "user"))
+    assert rejection_code(state, command) == "conflict"
+    state.do(services.RemoveService("web"), services.RemoveService("x"))
+    database.run(8)
+    assert (
+        rejection_code(state, database.command("x", extra={"volumes": {"data": ""}, "origin": other}))
+        == "conflict"
+    )
+    assert state.ok(RemoveVolume("data.0", other))["name"] == "data"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftos.state.domains import tasks
+from raftos.state.domains import access, tasks
 
 ONE_WRITER = [{"mode": "singleton"}, {"extra": {"volumes": {"data": ""}}}]
 
@@ -12,7 +12,7 @@ def put(world, program, cpu, **options):
 
 
 def fill(world, cpu, count=1):
-    """Submit tasks that are never queued on a node, because the world's nodes start all that they get."""
+    """Submit tasks that are never queued on a node in advance."""
     spec = tasks.Spec(("job",), needs={"cpu": cpu}, where={"node": "n1"})
     name = world.state.ok(tasks.Submit(spec, count=count, together=1))["id"]
     world.run(2)
@@ -67,3 +67,25 @@ def test_rolling_update_on_a_full_node_reuses_the_old_share(world, monkeypatch, 
     service = world.run(14)[-1]
     assert serving(service) == [version]
     assert ("--max-unavailable 1 would stop" in service.waits_for) == (version == 1)
+
+
+@pytest.mark.parametrize("cpu", [600, 900])
+def test_waiting_service_does_not_take_the_held_room(world, cpu):
+    put(world, "v1", 600, mode="singleton")
+    world.run(20)
+    put(world, "x", 600, name="other")
+    put(world, "v2", cpu, mode="singleton")
+    assert serving(world.run(14)[-1]) == [2]
+
+
+def test_queued_tasks_do_not_take_the_successors_share_of_a_limit(world):
+    state, owner = world.state, access.Origin("user:first")
+    state.do(access.PutUser("first", "user"), access.SetPolicy("lab", write=("tasks", "service:")))
+    state.ok(access.AttachPolicy("lab", owner.principal))
+    state.ok(access.SetLimits("lab", access.PolicyLimits(cpu=1200)))
+    options = {"mode": "singleton", "extra": {"origin": owner}}
+    put(world, "v1", 600, **options)
+    world.run(20)
+    state.ok(tasks.Submit(tasks.Spec(("job",), needs={"cpu": 600}), count=9, origin=owner))
+    put(world, "v2", 600, **options)
+    assert serving(world.run(14)[-1]) == [2]

@@ -3,7 +3,7 @@
 from functools import partial
 
 from raftos.rpc.agents import InstanceReport, Sync
-from raftos.scheduler import placement
+from raftos.scheduler import placement, shares
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.loop import _read_all
@@ -51,8 +51,14 @@ class World:
         self._cache = self._load_cache()
         self.state.machine.on_events(follow)
 
+    def change_leader(self):
+        """After `keep_leader`. A new leader plans services before it places tasks."""
+        self._cache = self._load_cache()
+        tracker = HeartbeatTracker(self._cache, 1, leading_s=0, down_after_ms=5000, work_of=dict)
+        ServicePlanner(tracker, 1).plan(self.read(read_services), self.state.now_ms, self.read(unfinished))
+
     def _load_cache(self):
-        cache = SchedulerCache()
+        cache = SchedulerCache(lambda number: self.read(partial(shares.owner_of, submission=number)))
         cache.load(*self.read(_read_all), self.state.now_ms)
         return cache
 
@@ -85,6 +91,8 @@ class World:
                 commands += [each for each in acts if each and not isinstance(each, InstanceReport)]
                 reports = tuple(each for each in acts if isinstance(each, InstanceReport))
                 tracker.receive([Sync(agent=name, instances=reports)], "n1", 0)
+        if self._cache:
+            self.read(partial(cache.shares.read_policies, changes=now_ms))
         cache.placing = {None: placement.plan(cache, now_ms)}
         if assignments := cache.placing[None]:
             commands.append(tasks.Assign(1, tuple(assignments)))
@@ -99,6 +107,8 @@ class World:
 
     def _act(self, node, task, place):
         if place.state == ASSIGNED:
+            if self._cache and self._cache.nodes[node].free["cpu"] < 0:
+                return None
             return tasks.Start(1, (tasks.Starting(node, task, place.attempt, {"http": 80}),))
         work = self.read(lambda db: work_of(db, [task]))[task]
         if (task, place.state) not in self._since_ms and place.state != STOPPING:

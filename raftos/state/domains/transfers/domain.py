@@ -53,13 +53,14 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
         created = volumes.attach(db, command.volume, "", command.owner, origin, context)
         volumes.save(db, created := replace(created, state="locked", node=node))
         chosen = [created]
+    locks = command.kind == "export" and (command.stop or not all(each.service for each in chosen))
     folder = f"/.jobs/{command.owner.replace('/', '%2F')}/runs/{context.revision}"
     transfer = Transfer(
         context.revision, command.kind, chosen, node, folder if command.kind == "move" else command.path,
-        ["check", *["stop"] * (command.stop and command.kind == "export"), *_STEPS[command.kind], "clean_up"],
+        ["check", *["stop"] * locks, *_STEPS[command.kind], "clean_up"],
         command.owner, origin, suffix, context.time_ms,
     )  # fmt: skip
-    if command.kind == "export" and not command.stop and all(each.service for each in chosen):
+    if command.kind == "export" and not locks:
         transfer.warning = "files that change during the export may be inconsistent in it"
     return records.save(db, transfer, context.revision)
 
@@ -76,6 +77,11 @@ def _choose(
         if command.kind != "import" or "." in name or volume.code == "conflict":
             return volume
         return volumes.refuse_new(db, [name], caller, context) or []
+    if command.kind == "import" and "." not in name and not volumes.belongs_to(db, volume, caller):
+        return Rejected(
+            "conflict",
+            f"the volume {name} belongs to {volume.owner!r}; choose another name, or write {name}.0",
+        )
     if command.kind == "import" and not command.replace:
         return Rejected("conflict", f"the volume {volume.name} exists; --replace deletes its data")
     chosen = volumes.of_service(db, volume.service) if volume.service and command.kind == "move" else [volume]

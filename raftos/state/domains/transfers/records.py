@@ -30,3 +30,10 @@ def save(db: sqlite3.Connection, transfer: Transfer, revision: int) -> Ok:
     db.execute("REPLACE INTO transfers VALUES (?, ?, ?)", row)
     db.execute(_PRUNE, (KEPT_TRANSFERS,))
     return Ok(transfer)
+
+
+def interrupt_transfers(db: sqlite3.Connection) -> None:
+    """Make a restored cluster abort its transfers. They may have gone on, so no copy is safe to delete."""
+    for transfer in unfinished(db):
+        save(db, msgspec.structs.replace(transfer, steps=["restored", "clean_up"], volumes=[]), 0)
+    db.execute("UPDATE volumes SET state = 'ready' WHERE state = 'locked'")

@@ -51,14 +51,26 @@ def belongs_to(db: sqlite3.Connection, volume: Volume, origin: Origin) -> bool:
     return (volume.principal, volume.principal_number) == (origin.principal, number)
 
 
+def _namesakes(db: sqlite3.Connection, name: str) -> list[Volume]:
+    query = "SELECT * FROM volumes WHERE name = ?1 OR name BETWEEN ?1 || '.' AND ?1 || '/' ORDER BY 1"
+    return [Volume(*row) for row in db.execute(query, (name,))]
+
+
+def _refuse_ambiguous(db: sqlite3.Connection, name: str, origin: Origin) -> Rejected | None:
+    """After a change of owner, one owner can have several volumes of a name."""
+    own = [
+        f"{name}.0" if each.name == name else each.name
+        for each in _namesakes(db, name)
+        if belongs_to(db, each, origin)
+    ]
+    return Rejected("conflict", f"the volume {name} could be {' or '.join(own)}") if len(own) > 1 else None
+
+
 def resolve(db: sqlite3.Connection, name: str, origin: Origin, service: str = "") -> Volume | None:
     """The volume that an owner or its service means by a name; below level 6, it can be another owner's."""
     if enabled_level(db) < OWN_NAMES_SINCE:
         return find(db, name)
-    rows = db.execute(
-        "SELECT * FROM volumes WHERE name = ?1 OR name BETWEEN ?1 || '.' AND ?1 || '/' ORDER BY 1", (name,)
-    )
-    found = [Volume(*row) for row in rows]
+    found = _namesakes(db, name)
     attached = (each for each in found if service and each.service == service)
     return next(attached, None) or next((each for each in found if belongs_to(db, each, origin)), None)
 
@@ -75,7 +87,7 @@ def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Reje
         )
     if not is_admin and not belongs_to(db, volume, caller):
         return Rejected("denied", f"the volume {volume.name} belongs to another owner; this needs an admin")
-    return volume
+    return _refuse_ambiguous(db, name, caller) or volume
 
 
 def refuse_use(
@@ -86,6 +98,8 @@ def refuse_use(
         subject = f"the volume {volume.name}"
         if not belongs_to(db, volume, origin):
             return Rejected("denied", f"{subject} belongs to another owner; choose another name")
+        if volume.service != service and (rejected := _refuse_ambiguous(db, volume.short_name, origin)):
+            return rejected
         if volume.state == "removing":
             return Rejected("conflict", f"{subject} is being removed; wait, or choose another name")
         if volume.state == "locked" and not volume.service:
@@ -134,7 +148,7 @@ def _missing(name: str) -> Rejected:
 
 
 def apply_chown(db: sqlite3.Connection, command: ChownVolume, context: Context) -> Result:
-    if (volume := find(db, command.name)) is None:
+    if (volume := find(db, command.name.removesuffix(".0"))) is None:
         return _missing(command.name)
     if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
         return owner
