@@ -16,6 +16,7 @@ from tests.cluster.harness.gateway import RAFTOS
 from tests.cluster.harness.hosts import free_pair
 from tools.markdown import ROOT, blocks
 
+PLACE = "--advertise 127.0.0.1 --port {port}"
 SET_UP = [each.text for each in blocks(ROOT / "docs/howto/team.md", "sh")][1]
 
 
@@ -37,11 +38,10 @@ class TeamHosts:
         return done
 
     def set_up(self, first, *others):
-        self.add(first, "init")
+        self.add(first, f"init {PLACE}")
+        token = self.run(first, "token show").stdout
         for name in others:
-            self.add(
-                name, f"join 127.0.0.1:{self.ports[first]} --token {self.run(first, 'token show').stdout}"
-            )
+            self.add(name, f"join 127.0.0.1:{self.ports[first]} {PLACE} --token {token}")
         for line in SET_UP.splitlines():
             self.run(first, line.removeprefix("raftos "), "password\n")
         self.log_in(first)
@@ -60,16 +60,14 @@ class TeamHosts:
         endpoints = [f"https://127.0.0.1:{self.ports[name]}" for name in self._daemons]
         return Client(endpoints, token=self.run("ann", "token show").stdout.strip(), timeout_s=60)
 
-    def add(self, name, line, **variables):
+    def add(self, name, line):
         port = self.ports[name] = free_pair()
-        self.start(
-            name, f"{line.format(port=port)} --advertise 127.0.0.1 --port {port} --name {name}", **variables
-        )
+        self.start(name, f"{line.format(port=port)} --name {name}")
 
-    def start(self, name, line="start", **variables):
+    def start(self, name, line="start"):
         with (self.folder / f"{name}.log").open("a") as log:
             self._daemons[name] = psutil.Popen(
-                [RAFTOS, *line.split()], env=self.environment(name) | variables, stdout=log, stderr=log
+                [RAFTOS, *line.split()], env=self.environment(name), stdout=log, stderr=log
             )
         wait_until(f"{name} answers", lambda: not self.run(name, "whoami", check=False).returncode, 60)
 
@@ -92,6 +90,6 @@ class TeamHosts:
     def close(self):
         for name in list(self._daemons):
             self.kill(name)
-        for name in self.ports:
-            for left in task_directories(self.home(name).config()):
+        for config in filter(None, (self.home(name).config() for name in self.ports)):
+            for left in task_directories(config):
                 shutil.rmtree(left, ignore_errors=True)

@@ -105,7 +105,8 @@ def test_postgres_moves_under_load_and_returns_from_a_backup(team):
     team.run("a", "backup create backup")
     secret = team.home("a").config().secret_file
     team.close()
-    line = f"start --seeds 127.0.0.1:{{port}} --secret-file {secret} --restore-from {team.folder}/backup"
+    place = " ".join(f"--{option} 127.0.0.1:{{port}}" for option in ("seeds", "listen", "advertise"))
+    line = f"start {place} --secret-file {secret} --restore-from {team.folder}/backup"
     team.add("d", line)
     wait_until("the restore", lambda: "the restore is finished" in (team.folder / "d.log").read_text(), 120)
     team.log_in("d")
