@@ -69,7 +69,8 @@ class TeamHosts:
             self._daemons[name] = psutil.Popen(
                 [RAFTOS, *line.split()], env=self.environment(name), stdout=log, stderr=log
             )
-        wait_until(f"{name} answers", lambda: not self.run(name, "whoami", check=False).returncode, 60)
+        if "--seeds" not in line:  # A seed saves no context.
+            wait_until(f"{name} answers", lambda: not self.run(name, "whoami", check=False).returncode, 60)
 
     def home(self, name):
         return Home(self.folder / name / "member")
