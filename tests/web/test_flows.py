@@ -99,6 +99,21 @@ def test_failed_flow_is_reported_and_retried_as_a_whole(ann, page, is_step_retri
 
 
 @needs_root
+def test_retry_takes_no_variable_name_from_the_record(ann, page):
+    write({"altered.toml": 'steps.a.command = "false"'})
+    run = ann.flows.wait(ann.flows.submit("altered.toml").id)
+    driver = {"secrets": {"PYTHONPATH": "ann/missing"}, "secret_files": {"json.py": "ann/missing"}}
+    ann.kv.put_json(key := f".flows/ann/{run.id}", {**ann.kv.get_json(key), "driver": driver})
+    visit(page, f"flows/ann%2F{run.id}")
+    page.route("**/tasks/submit*", lambda route: route.abort())
+    with page.expect_request("**/tasks/submit*") as sent:
+        page.get_by_role("button", name="Retry").click()
+    ann.kv.delete(key)
+    spec = sent.value.post_data_json["spec"]
+    assert spec["secrets"] == spec["secret_files"] == {"FLOW_SECRET_0": "ann/missing"}
+
+
+@needs_root
 def test_flow_is_cancelled_as_a_whole(ann, page):
     text = """
         steps.a.command = "sleep 999"

@@ -132,6 +132,8 @@ def step_records(manifest: Manifest) -> list[StepRecord]:
 
 def has_steps(record: Record, manifest: Manifest) -> bool:
     """Whether a record matches its manifest. Reuse, a retry and items from a result resize an array."""
+    if record.driver not in (None, DriverSecrets.of(manifest.steps)):
+        return False
     planned = step_records(manifest)
     return len(record.steps) == len(planned) and all(
         (step.name, step.after, step.source) == (plan.name, plan.after, plan.source)

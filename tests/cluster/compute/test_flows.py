@@ -83,7 +83,7 @@ def test_results_outlast_their_tasks(client, failed):
     assert (done.steps[0].task, done.steps[2].result, read("out")) == ("999999", [2, 3], OUTPUTS)
 
 
-@pytest.mark.parametrize("change", ["contents", "hash", "author", "task", "steps"])
+@pytest.mark.parametrize("change", ["contents", "hash", "author", "task", "driver", "steps"])
 def test_altered_run_is_not_retried_or_resumed(node, client, failed, change):
     run, record = failed.id, client.kv.get_json(f".flows/admin/{failed.id}")
     path = f"/.jobs/admin/staged/{record['manifest']}"
@@ -92,6 +92,8 @@ def test_altered_run_is_not_retried_or_resumed(node, client, failed, change):
         client.files.put(path, edited)
     elif change == "task":
         record["steps"][0]["task"] = client.tasks.submit(["true"]).id
+    elif change == "driver":
+        record["driver"] = {"secrets": {"PYTHONPATH": "other"}, "secret_files": {}}
     elif change == "steps":
         record["steps"][1]["after"] = []
     else:

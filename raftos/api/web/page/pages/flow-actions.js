@@ -40,7 +40,10 @@ async function retry(run, steps) {
     while ((await command("tasks/retry", { id })).more);
     retried.push(id);
   }
-  const { secrets, secret_files } = run.driver;
+  // Others may be able to write the record, so it must not name a variable or a file.
+  const [secrets, secret_files] = [run.driver.secrets, run.driver.secret_files].map((named) =>
+    Object.fromEntries(Object.values(named).map((name, at) => [`FLOW_SECRET_${at}`, name])),
+  );
   const job = `/.jobs/${run.path.split("/")[0]}/staged/${EMPTY_JOB}`;
   const argv = ["raftos-job", job, ...DRIVE, `--retry-except=${retried}`, "--", run.id];
   const placement = { needs: { cpu: 0 }, where: { cli: "yes", launcher: "yes" }, lost_after_ms: 300_000 };
