@@ -14,6 +14,7 @@ from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
 from raftos.state.domains.tasks.spec import Spec
+from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.trees import write
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("project")]
@@ -104,6 +105,63 @@ def test_only_what_an_older_launcher_would_ignore_needs_the_new_one():
     write(WORKSPACE)
     labels = [labels_of("."), labels_of("lib"), labels_of(".", selection=Selection("web"))]
     assert ["launcher_v3" in each for each in labels] == [False, True, True]
+
+
+def uploaded(directory, **options):
+    contents = Package(None, module="a", project=directory, **options).contents.values()
+    return {each.name for each in contents if isinstance(each, Path)}
+
+
+def test_member_gets_other_files_only_if_it_needs_them(caplog):
+    write({**WORKSPACE, "notes": "1", ".env": "2"})
+    assert (uploaded("lib"), caplog.text) == ({"pyproject.toml", "__init__.py", "a.py"}, "")
+    assert uploaded("lib", selection=Selection("lib")) & {"notes", ".env"} == {"notes"}
+    assert ("notes" in uploaded("apps/web"), "whole workspace" in caplog.text) == (True, True)
+    Path("lib/README").symlink_to("../notes")
+    assert "notes" in uploaded("lib")
+
+
+def test_include_pattern_does_not_undo_a_members_excludes():
+    write({**WORKSPACE, "apps/web/key": "secret"})
+    assert "key" not in uploaded("apps/web", exclude=["/key", "+ */"])
+
+
+def test_member_of_an_unresolvable_workspace_is_sent_alone(caplog):
+    write({**WORKSPACE, "apps/web/pyproject.toml": HEAD.format("web") + 'dependencies = ["six<1", "six>2"]'})
+    assert ("launcher_v3" in labels_of("lib"), "cannot resolve" in caplog.text) == (False, True)
+
+
+def test_member_is_sent_alone_if_it_may_run_on_an_older_node(caplog):
+    write(WORKSPACE)
+    old = {"node": "old", "launcher_v2": "yes", "uv": "yes"}
+    nodes = [old, {**old, "node": "new", "launcher_v3": "yes"}, {"node": "runs-no-projects"}]
+    assert "launcher_v3" not in labels_of("lib", nodes=nodes)
+    assert "--label launcher_v3=yes" in caplog.text
+    assert "launcher_v3" in labels_of("lib", nodes=nodes[1:])
+    assert "launcher_v3" in labels_of("lib", nodes=nodes, task={"where": {"node": "new"}})
+    assert "launcher_v3" in labels_of("lib", nodes=nodes, selection=Selection("lib"))
+
+
+def test_poetry_project_runs_on_a_node_without_uv(tmp_path_factory, caplog):
+    write({"pyproject.toml": "[tool.poetry]\npackage-mode = false", "a.py": ""})
+    write({"flow.toml": 'steps.a = { project = ".", script = "a.py" }'})
+    assert "uv" in labels_of(".")
+    with running_cluster(tmp_path_factory.mktemp("plain"), 1) as made:
+        made.configure(made.members[0], labels={"uv": "no"})
+        made.start()
+        made.settle()
+        with made.client() as client:
+            wait_until("the node can run tasks", lambda: any(client.machines.list()))
+            assert "uv" not in client.jobs.stage("a.py", project=".").where
+            assert client.tasks.wait(client.jobs.submit("a.py", project=".").id).state == "succeeded"
+            assert client.flows.wait(client.flows.submit("flow.toml").id).state == "succeeded"
+    assert "--label uv=yes" in caplog.text
+
+
+def test_package_that_only_nodes_can_build_is_sent_without_a_version(caplog):
+    write({"pyproject.toml": HEAD.format("app") + "[tool.setuptools_scm]\n" + BACKEND.format([], "missing")})
+    shell(f"git init -q && {COMMIT}")
+    assert ("uv" in labels_of("."), "no version from git" in caplog.text) == (True, True)
 
 
 def test_stale_workspace_lock_is_updated_for_the_job(cluster):

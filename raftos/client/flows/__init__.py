@@ -80,8 +80,8 @@ class AsyncFlows:
         Before any is submitted, raises InvalidInput, NotFound (`reuse`), or Conflict if no node may run the
         caller's tasks.
         """
-        folder = await self._store.folder()
-        manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder)
+        folder, nodes = await self._store.folder(), await self._store.node_labels()
+        manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder, nodes)
         await self._require_permitted_node()
         if reuse is not None and not (await self._verify(reuse))[1].steps[0].digest:
             warn(f"run {reuse} was submitted by an earlier version, so all steps run again")

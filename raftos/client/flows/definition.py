@@ -7,7 +7,7 @@ import graphlib
 import hashlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any
@@ -82,7 +82,9 @@ def _prefixed(place: str) -> Iterator[None]:
         raise InvalidInput(f"{place}: {error}") from error
 
 
-def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path]]:
+def plan_flow(
+    file: Path, folder: str, nodes: Sequence[dict[str, str]] = (), *, records_commit: bool = True
+) -> tuple[Manifest, dict[str, bytes | Path]]:
     """The manifest of a new run, and the contents to stage in `folder`. Raises InvalidInput."""
     try:
         text = read_text(file, MAX_FILE_BYTES)
@@ -99,7 +101,8 @@ def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path
         shared = {key: document[keys[key]] for key in _SHARED_KEYS if key in keys}
         for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
-                package = _package(step, file, hashes, projects)
+                package = _package(step, file, hashes, projects, nodes)
+                package.commit = package.commit if records_commit else ""
                 planned.append(_plan_step(name, step, package, folder))
                 if any(each.name == step.source and (each.count or each.source) for each in planned):
                     raise InvalidInput(
@@ -206,7 +209,13 @@ def _read_field(name: str, key: str, value: Any) -> object:
     return words
 
 
-def _package(step: Step, file: Path, hashes: dict[Path, str], projects: dict[object, Project]) -> Package:
+def _package(
+    step: Step,
+    file: Path,
+    hashes: dict[Path, str],
+    projects: dict[object, Project],
+    nodes: Sequence[dict[str, str]],
+) -> Package:
     if sum(map(bool, (step.script, step.module, step.command))) != 1 or (step.command and step.args):
         raise InvalidInput("give either `script` or `module`, with optional `args`, or `command`")
     inputs, items = step.inputs, step.each
@@ -231,6 +240,7 @@ def _package(step: Step, file: Path, hashes: dict[Path, str], projects: dict[obj
         projects=projects,
         selection=Selection(step.package, step.extra, step.group),
         task=step.options,
+        nodes=nodes,
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}
     for name in (*package.sources, *package.project_files):

@@ -76,6 +76,7 @@ class AsyncJobs:
             Package, script, args, inputs, keep_logs=keep_logs, project=project, module=module,
             exclude=exclude, selection=Selection(package, extras, groups),
             task=msgspec.structs.asdict(base) if base else None,
+            nodes=await self._store.node_labels() if project else (),
         )  # fmt: skip
         if job.bundled and job.bundled.group_port:
             raise InvalidInput(f"{script} needs a group of tasks; start it with `raftos run` or in a flow")
@@ -122,6 +123,7 @@ class AsyncJobs:
             Package, script, args, inputs, items=options.get("items"), keep_logs=keep_logs,
             project=project, module=module, exclude=exclude,
             selection=Selection(package, extras, groups), task=options,
+            nodes=await self._store.node_labels() if project else (),
         )  # fmt: skip
         folder = await self._store.folder()
         arguments = with_commit(task_arguments(job, folder, options), job)

@@ -36,7 +36,7 @@ class Package:
     Paths are relative to `directory`. An input outside it appears under its last component, and arguments
     and items that name it are changed to match. Paths under `provided` exist only in the task. Packages
     that share `hashes` and `projects` read each file once. The input `{}` stands for every item.
-    `task` has the options `env` and `image`. Raises InvalidInput.
+    `task` has the options `env`, `image` and `where`, and `nodes` each node's labels. Raises InvalidInput.
     """
 
     def __init__(
@@ -56,6 +56,7 @@ class Package:
         projects: dict[object, Project] | None = None,
         selection: Selection = Selection(),  # noqa: B008 - immutable
         task: Mapping[str, Any] | None = None,
+        nodes: Sequence[Mapping[str, str]] = (),
     ) -> None:
         if isinstance(args, str) or isinstance(inputs, str):
             raise TypeError("args and inputs must be lists, not strings")
@@ -64,7 +65,7 @@ class Package:
         """The local path of each input, by its name in the task."""
         if module is not None and (script is not None or not re.fullmatch(r"[\w.]+", module)):
             raise InvalidInput("give either a script or a module, which has a name like pkg.train")
-        self._task, self.commit = task or {}, ""
+        self._task, self._nodes, self.commit = task or {}, nodes, ""
         self._has_script = bool(script is not None or module or project)
         self._excludes = Excludes(exclude)
         self._texts = [str(word).encode(errors="replace") for word in args]
@@ -209,8 +210,11 @@ class Package:
         root = self._absolute(given)
         env = env if isinstance(env := self._task.get("env"), Mapping) else {}
         variables = {name: str(env[name]) for name in env if str(name).startswith(layout.VERSION_VARIABLES)}
-        key = repr((root, exclude, selection, variables, self._task.get("image")))
-        known[key] = known.get(key) or Project(root, exclude, selection, variables)
+        where = {**dict(self._task.get("where") or {}), layout.V2_LABEL: "yes"}
+        nodes = [each for each in self._nodes if where.items() <= each.items()]
+        missing = [n for n in (layout.UV_LABEL, layout.V3_LABEL) if any(e.get(n) != "yes" for e in nodes)]
+        key = repr((root, exclude, selection, variables, missing, self._task.get("image")))
+        known[key] = known.get(key) or Project(root, exclude, selection, variables, missing)
         self._roots[root] = Path()
         return known[key]
 

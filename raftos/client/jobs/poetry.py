@@ -34,7 +34,8 @@ def export_poetry(uv: Callable[..., str], copy: Path, flags: Sequence[str]) -> t
     described = uv(*_TOOL, "python", "-I", "-c", _DESCRIBE).splitlines()[-1]
     defaults, python, is_package = msgspec.json.decode(described)
     options = [each.replace("--group=", "--with=").replace("--extra=", "--extras=") for each in flags]
-    exported = uv(*_TOOL, "poetry", "export", "--no-interaction", f"--with={','.join(defaults)}", *options)
+    options += [f"--with={each}" for each in defaults]
+    exported = uv(*_TOOL, "poetry", "export", "--no-interaction", *options)
     # Poetry makes the paths of local packages absolute. Their hashes are those of the files that are sent.
     local = rf"(?m)^(?:(-e )|\S+ @ ){re.escape(copy.resolve().as_uri())}(\S*)(.*?)( \\\n +--hash\S+)*$"
     exported = re.sub(local, lambda found: f"{found[1] or ''}.{unquote(found[2])}{found[3]}", exported)

@@ -33,6 +33,7 @@ MAX_FILE_BYTES = 4 << 20
 LOCK, PYPROJECT, REQUIREMENTS, PYTHON = "uv.lock", "pyproject.toml", "requirements.txt", ".python-version"
 POETRY_LOCK = "poetry.lock"
 _BUILD_FILES = ("setup.py", "setup.cfg", PYPROJECT)
+_UV_FILES = (LOCK, PYTHON, "uv.toml")
 _GIT_PLUGIN = re.compile(rb"[-_\"']scm\b|hatch[-_]vcs|(dynamic|git)[-_]versioning|versioningit")
 _OTHER_SOURCES = (POETRY_LOCK, "pdm.lock", "Pipfile", "environment.yml", "pixi.toml", "pylock.toml")
 _AFFECTS_LOCK = (".toml", ".lock", ".txt", ".in", ".cfg", ".whl", "setup.py", PYTHON)
@@ -59,15 +60,24 @@ class Selection(NamedTuple):
 
 
 class Project:
-    """`variables` are for its build backend. Raises InvalidInput, OSError."""
+    """`variables` are for its build backend, and some nodes lack the labels `missing`.
+
+    Raises InvalidInput, OSError.
+    """
 
     def __init__(
-        self, root: Path, exclude: Sequence[str], selection: Selection, variables: dict[str, str]
+        self,
+        root: Path,
+        exclude: Sequence[str],
+        selection: Selection,
+        variables: dict[str, str],
+        missing: Sequence[str] = (),
     ) -> None:
         if not root.is_dir():
             raise InvalidInput(f"the project {root} is not a directory")
         self.root, self.selection, self.commit = root, selection, commit_of(root)
         self._exclude, self._flags, self._variables = exclude, selection.flags(), variables
+        self._missing = missing
         self.directory = ""
         """Where the job runs, relative to the root."""
         self.environment: dict[str, bytes] = {}
@@ -89,17 +99,26 @@ class Project:
         for name in (LOCK, POETRY_LOCK, PYPROJECT, REQUIREMENTS, PYTHON):
             if (self.root / name).exists() and not self._has(name):
                 warn(f"{self.root / name} is git-ignored or excluded, so the job does not use it")
-        source, workspace = self.source(), None
+        source = self.source()
         try:
             if source != LOCK and (source != REQUIREMENTS or self._flags):
                 if self._has(POETRY_LOCK) or (self._is_poetry() and "project" not in self._document):
+                    self._check_nodes("Poetry")
                     return self._lock(POETRY_LOCK)
-                workspace = self._workspace()
-        except InvalidInput as error:
+                if workspace := self._workspace():
+                    self._check_nodes("the workspace", is_member=workspace is not self)
+                    return workspace.lock_workspace()
+        except (InvalidInput, OSError) as error:
             if self._flags:
                 raise
             warn(str(error))  # Version 0.4 ran such a project without that lock.
-        return workspace.lock_workspace() if workspace else self._lock(source)
+        return self._lock(source)
+
+    def _check_nodes(self, subject: str, *, is_member: bool = False) -> None:
+        """Raises InvalidInput if the job would lose a node on which version 0.4 ran it."""
+        label = layout.V3_LABEL if is_member else None if self.source() else layout.UV_LABEL
+        if label in self._missing and not self._flags:
+            raise InvalidInput(f"{subject} is ignored: a node has no {label}; add --label {label}=yes")
 
     def lock_workspace(self) -> Project:
         """As `uv run` does, this updates a stale lock, though only the copy."""
@@ -152,7 +171,8 @@ class Project:
         if (root := Path(run_uv(own, own, "workspace", "dir", quiet=False).strip())) not in own.parents:
             return None
         prefix = f"{own.relative_to(root).as_posix()}/"
-        outer = Project(root, [*self._exclude, f"/{glob.escape(prefix)}"], self.selection, self._variables)
+        exclude = [f"/{glob.escape(prefix)}", *self._exclude, ".env"]
+        outer = Project(root, exclude, self.selection, self._variables)
         outer.directory = prefix
         outer.contents |= self.contents
         outer.table["files"] |= {prefix + name: each for name, each in self.table["files"].items()}
@@ -183,7 +203,11 @@ class Project:
                 raise InvalidInput(f"{self.root} depends on {path}, which is not a relative path inside it")
             packages.append(f"--editable={path}" if editable else path + marker)
             if self._uses_git([Path(path, name).as_posix() for name in _BUILD_FILES]):
-                name, version = self._in_copy(self._version, path, version_inputs(self.root))
+                try:
+                    name, version = self._in_copy(self._version, path, version_inputs(self.root))
+                except InvalidInput as error:  # The nodes may have build tools that this host lacks.
+                    warn(f"the package gets no version from git: {error}")
+                    continue
                 versions[packages[-1]] = version
                 # Most backends take the version from this file, as in a source distribution.
                 metadata = f"Metadata-Version: 2.2\nName: {name}\nVersion: {version}\n"
@@ -199,7 +223,28 @@ class Project:
             self.environment[REQUIREMENTS] = _LOCAL.sub("", requirements).encode()
         if options := self._flags if lock else [f"--python={each}" for each in python if each]:
             self.environment[layout.UV_OPTIONS_FILE] = msgspec.json.encode(options)
+        if self.directory and not self._flags:
+            self._omit_other_members(lock, [path for _, path, _ in _LOCAL.findall(requirements)])
         return self
+
+    def _omit_other_members(self, lock: str, packages: Sequence[str]) -> None:
+        """Other users may read what is sent, so a self-contained member gets only the files that uv reads."""
+        own, files = self.directory, self.table["files"]
+        links = {name: each for name, each in self.table["links"].items() if name.startswith(own)}
+        paths = [*packages, *(str(Path(name).parent / target) for name, target in links.items())]
+        paths += re.findall(r'registry = "([^":]+)"', lock)
+        if re.search(rb"[\"']\.\./", (self.root / own / PYPROJECT).read_bytes()) or not all(
+            Path(each).anchor or Path(os.path.normpath(each)).is_relative_to(own) for each in paths
+        ):
+            warn(f"the whole workspace {self.root} is sent, because {own} uses files outside itself")
+            return
+        kept = {
+            n: each
+            for n, each in files.items()
+            if n.startswith(own) or n in _UV_FILES or Path(n).name == PYPROJECT
+        }
+        self.table["files"], self.table["links"] = kept, links
+        self.contents = {sha256: self.contents[sha256] for sha256, _ in kept.values()}
 
     def _uses_git(self, names: Sequence[str]) -> bool:
         """Whether one of these files names a build plugin that takes the version from git."""
