@@ -26,8 +26,8 @@ from raftos.client.triggers import AsyncTriggers
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.levels import ETCD_VALUES_SINCE
-from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
+from raftos.rpc.users import GRANTS, GetGrants
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, PRIVATE_TMP, PRIVATE_UIDS
 from raftos.state.domains.cluster import BackupStatus
@@ -71,7 +71,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         return
     ahead_ms = round(time.time() * 1000) - core.open_pool().clock.wall_ms()
     with suppress(RaftosError):  # These alarms count work that a policy may hide from the caller.
-        if (await core.ask(WHOAMI, WhoAmI())).role in {"viewer", "user"}:
+        if (await core.ask(GRANTS, GetGrants())).restricted:
             alarms = [each for each in status.alarms if each.alarm not in _NAMED_BELOW]
             status = msgspec.structs.replace(status, alarms=alarms)
     for finding in _members(status, ahead_ms):

@@ -111,6 +111,14 @@ def test_scheduled_flow_passes_on_secret_files(ann):
     assert ann.tasks.wait(ann.triggers.fire("ann--files").id).state == "succeeded"
 
 
+def test_commit_without_changes_leaves_a_scheduled_flow_unchanged(ann):
+    write({"flow.toml": 'steps.a = { project = ".", command = "true" }', "a": ""})
+    commit = "git init -q && git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a"
+    for is_new in (True, False):
+        subprocess.run(["sh", "-c", commit], check=True)
+        assert bool(ann.triggers.apply("ann--git", flow="flow.toml", cron="@yearly").changes) == is_new
+
+
 def test_reuse_repeats_the_steps_whose_secret_changed(ann):
     text = """
         steps.a = { command = "echo $N > $RAFTOS_RESULT", secrets = ["ann/n=N"] }
@@ -154,8 +162,12 @@ def test_doctor_omits_solved_and_foreign_problems(team, ann, monkeypatch):
         admin.delenv("RAFTOS_ENDPOINTS")
         team[0].cli("trigger", "add", "other", "--cron", "@yearly", "--", "false")
         team[0].cli("trigger", "fire", "other")
+        monitor = team[0].cli("token", "create", "--role", "viewer", "--policy", "unrestricted")
+        assert monitor.exit_code == 0, monitor.stderr
         wait_until("the alarm is raised", lambda: "TRIGGER_FAILED" in findings(team), 60)
     assert "TRIGGER_FAILED" not in findings(team)
+    monkeypatch.setenv("RAFTOS_TOKEN", monitor.stdout.strip())
+    assert "TRIGGER_FAILED" in findings(team)
 
 
 def test_run_has_no_driver_if_that_would_change_its_rights(team, ann, monkeypatch):
