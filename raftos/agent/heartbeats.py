@@ -30,6 +30,7 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import SupervisorClient
 from raftos.agent.volumes import VolumeStore
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
+from raftos.launcher.layout import V3_LABEL
 from raftos.levels import (
     AGENT_LEVELS_SINCE,
     GPU_LOAD_SINCE,
@@ -295,7 +296,9 @@ class Heartbeats:
         if self._is_shutting_down:
             labels = dict([(SHUTTING_DOWN, "yes"), *labels.items()][:MAX_NAMES])
         job_labels = self._settings.jobs.labels() if self._settings.jobs else {}
-        for name, value in (job_labels | self._settings.capabilities).items():
+        detected = job_labels | self._settings.capabilities
+        # The newest label must not displace one that a node at the limit has always had.
+        for name, value in sorted(detected.items(), key=lambda each: each[0] == V3_LABEL):
             if len(labels) < MAX_NAMES:
                 labels.setdefault(name, value)
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)

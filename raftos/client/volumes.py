@@ -41,20 +41,20 @@ class AsyncVolumes:
 
     async def export(self, name: str, path: str, *, stop: bool = False) -> Transfer:
         """Start writing a volume to a tar file in the file store. `stop` stops its service meanwhile."""
-        return await self._core.command(StartTransfer("export", name, path=path, stop=stop), _decode_transfer)
+        return await self._core.command(StartTransfer("export", name, path, stop=stop), _decode_transfer)
 
     async def export_home(self, node: str, path: str) -> Transfer:
         """Start writing the caller's home on a node to a tar file in the file store."""
-        return await self._core.command(StartTransfer("export", node=node, path=path), _decode_transfer)
+        return await self._core.command(StartTransfer("export", "", path, node), _decode_transfer)
 
     async def import_(self, name: str, path: str, *, node: str = "", replace: bool = False) -> Transfer:
         """Start creating a volume from a tar file in the file store, or replacing one's data."""
-        command = StartTransfer("import", name, node, path, replace=replace)
+        command = StartTransfer("import", name, path, node, replace=replace)
         return await self._core.command(command, _decode_transfer)
 
     async def move(self, name: str, node: str) -> Transfer:
         """Start moving a volume to another node, with its service and that service's other volumes."""
-        return await self._core.command(StartTransfer("move", name, node), _decode_transfer)
+        return await self._core.command(StartTransfer("move", name, "", node), _decode_transfer)
 
     async def transfers(self) -> Sequence[Transfer]:
         """List the unfinished and recent exports, imports and moves, oldest first."""

@@ -197,7 +197,7 @@ CASES = [
     denied("services.restart", name="own-hidden"),
     filtered("volumes.list"),
     filtered("transfers.list"),
-    Case("transfers.start", {"kind": "move", "volume": "hidden", "node": "n1"}, 404),
+    Case("transfers.start", {"kind": "move", "volume": "hidden", "path": "", "node": "n1"}, 404),
     Case("volumes.remove", {"name": "hidden"}, 404),
     denied("services.scale", name="own-hidden", replicas=2),
     *(filtered(f"services.{verb}") for verb in ("list", "catalog", "prometheus", "traefik")),

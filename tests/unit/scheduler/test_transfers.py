@@ -19,7 +19,7 @@ from tests.unit.scheduler.world import ZONES
 from tests.unit.state.test_tasks import rejection_code
 
 OPTIONS = {"extra": {"volumes": {"data": "", "wal": ""}}, "spec": {"needs": {"cpu": 600}}}
-MOVE = StartTransfer("move", "data", "n2", owner="admin")
+MOVE = StartTransfer("move", "data", "", "n2", owner="admin")
 STEPS = ["check", "upload", "download", "reserve", "stop", "upload_rest", "download_rest"]
 
 
@@ -148,7 +148,7 @@ def test_export_stops_the_service_or_warns(database, stop):
 @pytest.mark.parametrize("exit_code", [0, 1])
 def test_imported_volume_is_usable_only_when_complete(database, exit_code):
     database.behaviours["new"] = lambda _: exit_code
-    database.state.ok(StartTransfer("import", "new", "n3", "/a.tar"))
+    database.state.ok(StartTransfer("import", "new", "/a.tar", "n3"))
     user = database.command("x", name="x", extra={"volumes": {"new": ""}})
     assert rejection_code(database.state, user) == "conflict"
     run_until(database)
@@ -157,7 +157,7 @@ def test_imported_volume_is_usable_only_when_complete(database, exit_code):
 
 
 def test_volume_that_is_removed_during_its_import_stays_removed(database):
-    database.state.do(StartTransfer("import", "new", "n3", "/a.tar"), RemoveVolume("new"))
+    database.state.do(StartTransfer("import", "new", "/a.tar", "n3"), RemoveVolume("new"))
     assert run_until(database).error
     assert "n3" not in dict(places(database))
 
@@ -183,11 +183,11 @@ def test_refusals(database):
         ("denied", StartTransfer("export", "data", path="/a", origin=Origin("cluster", "admin", "jwt"))),
         ("denied", StartTransfer("import", "data.0", path="/a", replace=True, origin=other)),
         ("conflict", StartTransfer("import", "data", path="/a")),
-        ("conflict", StartTransfer("import", "data", "n2", "/a", replace=True)),
-        ("conflict", StartTransfer("move", "data", "n1")),
-        ("conflict", StartTransfer("move", "data", "n3")),
-        ("not_found", StartTransfer("move", "data", "n4")),
-        ("not_found", StartTransfer("move", "none", "n2")),
+        ("conflict", StartTransfer("import", "data", "/a", "n2", replace=True)),
+        ("conflict", StartTransfer("move", "data", "", "n1")),
+        ("conflict", StartTransfer("move", "data", "", "n3")),
+        ("not_found", StartTransfer("move", "data", "", "n4")),
+        ("not_found", StartTransfer("move", "none", "", "n2")),
     ):
         assert rejection_code(state, command) == code, command
     assert not state.ask(ListTransfers()).items

@@ -30,14 +30,10 @@ class StartTransfer(Command, frozen=True, tag="transfers.start"):
 
     since: ClassVar[int] = TRANSFERS_SINCE
 
-    kind: Annotated[Kind, described("What to do.", examples=["move"])]
-    volume: Annotated[
-        str, described("The volume's name; empty to export the caller's home on `node`.", examples=["data"])
-    ] = ""
-    node: Annotated[
-        str, described("The destination. An import defaults to the volume's node.", examples=["n2"])
-    ] = ""
-    path: Annotated[str, described("For an export or import: the tar file in the file store.")] = ""
+    kind: Annotated[Kind, described("What to do.")]
+    volume: Annotated[str, described("The volume's name; empty to export the caller's home on `node`.")]
+    path: Annotated[str, described("The tar file in the file store; empty for a move.", examples=["/a.tar"])]
+    node: Annotated[str, described("The destination. An import defaults to the volume's node.")] = ""
     stop: Annotated[bool, described("Stop the service during an export.")] = False
     replace: Annotated[bool, described("Let an import replace a volume's data.")] = False
     owner: Owner = ""
