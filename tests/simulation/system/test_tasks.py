@@ -56,13 +56,13 @@ def test_slow_responses_renew_a_lease(delays_s):
     simulate(scenario, agents=1, trace=False)
 
 
-def test_task_survives_the_freeze_of_each_member():
+def test_task_survives_while_only_one_member_responds():
     async def scenario(cluster):
-        await start_task(cluster)
-        for member in cluster.members * 2:
-            with faults.pause(cluster, member):
+        host = await start_task(cluster)
+        for member in reversed(cluster.members):
+            with cluster.network.delayed([each for each in cluster.members if each is not member], [host], 6):
                 await asyncio.sleep(5)
-            await asyncio.sleep(2)
+            await asyncio.sleep(8)
         assert list(cluster.commands()) == cluster.started[:1]
 
     simulate(scenario, agents=1, trace=False)

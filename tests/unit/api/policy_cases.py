@@ -212,7 +212,6 @@ CASES = [
     Case("sessions.open", {"needs": {"gpu": 99}}, 409),
     absent("tasks.extend", id=TASK, count=1),
     absent("tasks.submit", spec=SPEC, after=[TASK]),
-    filtered("tasks.submit", spec=SPEC, key="hidden"),
     *map(filtered, ["tasks.list", "tasks.submissions", "tasks.summary"]),
     filtered("tasks.list", id=TASK),
     filtered("tasks.defaults"),

@@ -115,8 +115,6 @@ async def sweep_http(api, headers, ids, *, delegated=False):
     beyond_role = [cases.denied(name) for name in sorted(set(roles.NEEDED) - roles.MAY["user"])]
     items = []
     for name, template, usual in [*CASES, *beyond_role, cases.filtered("metrics")]:
-        if delegated and name == "tasks.submit" and "key" in template:
-            continue  # By now the key names the login's own task.
         status = 403 if delegated and name in roles.LASTING else usual
         text = json.dumps(template)
         for placeholder, value in ids.items():

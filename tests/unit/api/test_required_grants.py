@@ -212,6 +212,8 @@ def test_tasks_sessions_and_volumes_need_their_owner(db):
     ):
         assert passes(send, db, user(write="tasks"), request)
         assert not passes(send, db, user(write="tasks", name="bob"), request)
+    for name in ("ann", "bob"):  # Each has keys of their own.
+        assert passes(send, db, user(write="tasks", name=name), tasks.Submit(SPEC, key="a"))
     assert not passes(send, db, user(write="tasks"), tasks.Submit(SPEC, after=(ANNS_TASK, BOBS_TASK)))
 
 
