@@ -207,13 +207,14 @@ def test_tasks_sessions_and_volumes_need_their_owner(db):
         for other in ("bob", "new"):
             assert not passes(send, db, user(write="tasks", name=other), tasks.Show(ANNS_TASK), name), name
     for request in (
+        tasks.Submit(SPEC, key="a"),
         tasks.Submit(SPEC, after=(ANNS_TASK,)),
         volumes.RemoveVolume("a"),
     ):
         assert passes(send, db, user(write="tasks"), request)
         assert not passes(send, db, user(write="tasks", name="bob"), request)
-    for name in ("ann", "bob"):  # Each has keys of their own.
-        assert passes(send, db, user(write="tasks", name=name), tasks.Submit(SPEC, key="a"))
+    # In the state, bob is an admin. Other users have keys of their own.
+    assert passes(send, db, user(write="tasks", name="new"), tasks.Submit(SPEC, key="a"))
     assert not passes(send, db, user(write="tasks"), tasks.Submit(SPEC, after=(ANNS_TASK, BOBS_TASK)))
 
 
