@@ -68,7 +68,7 @@ class Identity(NamedTuple):
 def stored_key(db: sqlite3.Connection, key: str, caller: Origin | None) -> str:
     """How a caller's idempotency key is stored: with the caller's principal, if another one had it first.
 
-    To an admin, a key still means the submission of whoever had it first.
+    To an admin, a key still means the first submission with that key.
     """
     if caller is None or enabled_level(db) < OWN_NAMES_SINCE:
         return key
