@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 
 from raftos.agent.transfer.pack import pack, sign
-from raftos.agent.transfer.tree import COPY_BYTES, TransferError
+from raftos.agent.transfer.tree import COPY_BYTES, Omitted, TransferError
 from raftos.agent.transfer.unpack import Unpacker, require_room
 from raftos.agent.trees import remove_tree
 from raftos.client import Client
@@ -32,10 +32,12 @@ from raftos.state.domains.tasks.instance import STAGING
 TIMEOUT_S = 120
 
 
-def archive_blocks(data: Path, signature: sqlite3.Connection | None = None) -> Iterator[bytes]:
+def archive_blocks(
+    data: Path, omitted: Omitted, signature: sqlite3.Connection | None = None
+) -> Iterator[bytes]:
     buffer = bytearray()
     try:
-        for piece in pack(data, signature):
+        for piece in pack(data, signature, omitted):
             buffer += piece
             if len(buffer) >= COPY_BYTES:
                 yield bytes(buffer)
@@ -60,14 +62,14 @@ def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> Non
     os.close(descriptor)
 
 
-def run(client: Client, action: str, path: str, data: Path) -> list[str]:
-    """Run a step for one volume. Returns the files that lost a setuid or setgid bit."""
+def run(client: Client, action: str, path: str, data: Path, omitted: Omitted) -> None:
+    """Run a step for one volume, and add to `omitted`."""
     staging, local = Path(f"{data.parent}{STAGING}"), Path(f"{data.parent.name}.signature")
     first, final = staging / "first", staging / "final"
     match action:
         case "export" | "upload":
             # For a restricted user, the SDK would first store the whole archive on this node.
-            Api().upload_stream(path, partial(archive_blocks, data))
+            Api().upload_stream(path, partial(archive_blocks, data, omitted if action == "export" else {}))
         case "download":
             download(client, path, first, Unpacker(first / "data", metadata=False))
             with closing(sqlite3.connect(local)) as signature:
@@ -79,7 +81,7 @@ def run(client: Client, action: str, path: str, data: Path) -> list[str]:
                 closing(sqlite3.connect(local)) as signature,
                 client.files.open(f"{path}.rest", "wb") as file,
             ):
-                for block in archive_blocks(data, signature):
+                for block in archive_blocks(data, omitted, signature):
                     file.write(block)
         case _:
             unpacker = Unpacker(final / "data", None if action == "import" else first / "data")
@@ -87,25 +89,23 @@ def run(client: Client, action: str, path: str, data: Path) -> list[str]:
                 download(client, path if action == "import" else f"{path}.rest", final, unpacker)
                 final.rename(data.parent)
             sync_folder(staging.parent)
-            return unpacker.cleared
-    return []
+            omitted.update(unpacker.omitted)
 
 
 def main(action: str, path: str, *directories: str) -> str | None:
-    cleared: list[str] = []
+    omitted: Omitted = {}
     try:
         with Client(timeout_s=TIMEOUT_S) as client:
             for number, data in enumerate(directories):
-                cleared += run(
-                    client, action, path if action in {"export", "import"} else f"{path}/{number}", Path(data)
-                )
+                archive = path if action in {"export", "import"} else f"{path}/{number}"
+                run(client, action, archive, Path(data), omitted)
     except (tarfile.TarError, EOFError) as error:
         return f"{path} is not a complete tar archive ({str(error).splitlines()[0].rstrip(':')})"
     except (TransferError, JobError, RaftosError, OSError) as error:
         return str(error)
-    if cleared:
-        warning = f"the setuid and setgid bits of {len(cleared)} file(s) were cleared, such as {cleared[0]!r}"
-        Path(os.environ["RAFTOS_RESULT"]).write_text(json.dumps(warning), "ascii")
+    if omitted:
+        kinds = ", ".join(f"{kind} (first at {name!r})" for kind, name in sorted(omitted.items()))
+        Path(os.environ["RAFTOS_RESULT"]).write_text(json.dumps(f"not copied: {kinds:.900}"), "ascii")
     return None
 
 

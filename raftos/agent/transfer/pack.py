@@ -16,7 +16,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from raftos.agent.transfer import tree
-from raftos.agent.transfer.tree import DIGEST_BYTES, Entry, Extent, TransferError
+from raftos.agent.transfer.tree import DIGEST_BYTES, Entry, Extent, Omitted, TransferError
 
 PATCH, CHECKSUM, XATTR = "RAFTOS.patch", "RAFTOS.checksum", "SCHILY.xattr."
 KEPT_XATTRS = ("user.", "system.posix_acl_")
@@ -30,7 +30,7 @@ def sign(root: Path, signature: sqlite3.Connection) -> None:
     """Store the digests of all files' blocks."""
     with signature:
         signature.execute("CREATE TABLE files (name BLOB PRIMARY KEY, block_bytes, digests)")
-        for name, status, handle, first_name in tree.walk(root):
+        for name, status, handle, first_name, _ in tree.walk(root):
             if stat.S_ISREG(status.st_mode) and not first_name:
                 block_bytes = tree.block_size(status.st_size)
                 with Path(handle).open("rb") as file:
@@ -42,10 +42,16 @@ def sign(root: Path, signature: sqlite3.Connection) -> None:
                 signature.execute("INSERT INTO files VALUES (?, ?, ?)", row)
 
 
-def pack(root: Path, signature: sqlite3.Connection | None = None) -> Iterator[bytes]:
+def pack(
+    root: Path, signature: sqlite3.Connection | None = None, omitted: Omitted | None = None
+) -> Iterator[bytes]:
+    omitted = {} if omitted is None else omitted
     for entry in tree.walk(root):
+        if stat.S_ISSOCK(entry.status.st_mode):
+            omitted.setdefault("sockets", entry.name)
+            continue
         try:
-            member = _member_of(entry)
+            member = _member_of(entry, omitted)
             if member.isreg():
                 with Path(entry.handle).open("rb") as file:
                     yield from _pack_file(member, file.fileno(), entry.status.st_size, signature)
@@ -56,21 +62,21 @@ def pack(root: Path, signature: sqlite3.Connection | None = None) -> Iterator[by
     yield bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _member_of(entry: Entry) -> tarfile.TarInfo:
+def _member_of(entry: Entry, omitted: Omitted) -> tarfile.TarInfo:
     member, status = tarfile.TarInfo(entry.name), entry.status
     if (kind := _TYPES.get(stat.S_IFMT(status.st_mode))) is None:
         raise TransferError(f"{entry.name!r} is a device, which cannot be copied; remove it")
     member.type = tarfile.LNKTYPE if entry.first_name else kind
-    member.linkname = entry.handle if member.issym() else entry.first_name
+    member.linkname = entry.symlink_target or entry.first_name
     member.mode, member.mtime = stat.S_IMODE(status.st_mode), status.st_mtime
     member.uid, member.gid = status.st_uid, status.st_gid
-    member.pax_headers = {
-        XATTR + name.replace("%", "%25").replace("=", "%3D"): os.getxattr(entry.handle, name).decode(
-            errors="surrogateescape"
-        )
-        for name in (os.listxattr(entry.handle) if member.isreg() or member.isdir() else ())
-        if name.startswith(KEPT_XATTRS)
-    }
+    member.pax_headers = headers = {}
+    for name in () if member.islnk() else os.listxattr(entry.handle):
+        if name.startswith(KEPT_XATTRS):
+            key = XATTR + name.replace("%", "%25").replace("=", "%3D")
+            headers[key] = os.getxattr(entry.handle, name).decode(errors="surrogateescape")
+        else:
+            omitted.setdefault(f"the attribute {name!r}", entry.name)
     return member
 
 

@@ -19,6 +19,8 @@ _PROTECTED_LINKS = Path("/proc/sys/fs/protected_hardlinks")
 
 Extent = tuple[int, int]
 """An offset and a length."""
+Omitted = dict[str, str]
+"""The kinds of things that were not copied, each with one path as an example."""
 
 
 class TransferError(Exception):
@@ -29,13 +31,14 @@ class Entry(NamedTuple):
     name: str
     status: os.stat_result
     handle: str
-    """A path that leads to this very inode until the walk continues; for a symlink, its target."""
+    """A path that leads to this very inode until the walk continues."""
     first_name: str = ""
     """For a hard link: the name under which the file came earlier."""
+    symlink_target: str = ""
 
 
 def walk(root: Path) -> Iterator[Entry]:
-    """Yield `.` and everything below it, parents first. Sockets, which hold no data, are left out."""
+    """Yield `.` and everything below it, parents first."""
     first_names: dict[tuple[int, int], str] = {}
     if not stat.S_ISDIR((top := root.lstat()).st_mode):
         raise TransferError(f"{root} is not a directory")
@@ -52,13 +55,13 @@ def walk(root: Path) -> Iterator[Entry]:
                 for child in sorted(os.listdir(handle)):  # noqa: PTH208 - only the names are needed
                     yield from visit(descriptor, child, f"{name}/{child}")
             elif stat.S_ISLNK(status.st_mode):
-                yield Entry(name, status, os.readlink("", dir_fd=descriptor))
+                yield Entry(name, status, handle, symlink_target=os.readlink("", dir_fd=descriptor))
             elif status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
                 if status.st_uid != top.st_uid and _PROTECTED_LINKS.read_bytes().strip() == b"0":
                     raise TransferError(f"{name!r} is a hard link to another user's file; remove it")
                 first = first_names.setdefault((status.st_dev, status.st_ino), name)
                 yield Entry(name, status, handle, "" if first == name else first)
-            elif not stat.S_ISSOCK(status.st_mode):
+            else:
                 yield Entry(name, status, handle)
         finally:
             os.close(descriptor)

@@ -6,21 +6,24 @@ So the only symlinks are the archive's own. No path may lead through one, and a 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import stat
 import tarfile
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import IO, cast
+from urllib.parse import unquote_to_bytes
 
 from blake3 import blake3
 
 from raftos.agent.transfer import tree
 from raftos.agent.transfer.pack import CHECKSUM, KEPT_XATTRS, PATCH, XATTR
-from raftos.agent.transfer.tree import COPY_BYTES, Extent, TransferError
+from raftos.agent.transfer.tree import COPY_BYTES, Extent, Omitted, TransferError
 
 MIN_FREE_BYTES = 256 << 20
 _SET_ID = stat.S_ISUID | stat.S_ISGID
+_ATTRIBUTE = re.compile(r"(?s)(?:\w+\.xattr|RHT)\.(.+)|SCHILY\.acl\.(.+)")
 
 
 def require_room(folder: Path, size_bytes: int) -> None:
@@ -39,8 +42,7 @@ class Unpacker:
     def __init__(self, root: Path, base: Path | None = None, *, metadata: bool = True) -> None:
         self._root, self._base, self._has_metadata = root, base, metadata
         self._folders: dict[Path, tarfile.TarInfo] = {}
-        self.cleared: list[str] = []
-        """The files that lost a setuid or setgid bit."""
+        self.omitted: Omitted = {}
 
     def unpack(self, archive: IO[bytes]) -> None:
         self._root.mkdir(0o700)
@@ -146,16 +148,18 @@ class Unpacker:
         mode = stat.S_IMODE(member.mode)
         if mode & _SET_ID and not member.isdir():  # The archive chooses the owner, and could choose root.
             mode &= ~_SET_ID
-            self.cleared.append(member.name)
+            self.omitted.setdefault("setuid and setgid bits", member.name)
         if os.geteuid() == 0:
             os.chown(path, member.uid, member.gid, follow_symlinks=False)
+        for key, value in member.pax_headers.items():
+            # GNU tar also writes ACLs that only repeat the mode. Those have no mask.
+            if not (found := _ATTRIBUTE.fullmatch(key)) or (found[2] == "access" and "mask" not in value):
+                continue
+            name = found[1] or f"system.posix_acl_{found[2]}"
+            if member.issym() or not name.startswith(KEPT_XATTRS) or XATTR + name not in member.pax_headers:
+                self.omitted.setdefault(f"the attribute {name!r}", member.name)
+            elif key.startswith(XATTR):
+                os.setxattr(path, unquote_to_bytes(os.fsencode(name)), value.encode(errors="surrogateescape"))
         if not member.issym():
-            for key, value in member.pax_headers.items():
-                if key.startswith(XATTR) and (name := key.removeprefix(XATTR)).startswith(KEPT_XATTRS):
-                    os.setxattr(
-                        path,
-                        name.replace("%3D", "=").replace("%25", "%"),
-                        value.encode(errors="surrogateescape"),
-                    )
             path.chmod(mode)
         os.utime(path, (member.mtime, member.mtime), follow_symlinks=False)

@@ -3,6 +3,7 @@
 import io
 import os
 import re
+import stat
 import subprocess
 import tarfile
 import tempfile
@@ -160,3 +161,14 @@ def test_killed_node_leaves_one_complete_volume(team):
             written.update(new)
             assert written <= set((data / "lines").read_text().split()), (step, role)
             assert hash((data / "filler").read_bytes()) == filler
+
+
+def test_warnings_of_all_steps_reach_the_user(team):
+    team.run("ann", "service run ann--db --volume data --node c --drain 0 --wait -- sleep 999")
+    data = team.volumes("c")[0] / "data"
+    os.mknod(data / "db.sock", stat.S_IFSOCK)
+    (data / "tool").touch(0o4755)
+    exported = team.run("ann", "volume export data /home/ann/db.tar").stderr
+    assert ("inconsistent" in exported, exported.count("db.sock")) == (True, 1), exported
+    moved = team.run("ann", "volume move data b --wait").stderr
+    assert ("setuid" in moved, moved.count("db.sock")) == (True, 1), moved

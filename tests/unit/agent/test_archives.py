@@ -165,7 +165,8 @@ def test_archive_cannot_reach_outside(tmp_path, members):
 
 def test_archive_cannot_create_a_setuid_program(tmp_path):
     (unpacker := Unpacker(tmp_path / "copy")).unpack(archive_of(FILE, mode=0o6755))
-    assert (stat.S_IMODE((tmp_path / "copy/a/file").stat().st_mode), unpacker.cleared) == (0o755, ["a/file"])
+    assert stat.S_IMODE((tmp_path / "copy/a/file").stat().st_mode) == 0o755
+    assert unpacker.omitted == {"setuid and setgid bits": "a/file"}
 
 
 @pytest.mark.parametrize("end", [0, 1536, 1700, 100_000, -1024])
@@ -192,3 +193,36 @@ def test_extended_attributes_are_kept(source, tmp_path):
         pytest.skip("the file system has no user attributes")
     Unpacker(tmp_path / "copy").unpack(io.BytesIO(b"".join(pack(source))))
     assert os.getxattr(tmp_path / "copy/table", "user.a=%3D") == b"\xff\0"
+
+
+def test_export_reports_sockets(source):
+    os.mknod(source / "db.sock", stat.S_IFSOCK)
+    assert b"db.sock" not in b"".join(pack(source, omitted=(omitted := {})))
+    assert omitted["sockets"] == "./db.sock"
+
+
+@pytest.mark.parametrize("name", ["table", "closed", "pipe", "out"])
+def test_export_reports_other_attributes(source, name):
+    try:
+        os.setxattr(source / name, "trusted.a", b"1", follow_symlinks=False)
+    except OSError:
+        pytest.skip("trusted attributes need root")
+    (source / "alias").unlink()
+    assert b"trusted.a" not in b"".join(pack(source, omitted=(omitted := {})))
+    assert omitted["the attribute 'trusted.a'"] == f"./{name}"
+
+
+@pytest.mark.parametrize(
+    ("keys", "reported"),
+    [
+        (["SCHILY.xattr.security.capability"], ["the attribute 'security.capability'"]),
+        (["LIBARCHIVE.xattr.user.a"], ["the attribute 'user.a'"]),
+        (["RHT.security.selinux"], ["the attribute 'security.selinux'"]),
+        (["SCHILY.acl.access"], ["the attribute 'system.posix_acl_access'"]),
+        (["LIBARCHIVE.xattr.user.a%20b", "SCHILY.xattr.user.a%20b", "comment"], []),
+    ],
+)
+def test_import_reports_other_attributes(tmp_path, keys, reported):
+    (member := tarfile.TarInfo("a")).pax_headers = dict.fromkeys(keys, "mask::r--")
+    (unpacker := Unpacker(tmp_path / "copy")).unpack(io.BytesIO(member.tobuf() + bytes(1024)))
+    assert unpacker.omitted == dict.fromkeys(reported, "a")

@@ -113,7 +113,8 @@ def apply_advance(db: sqlite3.Connection, command: AdvanceTransfer, context: Con
         elif state > SUCCEEDED:
             error = f"task {transfer.task} on {transfer.task_node}: {reason or 'it was cancelled'}"
         with suppress(*UNDECODABLE):
-            transfer.warning = msgspec.json.decode(result or b"", type=str)[:1_000]
+            added = msgspec.json.decode(result or b"", type=str)[:1_000]
+            transfer.warning = "; ".join(filter(None, (transfer.warning, added)))
     if not error and _has_changed(db, transfer, current):
         error = "a volume was removed, added or given to another owner meanwhile"
     del transfer.steps[0]
