@@ -99,8 +99,9 @@ def main(action: str, path: str, *directories: str) -> str | None:
             for number, data in enumerate(directories):
                 archive = path if action in {"export", "import"} else f"{path}/{number}"
                 run(client, action, archive, Path(data), omitted)
-    except (tarfile.TarError, EOFError) as error:
-        return f"{path} is not a complete tar archive ({str(error).splitlines()[0].rstrip(':')})"
+    except tarfile.TarError as error:
+        cause = str(error).splitlines()[0].rstrip(":")
+        return f"{path} is not a complete tar, tar.gz, tar.bz2 or tar.xz archive ({cause})"
     except (TransferError, JobError, RaftosError, OSError) as error:
         return str(error)
     if omitted:

@@ -20,6 +20,7 @@ from blake3 import blake3
 from raftos.agent.transfer import tree
 from raftos.agent.transfer.pack import CHECKSUM, KEPT_XATTRS, PATCH, XATTR
 from raftos.agent.transfer.tree import COPY_BYTES, Extent, Omitted, TransferError
+from raftos.errors import RaftosError
 
 MIN_FREE_BYTES = 256 << 20
 _SET_ID = stat.S_ISUID | stat.S_ISGID
@@ -45,6 +46,14 @@ class Unpacker:
         self.omitted: Omitted = {}
 
     def unpack(self, archive: IO[bytes]) -> None:
+        try:
+            self._unpack(archive)
+        except (TransferError, RaftosError, OSError):
+            raise
+        except Exception as error:  # tarfile passes on ValueError and the errors of each decompressor.
+            raise tarfile.ReadError(str(error) or repr(error)) from error
+
+    def _unpack(self, archive: IO[bytes]) -> None:
         self._root.mkdir(0o700)
         with tarfile.open(fileobj=archive, encoding="utf-8") as tar:
             source = cast("IO[bytes]", tar.fileobj)
@@ -97,6 +106,8 @@ class Unpacker:
                 path.mkdir(0o700)
             self._folders[path] = member
             return
+        if member.islnk() and self._root / member.linkname == path and os.path.lexists(path):
+            return  # GNU tar stores a file that is listed twice as a link to itself.
         path.unlink(missing_ok=True)
         if member.islnk():
             os.link(self._resolve(self._root, member.linkname, member), path, follow_symlinks=False)

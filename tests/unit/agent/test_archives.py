@@ -1,6 +1,8 @@
 """Volumes as tar archives: round trips, patches, GNU tar and hostile archives."""
 
+import gzip
 import io
+import lzma
 import os
 import random
 import sqlite3
@@ -226,3 +228,25 @@ def test_import_reports_other_attributes(tmp_path, keys, reported):
     (member := tarfile.TarInfo("a")).pax_headers = dict.fromkeys(keys, "mask::r--")
     (unpacker := Unpacker(tmp_path / "copy")).unpack(io.BytesIO(member.tobuf() + bytes(1024)))
     assert unpacker.omitted == dict.fromkeys(reported, "a")
+
+
+def test_file_that_is_listed_twice_is_kept(source, tmp_path):
+    archive = subprocess.check_output(["tar", "-cS", "-C", source, ".", "closed/empty", "out"])
+    Unpacker(tmp_path / "copy").unpack(io.BytesIO(archive))
+    assert describe(tmp_path / "copy") == describe(source)
+
+
+@pytest.mark.parametrize("compress", [gzip.compress, lzma.compress])
+def test_damaged_compression_is_reported(tmp_path, compress):
+    (root := tmp_path / "source").mkdir()
+    (root / "a").write_text(str([*range(30_000)]))
+    archive = compress(b"".join(pack(root)))
+    for at in range(100, len(archive) - 100, len(archive) // 30):
+        with pytest.raises((TransferError, tarfile.TarError, gzip.BadGzipFile)):
+            Unpacker(tmp_path / str(at)).unpack(io.BytesIO(archive[:at] + b"\xff" * 9 + archive[at + 9 :]))
+
+
+def test_truncated_sparse_map_is_reported(source, tmp_path):
+    archive = b"".join(pack(source))
+    with pytest.raises(tarfile.TarError):
+        Unpacker(tmp_path / "copy").unpack(io.BytesIO(archive[: archive.index(b"./GNUSparseFile") + 512]))
