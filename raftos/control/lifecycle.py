@@ -1,49 +1,50 @@
 """Plans the deletions that the lifecycle rules of S3 buckets ask for.
 
-`files.expire_file` checks the rule and the age again, so a file that is replaced after the scan survives.
+Ages are measured in cluster time. The wall clock only tells when it is midnight, so it moves an expiry by
+less than a day. `files.expire_file` checks the rule and the age again, so a replaced file survives.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+import sqlite3
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from raftos.errors import NotFound
-from raftos.state.command import Command, Query
+from raftos.state.command import MAX_ROWS, Command
 from raftos.state.domains import files
+from raftos.state.domains.files.buckets import all_rules, uploads_before
+from raftos.state.domains.files.walk import walk_visible
 
 INTERVAL_S = 3_600.0
 
-Read = Callable[[Query], Awaitable[Any]]
+Read = Callable[[Callable[[sqlite3.Connection], Any]], Awaitable[tuple[int, Any]]]
 
 
-async def plan(
-    query: Read, wall_ms: int, buckets: Mapping[str, files.BucketRules]
-) -> AsyncIterator[list[Command]]:
-    """Yield batches of commands, which may be empty. `buckets` has the rules by path."""
+async def plan(read: Read, now_ms: int, ahead_ms: int) -> AsyncIterator[list[Command]]:
+    """Yield batches of commands, which may be empty. The wall clock shows `now_ms + ahead_ms`."""
+    midnight_ms = now_ms - (now_ms + ahead_ms) % files.DAY_MS
+    _, buckets = await read(all_rules)
     for path, rules in buckets.items():
         for rule in (each for each in rules.lifecycle if each.enabled):
-            if rule.days:
-                async for found in _files(query, path, rule.prefix):
-                    old = (each for each in found if files.expires_ms(each.modified_ms, rule.days) <= wall_ms)
+            if days := rule.days:
+                async for found in _files(read, path, rule.prefix):
+                    old = (each for each in found if each.modified_ms < midnight_ms - days * files.DAY_MS)
                     yield [files.ExpireFile(f"{path}/{each.name}") for each in old if each.version]
             if days := rule.abort_days:
-                async for uploads in _uploads(query, f"{path}/{rule.prefix}"):
-                    stale = (each for each in uploads if files.expires_ms(each.began_ms, days) <= wall_ms)
-                    yield [files.Abandon(each.upload) for each in stale]
+                before_ms = midnight_ms - days * files.DAY_MS
+                _, stale = await read(
+                    partial(uploads_before, prefix=f"{path}/{rule.prefix}", time_ms=before_ms)
+                )
+                for start in range(0, len(stale), MAX_ROWS):
+                    yield [files.Abandon(each) for each in stale[start : start + MAX_ROWS]]
 
 
-async def _files(query: Read, path: str, prefix: str) -> AsyncIterator[list[files.Found]]:
-    after = ""
+async def _files(read: Read, path: str, prefix: str) -> AsyncIterator[list[files.Found]]:
+    after, walk = "", partial(walk_visible, visible=lambda _name: True, in_cluster_time=True)
     with suppress(NotFound):  # The bucket was deleted during the scan.
-        while page := (await query(files.Walk(path, prefix, after))).items:
+        while page := (await read(partial(walk, query=files.Walk(path, prefix, after))))[1].items:
             yield page
             after = page[-1].name
-
-
-async def _uploads(query: Read, prefix: str) -> AsyncIterator[list[files.BegunFile]]:
-    after, content = "", 0
-    while page := (await query(files.Uploads(prefix, after, content))).items:
-        yield page
-        after, content = page[-1].path, page[-1].content

@@ -51,7 +51,6 @@ from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
 from raftos.state.command import Command, Query
-from raftos.state.domains.files.buckets import all_rules
 from raftos.state.machine import CannotApply
 
 CHECKPOINT_INTERVAL_S = 2.0
@@ -199,9 +198,8 @@ class Background:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER:
             with suppress(Unavailable):  # If the cluster is unavailable, the next run of this job retries.
-                _, buckets = await self._member.read_at_once(all_rules)
-                wall_ms = consensus.cluster_time_ms() + machine.ahead_ms
-                async for batch in lifecycle.plan(self._query, wall_ms, buckets):
+                now_ms = consensus.cluster_time_ms()
+                async for batch in lifecycle.plan(self._member.read_at_once, now_ms, machine.ahead_ms):
                     if batch:
                         await self._submit(batch)
 

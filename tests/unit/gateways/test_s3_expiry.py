@@ -5,9 +5,10 @@ import time
 import pytest
 
 from raftos.agent.load_sampler import LoadSampler
+from raftos.consensus import memory
 from raftos.errors import Conflict
 from raftos.node.background import Background
-from raftos.state.command import encode_request, new_request_id
+from raftos.state.command import encode_entry, encode_request, new_request_id
 from raftos.state.domains import files
 from tests.unit.api.harness import Api
 
@@ -36,7 +37,7 @@ async def prepare(api):
 
 
 def advance(api, days):
-    now_ms = api.machine.time_ms + days * files.DAY_MS
+    now_ms = api.machine.time_ms + int(days * files.DAY_MS)
     api.cluster.commit([encode_request(new_request_id(now_ms), files.Mkdir("/b"))], now_ms)
 
 
@@ -75,3 +76,27 @@ async def test_outdated_or_early_plan_deletes_nothing(tmp_path):
         await api.post("/v1/files/set_rules", {"path": "/b", "lifecycle": []})
         await rejected("/b/tmp-1")
         assert await stored(api) == EXPIRING | OUTSIDE
+
+
+@pytest.mark.parametrize("jump_days", [400, -400])
+async def test_wall_clock_jump_changes_no_age(tmp_path, monkeypatch, jump_days):
+    async def write(name):
+        await put(api, f"b/logs/{name}")
+        await api.post("/v1/files/begin", {"upload": f"{name:16}", "path": f"/b/logs/{name}"})
+
+    async def left_after(days, ahead_days):
+        ahead_ms = ahead_days * files.DAY_MS
+        monkeypatch.setattr(memory, "encode_entry", lambda ms, all_: encode_entry(ms, all_, ms + ahead_ms))
+        advance(api, days)
+        assert api.machine.ahead_ms == ahead_ms
+        await Background(api.member, LoadSampler()).expire_objects()
+        return len(await stored(api)), len((await api.get("/v1/files/uploads")).json["items"])
+
+    async with Api(tmp_path, keeps_files=True) as api:
+        await api.hold_files()
+        await write("before")
+        await api.post("/v1/files/set_rules", {"path": "/b", "lifecycle": RULES})
+        assert await left_after(0.1, jump_days) == (1, 1)
+        await write("during")
+        assert await left_after(0.1, 0) == (2, 2)
+        assert await left_after(3, 0) == (0, 0)

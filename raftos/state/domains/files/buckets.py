@@ -33,6 +33,10 @@ _NONE = BucketRules()
 _NEWEST = "SELECT version, headers, time_ms FROM file_versions WHERE file = ? ORDER BY version DESC LIMIT 1"
 _ALL = "SELECT name, body FROM file_entries JOIN file_rules ON folder = id WHERE parent = 0"
 _ONE = "SELECT body FROM file_entries JOIN file_rules ON folder = id WHERE parent = 0 AND name = ?"
+_UPLOADS = """
+SELECT upload FROM file_joins JOIN file_uploads USING (content)
+WHERE path >= ?1 AND path < ?1 || x'ff' AND began_ms < ?2
+"""
 
 
 def apply_set_tags(db: sqlite3.Connection, command: SetTags, context: Context) -> Result:
@@ -75,6 +79,11 @@ def all_rules(db: sqlite3.Connection) -> dict[str, BucketRules]:
     """The rules of each bucket that has any, by its path."""
     rows = db.execute(_ALL) if enabled_level(db) >= BUCKET_RULES_SINCE else ()
     return {f"/{name[:-1]}": _decode(body) for name, body in rows}
+
+
+def uploads_before(db: sqlite3.Connection, prefix: str, time_ms: int) -> list[bytes]:
+    """The incomplete multipart uploads under a path prefix that began before a cluster time."""
+    return [upload for (upload,) in db.execute(_UPLOADS, (prefix, time_ms))]
 
 
 def rules_bytes(db: sqlite3.Connection) -> int:

@@ -19,8 +19,8 @@ from raftos.state.domains.files.queries import in_one_transaction
 from raftos.state.domains.files.tree import find, missing
 
 _ENTRIES = f"""
-SELECT e.name, e.id, lasting, {wall_of("made_ms")}, ifnull(c.bytes, 0), version, {wall_of("time_ms")},
-    lower(hex(ifnull(sha256, x''))), headers
+SELECT e.name, e.id, lasting, {wall_of("made_ms")}, ifnull(c.bytes, 0), version,
+    iif(?, time_ms, {wall_of("time_ms")}), lower(hex(ifnull(sha256, x''))), headers
 FROM file_entries AS e LEFT JOIN file_folders AS f ON f.id = e.id
 LEFT JOIN file_versions AS v ON v.file = e.id
     AND version = (SELECT max(version) FROM file_versions WHERE file = e.id)
@@ -38,7 +38,9 @@ def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
     return walk_visible(db, query, lambda _name: True)
 
 
-def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> FoundFiles:
+def walk_visible(
+    db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool], *, in_cluster_time: bool = False
+) -> FoundFiles:
     """Return one page of a recursive folder listing. The caller must have opened a transaction.
 
     An entry is skipped if `visible` returns False for its path relative to the listed folder.
@@ -46,7 +48,7 @@ def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], b
     spot = find(db, query.path)
     if spot.folder is None:
         raise NotFound(missing(query.path).message)
-    walker = _Walker(db, query, visible)
+    walker = _Walker(db, query, visible, in_cluster_time)
     folder = spot.folder.number
     above, _, prefix = query.prefix.rpartition("/")
     base = f"{above}/" if "/" in query.prefix else ""
@@ -73,7 +75,10 @@ def _folder(name: str, made_ms: int) -> Found:
 class _Walker:
     """Collects one page of a listing, plus one extra item that shows whether more follow."""
 
-    def __init__(self, db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> None:
+    def __init__(
+        self, db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool], in_cluster_time: bool
+    ) -> None:
+        self._in_cluster_time = in_cluster_time
         self._visible = visible
         self._db = db
         self._query = query
@@ -94,7 +99,7 @@ class _Walker:
         # listed again, but a subfolder may still have unlisted contents.
         passed = first + slash
         for name, number, lasting, made_ms, *described, headers in self._db.execute(
-            _ENTRIES, (folder, max(prefix, passed))
+            _ENTRIES, (self._in_cluster_time, folder, max(prefix, passed))
         ):
             if not name.startswith(prefix):
                 break
