@@ -39,6 +39,7 @@ STORED_HEADERS = (
 """Standard headers that are stored with an object and returned unchanged, like user metadata."""
 FOLDER_TYPE = "application/x-directory"
 EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
+ENCRYPTION = "x-amz-server-side-encryption"
 META = "x-amz-meta-"
 MAX_META_BYTES = 2 * 1024
 MAX_DOCUMENT_BYTES = files.MAX_RULES_BYTES
@@ -246,7 +247,7 @@ class Call:
 
 
 _UNSUPPORTED_HEADERS = (
-    "x-amz-server-side-encryption", "x-amz-object-lock", "x-amz-website", "x-amz-grant",
+    f"{ENCRYPTION}-", "x-amz-object-lock", "x-amz-website", "x-amz-grant",
     "x-amz-write-offset", "x-amz-copy-source-server-side", "x-amz-if-match",
 )  # fmt: skip
 

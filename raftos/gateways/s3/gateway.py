@@ -26,6 +26,7 @@ from raftos.files.manager import Files
 from raftos.gateways.s3 import (
     bucket_tags,
     cors,
+    encryption,
     form,
     get,
     lifecycle,
@@ -233,8 +234,7 @@ class Gateway:
             return await self._upload_form(request, bucket, rules)
         call = await self._authenticate(request)
         call.bucket, call.key, call.rules = bucket, key, rules
-        call.reject_unsupported_headers()
-        return await _handler_of(call)(call)
+        return await _serve(call, _handler_of(call))
 
     async def _authenticate(self, request: Request) -> Call:
         if not sigv4.is_signed(request):
@@ -281,9 +281,17 @@ class Gateway:
         put = msgspec.structs.replace(request, headers=form.headers_of(fields), intake=body)
         call = Call(self._space, put, {}, _UNSIGNED_BODY, b"")
         call.bucket, call.key, call.rules = bucket, fields["key"], rules
-        call.reject_unsupported_headers()
         scheme = self._member.endpoint.partition(":")[0]
-        return await form.upload(call, fields, f"{scheme}://{request.header(b'host')}")
+        origin = f"{scheme}://{request.header(b'host')}"
+        return await _serve(call, partial(form.upload, fields=fields, origin=origin))
+
+
+async def _serve(call: Call, handler: Handler) -> Response:
+    call.reject_unsupported_headers()
+    encrypted = encryption.confirm(call)
+    response = await handler(call)
+    response.headers += encrypted
+    return response
 
 
 async def _report_unset(code: str, call: Call) -> Response:

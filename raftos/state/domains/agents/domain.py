@@ -91,6 +91,11 @@ def found(db: sqlite3.Connection, name: str) -> Agent | None:
     return _agent(*row) if row else None
 
 
+def with_id(db: sqlite3.Connection, agent_id: str) -> Agent | None:
+    row = db.execute(_BY_ID, (agent_id,)).fetchone()
+    return found(db, row[0]) if row else None
+
+
 def _agent(
     name: str,
     agent_id: str,
