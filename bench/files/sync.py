@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import tempfile
 from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import patch
+from urllib.parse import urlsplit
 
 from bench.files.backup import measure, wait_for_replicas
 from bench.files.contents import cpu_time_s, make_random_file
@@ -69,6 +72,31 @@ def unchanged(cluster: Raftos, home: Path, count: int) -> None:
     )
 
 
+def requests_per_file(cluster: Raftos, home: Path, count: int) -> None:
+    """Count the client's HTTP requests in a first sync."""
+    for number in range(count):
+        (folder := home / "small" / str(number // 100)).mkdir(parents=True, exist_ok=True)
+        (folder / str(number)).write_bytes(os.urandom(2_000))
+    endpoints = [each.endpoint for each in cluster.nodes()]
+    with patch.dict(os.environ, RAFTOS_HOME=str(home)), Client(endpoints) as admin:
+        token = admin.access.create_token("user", name=f"u{count}", policies=["personal"]).token
+    before = client_requests(endpoints, token)
+    with patch.dict(os.environ, RAFTOS_HOME=str(home)), Client(endpoints, token=token) as client:
+        client.files.sync(home / "small", f"/home/u{count}")
+    requests = client_requests(endpoints, token) - before
+    print(f"{count} new files under `personal`: {requests / count:.2f} requests each")
+
+
+def client_requests(endpoints: list[str], token: str) -> float:
+    pattern = r'raftos_http_request_seconds_count\{route="/v1/(?!stores|agents).* (\S+)'
+    total = 0.0
+    for endpoint in endpoints:
+        with closing(HTTPConnection(urlsplit(endpoint).netloc, timeout=30)) as connection:
+            connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"})
+            total += sum(map(float, re.findall(pattern, connection.getresponse().read().decode())))
+    return total
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--mib", type=int, default=256, help="the size of the large file")
@@ -78,6 +106,8 @@ def main() -> None:
         cluster.start()
         for count in (arguments.files // 10, arguments.files):
             unchanged(cluster, home, count)
+        for count in (40, 1_000):
+            requests_per_file(cluster, home, count)
         delta(cluster, home, arguments.mib * 2**20)
 
 

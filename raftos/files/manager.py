@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,7 @@ from raftos.files.fsck import Fsck
 from raftos.files.gc import GarbageCollector, spared_until
 from raftos.files.groups import Groups, checked, choose
 from raftos.files.peers import Peers
+from raftos.files.put_many import put_many
 from raftos.files.repair import RepairWorker
 from raftos.files.replication import PreCommitRepair, QuorumWriter
 from raftos.files.salvage import SalvageWorker
@@ -106,6 +108,7 @@ class Files:
             verbs.KEEP.by(self._keep),
             verbs.READ.by(self._read),
             *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
+            verbs.PUT_MANY.by(partial(put_many, member, self.uploads)),
             *fsck.served,
             *Verifier(self.store, self.groups, self.peers).served,
         )

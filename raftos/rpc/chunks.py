@@ -28,7 +28,8 @@ from raftos.errors import (
 from raftos.rpc.base import Verb
 from raftos.rpc.cluster import Tiers
 from raftos.state.command import described
-from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_CHUNKS, Policies
+from raftos.state.domains import files
+from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_BUNDLED, MAX_CHUNKS, Policies
 
 MAX_BATCH_BYTES = 3 * 1024 * 1024
 """Maximum total size of the small chunks in one request."""
@@ -207,6 +208,23 @@ class Promoted(msgspec.Struct, frozen=True):
     next_offset: int | None = None
 
 
+class SmallFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A file with its contents."""
+
+    path: files.Path
+    content: Annotated[bytes, described("The contents.")]
+    sha256: files.Sha256
+    expect_version: files.ExpectVersion = None
+    headers: files.Headers = {}
+
+
+class PutMany(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Write small files without access to chunks. Each has its own result. A retry writes them again."""
+
+    files: Annotated[list[SmallFile], described("The files.", minItems=1, maxItems=MAX_BUNDLED)]
+
+
+PUT_MANY = Verb(name="files.put_many", request=PutMany, answer=files.WrittenMany)
 WARM = Verb(
     name="files.warm",
     request=WarmFile,
@@ -307,7 +325,7 @@ KEEP = Verb(name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), 
 READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=PATIENCE_S)
 INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
 
-VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, VERIFY, WARM, HAS, KEEP, READ, PROMOTE, INSPECT)
+VERBS = (CHOOSE, LACKING, STORE, PUT_MANY, REPLICAS, CHECK, VERIFY, WARM, HAS, KEEP, READ, PROMOTE, INSPECT)
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):

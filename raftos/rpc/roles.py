@@ -47,7 +47,7 @@ _ADDED: dict[Role, str] = {
         sessions.open sessions.extend sessions.connect sessions.read sessions.write sessions.disconnect
         services.put services.scale services.rollback services.stop services.remove services.sign_client
         services.restart volumes.remove transfers.start
-        chunks.group chunks.lacking chunks.store files.warm
+        chunks.group chunks.lacking chunks.store files.warm files.put_many
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
         files.begin files.part files.join files.loosen files.set_attributes files.set_tags files.set_rules

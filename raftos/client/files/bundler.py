@@ -150,7 +150,7 @@ class Bundler:
                 raise
             # Best effort: the cluster expires an abandoned upload within an hour anyway.
             with suppress(RaftosError):
-                await self._transport.submit(who, Abandon(upload), Abandoned)
+                await self._abandon(upload, who)
             return
         self._depth.record(sent_at, time.monotonic(), len(taken))
         for each, outcome in zip(taken, outcomes, strict=True):
@@ -160,6 +160,9 @@ class Bundler:
                 each.done.set_exception(outcome)
             else:
                 each.done.set_result(outcome)
+
+    async def _abandon(self, upload: bytes, who: Any) -> None:
+        await self._transport.submit(who, Abandon(upload), Abandoned)
 
     async def _write(
         self, upload: bytes, group: int, who: Any, files: Sequence[Short]

@@ -17,12 +17,12 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from raftos.client.core import Core
-from raftos.client.files.bundler import Bundler, Chunk
-from raftos.client.files.whole_file import put_whole
+from raftos.client.files.bundler import Bundler, Chunk, Short
+from raftos.client.files.whole_file import WholeBundler, put_whole
 from raftos.client.http.bulk import Block
 from raftos.client.http.pool import Attempts
 from raftos.common.pipeline import PipelineDepth
-from raftos.errors import Denied, NotEnabled, RaftosError
+from raftos.errors import Denied, NoQuorum, NotEnabled, NotReady, RaftosError
 from raftos.levels import PUT_ATTRIBUTES_SINCE
 from raftos.rpc.chunks import (
     CHOOSE,
@@ -56,6 +56,7 @@ MIN_WINDOWS, MAX_WINDOWS = 2, 4
 WINDOW_INTERVAL_S = 0.015
 SMALL_BYTES = 256 * 1024
 """Chunks up to this size are batched into one request."""
+BUNDLED_BYTES = 64 * 1024
 SAME_GROUP_S = 2.0
 """How long a chosen placement group is reused for files with the same replication factor, so that they can be
 batched.
@@ -82,6 +83,7 @@ class Sender:
         self._cache: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
         self.bundler = Bundler(self)
         """Batches the uploads of small files."""
+        self._whole_bundler, self._can_bundle_whole = WholeBundler(core, self), True
         self.is_restricted = False
         """Whether an access policy denies this client chunk uploads, so that files are sent in one
         request.
@@ -102,7 +104,8 @@ class Sender:
         self._waiting.clear()
         for flight in self._flights:
             flight.cancel()
-        await asyncio.gather(self.bundler.close(), *self._flights, return_exceptions=True)
+        closing = self.bundler.close(), self._whole_bundler.close()
+        await asyncio.gather(*closing, *self._flights, return_exceptions=True)
 
     async def group_for(self, path: str) -> int:
         """The placement group for an upload to a path. Raises RaftosError."""
@@ -134,6 +137,15 @@ class Sender:
     ) -> Written:
         """Upload a file in one request, instead of chunk by chunk. Raises RaftosError."""
         headers = attributes.headers()
+        if self._can_bundle_whole and len(content) <= BUNDLED_BYTES:
+            short = Short(path, Chunk(b"", memoryview(bytes(content))), sha256, expect_version, headers)
+            try:
+                version, _ = await self._whole_bundler.put(short, group=0)
+            except (Denied, NoQuorum, NotEnabled, NotReady) as error:  # Not written, so send it alone.
+                self._can_bundle_whole &= not isinstance(error, NotEnabled)
+            else:
+                self.is_restricted = True
+                return Written(path, version, len(content), sha256)
         if headers and self._level < PUT_ATTRIBUTES_SINCE:
             self._level = await self.prepare(path)
         if LINK_HEADER in headers and 0 < self._level < PUT_ATTRIBUTES_SINCE:

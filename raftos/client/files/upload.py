@@ -107,7 +107,8 @@ class Upload:
             except Denied:
                 if self._claimed:
                     raise
-                await self._sender.check_writable(self._path)
+                if chunks:
+                    await self._sender.check_writable(self._path)
                 self._spool = TemporaryFile()  # noqa: SIM115 - `commit` or `abandon` closes it
         if self._spool is not None:
             await asyncio.to_thread(self._spool.writelines, [chunk.data for chunk in chunks])

@@ -1,4 +1,4 @@
-"""Uploads a file in one PUT request, for identities whose policy denies access to single chunks.
+"""Uploads whole files, alone or in bundles, for identities whose policy denies access to single chunks.
 
 The member splits the file itself. The request has no id, so it is retried only if it was not applied.
 """
@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import time
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Any
 from urllib.parse import quote, urlencode
 
 import msgspec
 
 from raftos.client.core import Core
+from raftos.client.files.bundler import Bundler, BundleTransport, Short
 from raftos.client.http.bulk import Block
 from raftos.client.http.pool import Attempts
-from raftos.errors import Conflict, NotFound, RaftosError
-from raftos.state.domains.files import Open, Opened, Written
+from raftos.errors import Conflict, NotFound, RaftosError, error_for
+from raftos.rpc.chunks import PUT_MANY, PutMany, SmallFile
+from raftos.state.domains.files import Open, Opened, Written, WrittenMany
 
 _decode_opened = msgspec.msgpack.Decoder(Opened).decode
 
@@ -36,13 +39,38 @@ async def put_whole(
     headers = f"Content-Digest: sha-256=:{b64encode(bytes.fromhex(sha256)).decode()}:\r\n"
     headers += await _condition(core, path, expect_version)
     headers += f"Raftos-Attributes: {urlencode(attributes)}\r\n" if attributes else ""
-    pool, url = core.open_pool(), f"/v1/files/content{quote(path)}"
+    body = await _send(core, "PUT", f"/v1/files/content{quote(path)}", content, headers, path)
+    return msgspec.json.decode(body, type=Written)
+
+
+class WholeBundler(Bundler):
+    """Sends each bundle as one `files.put_many`. The member chooses the group, and hashes the chunks."""
+
+    def __init__(self, core: Core, way: BundleTransport) -> None:
+        super().__init__(way)
+        self._core = core
+
+    async def _abandon(self, upload: bytes, who: Any) -> None:
+        """The member releases its own claims."""
+
+    async def _write(
+        self, _upload: bytes, _group: int, _who: Any, files: Sequence[Short]
+    ) -> list[tuple[int, int] | RaftosError]:
+        items = [SmallFile(f.path, bytes(f.chunk.data), f.sha256, f.expect_version, f.headers) for f in files]
+        request, headers = msgspec.msgpack.encode(PutMany(items)), "Content-Type: application/msgpack\r\n"
+        body = await _send(self._core, "POST", PUT_MANY.route, request, headers, "the file")
+        results = msgspec.msgpack.decode(body, type=WrittenMany).items
+        return [error_for(each.code, each.message) if each.code else (each.version, 0) for each in results]
+
+
+async def _send(core: Core, method: str, url: str, content: Block, headers: str, subject: str) -> bytes:
+    pool = core.open_pool()
     attempts, failures = Attempts(deadline=time.monotonic() + core.timeout_s, may_write=True), 0
     while attempts.has_time_left() and not attempts.maybe_applied:
         endpoint = pool.pick()
         try:
-            async with pool.exchange(endpoint, "PUT", url, content, headers=headers) as reply:
-                return msgspec.json.decode((await reply.answer()).body, type=Written)
+            async with pool.exchange(endpoint, method, url, content, headers=headers) as reply:
+                return (await reply.answer()).body
         except RaftosError as error:
             pool.record_outcome(endpoint, error)
             if not error.retryable:
@@ -50,7 +78,7 @@ async def put_whole(
             attempts.record_failure(error)
         failures += 1
         await pool.back_off(failures)
-    raise attempts.final_error(f"to write {path}")
+    raise attempts.final_error(f"to write {subject}")
 
 
 async def _condition(core: Core, path: str, expect_version: int | None) -> str:

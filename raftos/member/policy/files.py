@@ -9,6 +9,7 @@ import msgspec
 
 from raftos.errors import Denied
 from raftos.rpc.base import Identity
+from raftos.rpc.chunks import PutMany
 from raftos.state.domains import files
 from raftos.state.domains.access.grants import Grants, Mode, missing_grant
 from raftos.state.domains.files import queries
@@ -16,7 +17,7 @@ from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.walk import walk_visible
 
 
-def check_bundle(who: Identity, command: files.CommitMany) -> None:
+def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:
     for file in command.files:
         who.grants.require("write", "files", file.path)
 

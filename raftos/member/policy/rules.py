@@ -75,7 +75,7 @@ _TABLE: dict[str, Rule] = {
     "files.retained files.rules": needs("read", "files", "path"),
     # Rules affect every file of a bucket, so they need a grant for all of it.
     "files.set_tags files.set_rules": needs("write", "files", "path"),
-    "files.commit_many": Rule(files.check_bundle),
+    "files.commit_many files.put_many": Rule(files.check_bundle),
     "files.move files.copy files.restore": Rule(files.check_both_paths),
     "files.begun files.part files.join files.abandon": Rule(lookup=files.check_upload),
     "files.parts": Rule(lookup=files.check_parts),

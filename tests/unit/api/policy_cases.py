@@ -154,6 +154,10 @@ CASES = [
     denied("files.set_rules", path="/shared", lifecycle=[{"id": "a", "prefix": "", "days": 1}]),
     denied("chunks.group", path=FILE),
     denied("chunks.replicas", path=FILE),
+    denied(
+        "files.put_many",
+        files=[{"path": each, "content": "x", "sha256": SHA256} for each in (OWN_FILE, FILE)],
+    ),
     denied("files.warm", path=FILE),
     denied("chunks.lacking", group=2, hashes=[HASH]),
     denied("chunks.store", group=2, contents=["x"]),

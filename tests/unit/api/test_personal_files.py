@@ -1,0 +1,104 @@
+"""What a user with the policy `personal` can do with files."""
+
+import asyncio
+from hashlib import sha256
+
+import pytest
+
+from raftos.errors import Conflict, Denied, NotEnabled, NotReady, OutcomeUnknown
+from raftos.member.auth.authorizer import Authorizer
+from tests.unit.api.restricted import client_of, run
+
+
+async def personal(admin, name="ann", policies=("personal",)):
+    return (await admin.access.create_token("user", name=name, policies=list(policies))).token
+
+
+async def requests_served(api):
+    lines = (await api.get("/metrics")).body.decode().splitlines()
+    return sum(
+        float(each.split()[-1]) for each in lines if each.startswith("raftos_http_request_seconds_count")
+    )
+
+
+def test_sync_batches_small_files(tmp_path):
+    (tree := tmp_path / "tree").mkdir()
+    contents = {f"{number}": b"%d" % number * (number % 3) for number in range(200)} | {"edge": bytes(65_536)}
+    for name, content in contents.items():
+        (tree / name).write_bytes(content)
+    (tree / "1").chmod(0o750)
+
+    async def scenario(api, admin):
+        async with client_of(api, await personal(admin)) as ann:
+            before = await requests_served(api)
+            assert (await ann.files.sync(tree, "/home/ann/tree")).sent == len(contents)
+            assert await requests_served(api) - before <= 0.3 * len(contents)
+            again = await ann.files.sync(tree, "/home/ann/tree")
+            assert (again.sent, again.updated) == (0, 0)
+            for name in ("0", "1", "edge"):
+                assert (await api.get(f"/v1/files/content/home/ann/tree/{name}")).body == contents[name]
+            assert [each.author for each in await ann.files.log("/home/ann/tree/1")] == ["ann"]
+
+    run(tmp_path, scenario)
+
+
+def test_each_file_of_a_batch_has_its_own_result(tmp_path):
+    async def scenario(api, admin):
+        async with client_of(api, await personal(admin)) as ann:
+            await ann.files.put("/home/ann/old", b"1")
+            for path, error in (("/home/ann/old", Conflict), ("/home/bob/a", Denied)):
+                puts = ann.files.put(path, b"2", expect_version=0), ann.files.put("/home/ann/new", b"3")
+                failed, written = await asyncio.gather(*puts, return_exceptions=True)
+                assert isinstance(failed, error)
+            assert written.version == 2
+
+    run(tmp_path, scenario)
+
+
+def test_batch_reveals_no_stored_contents(tmp_path):
+    async def scenario(api, admin):
+        await admin.files.put("/home/bob/a", b"stored")
+        items = [
+            {"path": f"/home/ann/{number}", "content": content, "sha256": sha256(hashed).hexdigest()}
+            for number, (content, hashed) in enumerate(
+                [("stored", b"stored"), ("absent", b"absent"), ("", b"stored")]
+            )
+        ]
+        token = await personal(admin)
+        response = await api.post("/v1/files/put_many", {"files": items}, authorization=f"Bearer {token}")
+        stored, absent, by_hash = response.json["items"]
+        assert stored == absent == {"version": 1}
+        assert by_hash["code"] == "invalid"
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("fault", ["old member", "busy", "unknown outcome", "lost response"])
+def test_batch_is_resent_only_if_nothing_was_written(tmp_path, monkeypatch, fault):
+    async def scenario(api, admin):
+        receive, authorize, calls = api.files.uploads.receive, Authorizer.authorize, []
+
+        async def faulty(*arguments):
+            calls.append(arguments)
+            if fault == "busy" and len(calls) == 1:
+                raise NotReady(fault)
+            written = await receive(*arguments)
+            if fault == "unknown outcome":
+                raise OutcomeUnknown(fault)
+            for connection in list(api.connections) if fault == "lost response" else ():
+                connection._transport.abort()
+            return written
+
+        async def without_batches(self, who, name, *rest):
+            if (fault, name) == ("old member", "files.put_many"):
+                raise NotEnabled(fault)
+            await authorize(self, who, name, *rest)
+
+        monkeypatch.setattr(api.files.uploads, "receive", faulty)
+        monkeypatch.setattr(Authorizer, "authorize", without_batches)
+        async with client_of(api, await personal(admin)) as ann:
+            [outcome] = await ann.files.put_many([("/home/ann/a", b"x")])
+            assert isinstance(outcome, OutcomeUnknown) == (fault in {"unknown outcome", "lost response"})
+            assert await ann.files.version("/home/ann/a") == 1
+
+    run(tmp_path, scenario)
