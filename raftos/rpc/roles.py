@@ -16,6 +16,7 @@ from raftos.rpc.base import Identity
 from raftos.state.command import Command, tag_of
 from raftos.state.domains.access import Role
 from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.files import Purge
 from raftos.state.domains.tasks import Submit
 
 _ADDED: dict[Role, str] = {
@@ -47,14 +48,14 @@ _ADDED: dict[Role, str] = {
         sessions.open sessions.extend sessions.connect sessions.read sessions.write sessions.disconnect
         services.put services.scale services.rollback services.stop services.remove services.sign_client
         services.restart volumes.remove transfers.start
-        chunks.group chunks.lacking chunks.store files.warm files.put_many
+        chunks.group chunks.lacking chunks.store files.warm files.put_many files.purge
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
         files.begin files.part files.join files.loosen files.set_attributes files.set_tags files.set_rules
     """,
     "operator": """
         services.register services.deregister
-        files.set files.drop files.purge leader.transfer cluster.promote cluster.remove quota.set snapshot
+        files.set files.drop leader.transfer cluster.promote cluster.remove quota.set snapshot
         cluster.compact cluster.level cluster.busiest chat.retain chat.delete
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
@@ -112,6 +113,7 @@ _NOT_AUDITED = {
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED
     | {"login", "secrets.get", "secrets.set", "secrets.remove", "volumes.remove", "transfers.start"}
+    | {"files.purge"}
     | NEEDS_PASSWORD_LOGIN
 )
 """The names of the requests that are recorded in the audit log."""
@@ -164,6 +166,8 @@ def signed(command: Command, who: Identity) -> Command:
     if isinstance(command, Submit) and not who.may_learn_secret:
         where = {**command.spec.where, ISOLATED: "yes"}
         command = msgspec.structs.replace(command, spec=msgspec.structs.replace(command.spec, where=where))
+    if isinstance(command, Purge) and who.role == "user":
+        command = msgspec.structs.replace(command, only_path=True)
     field = OWNED.get(tag) or (SIGNED.get(tag) if who.role == "user" else None)
     return msgspec.structs.replace(command, **{field: who.name}) if field else command
 

@@ -367,7 +367,7 @@ class AsyncFiles:
         """Permanently erase the deleted files and old versions at or under a path. Backups still hold them.
 
         Members free the space in the background. An interrupted purge can be repeated.
-        Needs the operator role. Raises NotEnabled until all members run 0.4.
+        Outside your own folders, it needs the operator role. Raises NotEnabled until all members run 0.4.
         """
         step = await self._core.command(Purge(path), _decode_purged)
         size_bytes = step.size_bytes

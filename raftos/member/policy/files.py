@@ -8,13 +8,16 @@ from functools import partial
 import msgspec
 
 from raftos.errors import Denied
+from raftos.levels import OWN_PURGE_SINCE
 from raftos.rpc.base import Identity
 from raftos.rpc.chunks import PutMany
 from raftos.state.domains import files
 from raftos.state.domains.access.grants import Grants, Mode, missing_grant
+from raftos.state.domains.access.policies import owns_path
 from raftos.state.domains.files import queries
 from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.walk import walk_visible
+from raftos.state.tally import enabled_level
 
 
 def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:
@@ -37,6 +40,18 @@ def check_upload(
         _require_upload(who, mode, found.path)
     elif queries.claimed_chunks(db, upload):
         _require_upload(who, mode, None)
+
+
+def check_purge(db: sqlite3.Connection, who: Identity, command: files.Purge) -> None:
+    who.grants.require("write", "files", command.path)
+    if who.role != "user":
+        return
+    if who.is_delegated:
+        raise Denied("a user's JWT or task credential cannot purge; use the login's own token")
+    if not owns_path(db, who.principal, command.path):
+        raise Denied("a purge outside your own folders, such as /home/NAME, requires the role operator")
+    if enabled_level(db) < OWN_PURGE_SINCE:
+        raise Denied(f"a purge requires the role operator until feature level {OWN_PURGE_SINCE} is enabled")
 
 
 def check_parts(db: sqlite3.Connection, who: Identity, query: files.Parts) -> None:

@@ -29,7 +29,7 @@ class Rule(NamedTuple):
     answer: Callable[[sqlite3.Connection, Identity, Any], msgspec.Struct] | None = None
     """Answers a query in place of its domain, filtering before the limit."""
     everyone: bool = False
-    """Also applies to unrestricted identities, except admins: for secrets."""
+    """Also applies to unrestricted identities, except admins: for secrets and purges."""
 
 
 PUBLIC = Rule()
@@ -71,7 +71,8 @@ _TABLE: dict[str, Rule] = {
     # Files
     "files.open files.log files.policy files.warm chunks.replicas": needs("read", "files", "path"),
     "files.commit files.begin files.mkdir files.loosen files.remove": needs("write", "files", "path"),
-    "chunks.group files.set_attributes files.purge": needs("write", "files", "path"),
+    "chunks.group files.set_attributes": needs("write", "files", "path"),
+    "files.purge": Rule(lookup=files.check_purge, everyone=True),
     "files.retained files.rules": needs("read", "files", "path"),
     # Rules affect every file of a bucket, so they need a grant for all of it.
     "files.set_tags files.set_rules": needs("write", "files", "path"),

@@ -148,6 +148,7 @@ CASES = [
     denied("files.needed", hashes=HASH),
     denied("files.check"),
     denied("files.verify"),
+    denied("files.purge", path=FOLDER),
     denied("files.retained", path=FOLDER),
     denied("files.set_tags", path=FILE, tags={}),
     denied("files.rules", path="/shared"),

@@ -1,13 +1,17 @@
 """What a user with the policy `personal` can do with files."""
 
 import asyncio
+from functools import partial
 from hashlib import sha256
 
 import pytest
+from msgspec.structs import replace
 
 from raftos.errors import Conflict, Denied, NotEnabled, NotReady, OutcomeUnknown
 from raftos.member.auth.authorizer import Authorizer
+from raftos.state.domains import files
 from tests.unit.api.restricted import client_of, run
+from tests.unit.api.test_required_grants import send
 
 
 async def personal(admin, name="ann", policies=("personal",)):
@@ -100,5 +104,53 @@ def test_batch_is_resent_only_if_nothing_was_written(tmp_path, monkeypatch, faul
             [outcome] = await ann.files.put_many([("/home/ann/a", b"x")])
             assert isinstance(outcome, OutcomeUnknown) == (fault in {"unknown outcome", "lost response"})
             assert await ann.files.version("/home/ann/a") == 1
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("policies", [("personal", "team"), ("unrestricted", "team")])
+def test_users_purge_only_their_own_folders(tmp_path, policies):
+    own, others = ["/home/ann", "/scratch/ann"], ["/shared", "/home/anna", "/home"]
+
+    async def scenario(api, admin):
+        await admin.access.set_policy("team", write=["files:/shared", "files:/home", "files:/scratch/{user}"])
+        for content in (b"old", b"newer"):
+            await admin.files.put_many([(f"{folder}/f", content) for folder in own + others])
+        async with client_of(api, await personal(admin, policies=policies)) as ann:
+            for path in (*others, "/"):
+                with pytest.raises(Denied):
+                    await ann.files.purge(path)
+            for path in own:
+                assert (await ann.files.purge(path)).size_bytes == 3
+        assert await admin.files.retained_bytes() == 3 * len(others)
+
+    run(tmp_path, scenario)
+
+
+def test_purge_needs_the_owners_own_login_and_grant(tmp_path):
+    async def scenario(api, admin):
+        await admin.access.set_policy("reader", read=["files:/home/{user}"])
+        ann = api.member.credentials.identify(await personal(admin))
+        reader = api.member.credentials.identify(await personal(admin, policies=["reader"]))
+        for who in (replace(ann, by_jwt=True), replace(ann, attempt=(1, 1)), reader):
+            with pytest.raises(Denied):
+                api.member.read_now(partial(send, who=who, request=files.Purge("/home/ann")))
+
+    run(tmp_path, scenario)
+
+
+def test_owners_purge_is_audited_and_spares_expired_contents_of_others(tmp_path):
+    async def scenario(api, admin):
+        await api.member.submit_own(files.Mkdir("/bucket", keep_ms=0), 1e9)
+        for content in (b"old", b"newer"):
+            await admin.files.put("/bucket/f", content)
+        for command in await api.member.reads.due(api.consensus.cluster_time_ms()):
+            await api.member.submit_own(command, 1e9)
+        async with client_of(api, await personal(admin)) as ann:
+            audited = []
+            api.member.writes.on_done = lambda who, _address, name, *_: audited.append((who, name))
+            assert (await ann.files.purge("/home/ann")).size_bytes == 0
+            assert audited == [("ann", "files.purge")]
+        assert (await admin.files.purge("/home/ann")).size_bytes == 3
 
     run(tmp_path, scenario)

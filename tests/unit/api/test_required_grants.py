@@ -95,7 +95,7 @@ def assert_needs(db, request, read, write, name=None):
         ("kv", "prefix", "kv:/a", "", "delete_prefix"),
         ("kv", "name", "kv:lock//a", "", "lock renew unlock"),
         ("chat", "room", "chat:/a", "history markers mark", "create archive post edit redact retain delete"),
-        ("files", "path", "files:/a", "open log policy warm", "commit begin mkdir loosen remove purge"),
+        ("files", "path", "files:/a", "open log policy warm", "commit begin mkdir loosen remove"),
         ("files", "path", "files:/a", "retained rules", "set_attributes set_tags set_rules"),
         ("chunks", "path", "files:/a", "replicas", "group"),
         ("ledger", "name", "ledger:/a", "balance history contract", "open"),

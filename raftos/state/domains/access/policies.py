@@ -112,6 +112,15 @@ def name_prefixes(
     return compile_grants((grant for grant in grants if USER_VARIABLE in grant), _variable(user))
 
 
+def owns_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
+    """Whether a `{user}` write grant of its policies, or of `personal`, gives a principal this file path."""
+    if (subject := _subject(db, principal)) is None or subject.name is None:
+        return False
+    named = name_prefixes(db, subject.name, [PERSONAL, *effective(db, principal)], writable=True)
+    own = (each for each in named if not user_names.overlaps(each, subject.withheld))
+    return f"files:{path}/".startswith(tuple(own))
+
+
 def transferred(db: sqlite3.Connection, user: str) -> tuple[str, ...]:
     """The prefixes of a removed user of this name that another principal has received."""
     name = heir_policy(user)

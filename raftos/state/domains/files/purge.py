@@ -58,8 +58,8 @@ JOIN file_contents AS c ON c.id = content
 
 def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
     step = _Step(db, command, context)
-    rows = 0
-    for item_rows in chain(step.trash(), step.inside_deleted_folders(), step.old_versions(), step.released()):
+    rows, released = 0, () if command.only_path else step.released()
+    for item_rows in chain(step.trash(), step.inside_deleted_folders(), step.old_versions(), released):
         rows += item_rows
         if rows >= STEP_ROWS:
             return Ok(Purged(command.path, step.size_bytes, step.after))
@@ -113,7 +113,7 @@ class _Step:
             yield 1
 
     def released(self) -> Iterator[int]:
-        """Expired contents wait an hour for readers. They have lost their path, so every purge takes them."""
+        """Expired contents wait an hour for readers. They have lost their path, so this takes them all."""
         values = (self._context.time_ms, PURGED_CONTENT, CONTENT, READERS_MS, STEP_ROWS)
         while rows := self._db.execute(_HURRY, values).fetchall():
             self.size_bytes += sum(size_bytes for (size_bytes,) in rows)

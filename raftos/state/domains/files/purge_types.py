@@ -6,9 +6,10 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from raftos.levels import PURGE_SINCE
+from raftos.levels import OWN_PURGE_SINCE, PURGE_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.files.spec import Path, check_path
+from raftos.state.features import since
 
 
 class Purge(Command, frozen=True, tag="files.purge"):
@@ -22,6 +23,11 @@ class Purge(Command, frozen=True, tag="files.purge"):
 
     path: Path
     after: Annotated[str, described("The `next` of the previous step.")] = ""
+    only_path: Annotated[
+        bool | msgspec.UnsetType,
+        described("Spare the expired contents of all paths. Always true for the role `user`."),
+        since(OWN_PURGE_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_path(self.path)
