@@ -30,7 +30,8 @@ never falls.
 | 6     | 0.5.0   | views for backup clients, the event history across a restore                      |
 |       |         | the `Host` of a health check, S3 bucket tags                                      |
 |       |         | `on_disconnect` of tasks, and its cluster-wide default                            |
-|       |         | volume transfers, volume names and task keys per owner, usage of one node         |
+|       |         | volume transfers, volume names and task keys per owner, usage of one node,        |
+|       |         | inodes and file locks                                                             |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -246,6 +247,9 @@ PAUSE_SINCE = 6
 
 TRANSFERS_SINCE = 6
 """Volumes can be exported, imported and moved."""
+
+INODES_SINCE = 6
+"""Files have inode numbers and locks, and folders record when their entries changed."""
 
 OWN_NAMES_SINCE = 6
 """Each principal has its own volume names and idempotency keys."""

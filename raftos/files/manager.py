@@ -34,6 +34,7 @@ from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck
 from raftos.files.gc import GarbageCollector, spared_until
 from raftos.files.groups import Groups, checked, choose
+from raftos.files.inode_writes import InodeWrites
 from raftos.files.peers import Peers
 from raftos.files.put_many import put_many
 from raftos.files.repair import RepairWorker
@@ -48,6 +49,7 @@ from raftos.member.member import Member
 from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
 from raftos.rpc.chunks import StoreReport
+from raftos.rpc.inodes import WRITE
 from raftos.state.domains import files
 from raftos.state.domains.files.apply_placement import list_stores
 
@@ -110,6 +112,7 @@ class Files:
             *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
             verbs.PUT_MANY.by(partial(put_many, member, self.uploads)),
             *fsck.served,
+            WRITE.by(InodeWrites(member, self.groups, self.uploads).write),
             *Verifier(self.store, self.groups, self.peers).served,
         )
         """The RPC handlers that the API serves."""

@@ -26,7 +26,7 @@ from raftos.files.store import Store
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
-from raftos.state.domains import files
+from raftos.state.domains import files, inodes
 from raftos.state.domains.files.queries import claimed_chunks, has_second_segment, moved_chunks
 
 SLOW_S = 2.0
@@ -169,7 +169,7 @@ class PreCommitRepair:
 
     async def ensure_replicas(self, commit: Command, batch: Sequence[Write], deadline: float) -> None:
         """Ensure that an upload's chunks have enough replicas. Raises RaftosError; a retry resumes."""
-        assert isinstance(commit, files.Commit | files.CommitMany | files.Part)
+        assert isinstance(commit, files.Commit | files.CommitMany | files.Part | inodes.SaveInode)
         upload = commit.upload
         await self._member.consensus.read_barrier(deadline)
 

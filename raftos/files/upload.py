@@ -92,7 +92,7 @@ class Uploads:
         self._store = store
         self._groups = groups
         self._quorum_writer = quorum_writer
-        self._abandoning: set[asyncio.Task[None]] = set()
+        self._abandoning: set[asyncio.Task[object]] = set()
         self._chosen: dict[int, tuple[float, int]] = {}
         """For each replication factor, the placement group used for small files, as (expiry time, number)."""
         self._bundler = Bundler(self)
@@ -144,11 +144,7 @@ class Uploads:
         """
         files.check_file(path)
         files.check_headers(headers or {})
-        policy = await self._groups.ask_cached(files.Policy(posixpath.dirname(path)))
-        until_s, group = self._chosen.get(policy.copies, (0.0, 0))
-        if time.monotonic() >= until_s:
-            group = await choose(self._groups, policy.copies)
-            self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
+        group = await self.group_for(path)
         chunk = Chunk(name_of(content), content)
         short = Short(path, chunk, sha256, expect_version, headers or {})
         try:
@@ -159,6 +155,15 @@ class Uploads:
             self._chosen.clear()
             raise
         return files.Written(path, version, len(content), sha256), sent_bytes
+
+    async def group_for(self, path: str) -> int:
+        """The placement group that small files at this path currently share."""
+        policy = await self._groups.ask_cached(files.Policy(posixpath.dirname(path)))
+        until_s, group = self._chosen.get(policy.copies, (0.0, 0))
+        if time.monotonic() >= until_s:
+            group = await choose(self._groups, policy.copies)
+            self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
+        return group
 
     async def spread(self, chunks: Sequence[Chunk], claimed: files.ClaimedMany) -> list[int]:
         """Store the chunks that a quorum of replica nodes lacks, and return the bytes sent for each."""
@@ -211,9 +216,7 @@ class Uploads:
             stored = Stored(upload.id, upload.size_bytes, digest, upload.sent_bytes)
             return await end(stored), upload.sent_bytes
         except BaseException:
-            task = asyncio.get_running_loop().create_task(self._abandon(upload.id))
-            self._abandoning.add(task)
-            task.add_done_callback(self._abandoning.discard)
+            self.abandon(upload.id)
             raise
 
     async def _commit(self, who: Identity, request: UploadRequest, stored: Stored) -> files.Written:
@@ -228,14 +231,16 @@ class Uploads:
         )
         return await self.submit(who, command, files.Written)
 
-    async def submit(self, who: Identity, command: Command, answer: type[Value]) -> Value:
+    async def submit(
+        self, who: Identity, command: Command, answer: type[Value], request_id: bytes = b""
+    ) -> Value:
         """Commit a command, retrying under one request id until its outcome is known."""
         if isinstance(command, files.ClaimMany):
             # Submit as the member, which computed the chunk hashes itself: a client with restricted access
             # may not reference chunks by hash.
             who = MEMBER
         until = time.monotonic() + COMMIT_TIMEOUT_S
-        request_id = new_request_id(self._member.consensus.cluster_time_ms())
+        request_id = request_id or new_request_id(self._member.consensus.cluster_time_ms())
         doubt: OutcomeUnknown | None = None
         while True:
             timeout_s = self._member.config.request_timeout_ms / 1000
@@ -268,10 +273,12 @@ class Uploads:
     def store(self) -> Store:
         return self._store
 
-    async def _abandon(self, upload: bytes) -> None:
+    def abandon(self, upload: bytes) -> None:
         """Abort an upload, so that its chunks can be garbage-collected. If that fails, it expires later."""
         deadline = time.monotonic() + COMMIT_TIMEOUT_S
-        await self._member.submit(MEMBER, [(None, files.Abandon(upload))], deadline)
+        task = asyncio.ensure_future(self._member.submit(MEMBER, [(None, files.Abandon(upload))], deadline))
+        self._abandoning.add(task)
+        task.add_done_callback(self._abandoning.discard)
 
     async def close(self) -> None:
         for task in self._abandoning:

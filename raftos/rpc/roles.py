@@ -36,6 +36,7 @@ _ADDED: dict[Role, str] = {
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk files.retained files.rules
         files.needed files.chunks files.groups files.stores files.check files.verify chunks.replicas
+        inodes.lookup inodes.list inodes.open inodes.layout
     """,
     "user": """
         ledger.open ledger.transfer ledger.hold ledger.settle ledger.release contracts.deploy contracts.call
@@ -52,6 +53,7 @@ _ADDED: dict[Role, str] = {
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
         files.begin files.part files.join files.loosen files.set_attributes files.set_tags files.set_rules
+        inodes.change inodes.mkdir inodes.save inodes.write inodes.unlink inodes.rename inodes.lock
     """,
     "operator": """
         services.register services.deregister
@@ -153,6 +155,7 @@ OWNED = {
     "files.remove": "author",
     "files.restore": "author",
     "files.drop": "author",
+    **{f"inodes.{verb}": "author" for verb in ("save", "unlink", "rename", "lock")},
 }
 """Command -> the field that is always overwritten with the caller's name."""
 

@@ -158,7 +158,7 @@ def encode_request(request_id: bytes, command: Command) -> bytes:
 split_request = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
 """Split an encoded request into its id and its encoded command."""
 
-RENEWALS = ("kv.renew", "kv.touch", "etcd.renew")
+RENEWALS = ("kv.renew", "kv.touch", "etcd.renew", "inodes.lock")
 """The commands that extend a lock or a lease. They overtake other writes, because a late one loses it."""
 _RENEWAL_TAGS = tuple(_encode("type") + _encode(tag) for tag in RENEWALS)
 _TAG_OFFSET = len(_encode((bytes(REQUEST_ID_BYTES), {})))

@@ -27,4 +27,19 @@ ACTIONS = (
     WHERE substr(path, -1) <> '/'""",
     # `ended` is the revision at which a transfer ended.
     "CREATE TABLE transfers (id INTEGER PRIMARY KEY, ended INTEGER, record BLOB NOT NULL) STRICT",
+    # Inodes: the way from a number or a content to its path, folder times and owners, and file locks
+    "ALTER TABLE file_entries ADD COLUMN inode INTEGER",
+    "CREATE INDEX file_entries_inode ON file_entries (inode) WHERE inode IS NOT NULL",
+    "CREATE INDEX file_entries_id ON file_entries (id)",
+    "CREATE INDEX file_versions_content ON file_versions (content)",
+    "CREATE INDEX file_trash_subject ON file_trash (subject)",
+    *(f"ALTER TABLE file_folders ADD COLUMN {column} INTEGER" for column in ("changed_us", "uid", "gid")),
+    """CREATE TABLE inode_holders (
+        token INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, seen_ms INTEGER NOT NULL
+    ) STRICT""",
+    """CREATE TABLE inode_locks (
+        number INTEGER, token INTEGER, sequence INTEGER NOT NULL, ranges BLOB NOT NULL,
+        PRIMARY KEY (number, token)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX inode_locks_token ON inode_locks (token)",
 )

@@ -175,7 +175,7 @@ DOMAIN_FILES = (
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
     "chunk_sizes", "contents", "history", "retention", "purge", "metering", "admission", "lifecycle",
-    "defaults", "backups",
+    "defaults", "backups", "status", "locks",
     "naming", "owners", "groups", "losses", "replication", "runs", "apply", "attributes", "steps",
     "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "walk",
     "summaries", "buckets", "domain",
@@ -184,6 +184,7 @@ DOMAIN_FILES = (
 # The domains that each domain may use, where one command has to check or change both atomically.
 DOMAIN_USES = {
     "access": {"files"},
+    "inodes": {"files", "kv"},
     "ledger": {"access"},
     "usage": {"access", "ledger", "tasks"},
     "tasks": {"access", "agents"},

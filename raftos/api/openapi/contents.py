@@ -23,6 +23,7 @@ def operations() -> dict[tuple[str, str], Schema]:
 def _contents() -> dict[tuple[str, str], Schema]:
     path = _parameter("path", "path", "The path of the file, without its first `/`.", {"type": "string"})
     version = _parameter("version", "query", "This version instead of the newest.", {"type": "integer"})
+    content = _parameter("content", "query", "These contents, as in `inodes.open`.", {"type": "integer"})
     span = _parameter("Range", "header", "`bytes=FIRST-LAST`: return this range, with status 206.")
     if_match = _parameter("If-Match", "header", "The ETag that the file must have; otherwise 412.")
     if_none = _parameter("If-None-Match", "header", "`*`: only if there is no such file, else 412.")
@@ -31,7 +32,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
     sent = {"path": "string", "version": "integer", "size_bytes": "integer", "sha256": "string"}
     written = _object({**sent, "sent_bytes": "integer"})
     removed = _object({"path": "string", "files": "integer", "size_bytes": "integer"})
-    reading: dict[str, Any] = {"parameters": [path, version, span, TIMEOUT]}
+    reading: dict[str, Any] = {"parameters": [path, version, content, span, TIMEOUT]}
     downloads = {
         "206": {**ok_response(_BYTES, media=OCTETS), "description": "The requested range."},
         "304": {"description": "The file has the ETag that `If-None-Match` names."},

@@ -35,7 +35,8 @@ from raftos.files.groups import checked
 from raftos.files.manager import Files
 from raftos.files.upload import UploadRequest
 from raftos.member.member import Member
-from raftos.state.domains import files
+from raftos.state.command import Query
+from raftos.state.domains import files, inodes
 
 ROUTE = "/v1/files/content/{path}"
 PREFIX = ROUTE.removesuffix("{path}")
@@ -58,6 +59,7 @@ class Chosen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The query parameters of a download."""
 
     version: int | None = None
+    content: int | None = None
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -110,7 +112,11 @@ class ContentRoutes:
 
     async def _open(self, request: Request) -> files.Opened:
         params = codec.typed(codec.parameters(request.query), Chosen, from_text=True)
-        query = checked(files.Open(path_in(request), params.version))
+        query: Query = checked(files.Open(path_in(request), params.version))
+        if params.content is not None:
+            if request.method not in {"GET", "HEAD"} or params.version is not None:
+                raise InvalidInput("`content` is only for downloads without `version`")
+            query = checked(inodes.OpenContent(path_in(request), params.content))
         until = deadline(request, self._member.config.request_timeout_ms)
         [found] = await self._member.query(request.who, [query], "linearizable", until)
         if isinstance(found, RaftosError):

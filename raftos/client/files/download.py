@@ -154,7 +154,8 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
     """Read a byte range of an opened version; it is shorter at the end of the file. Raises RaftosError."""
     pool, timeout_s = core.open_pool(), core.timeout_s
     attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
-    url = f"/v1/files/content{quote(opened.path)}?version={opened.version}"
+    which = f"version={opened.version}" if opened.version else f"content={opened.content}"
+    url = f"/v1/files/content{quote(opened.path)}?{which}"
     received = b""
     while attempts.has_time_left():
         headers = (

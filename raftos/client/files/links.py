@@ -1,12 +1,11 @@
 """Symbolic links. A link is stored as a file that contains its target, with the header `symlink`.
 
-Members never read that header, so they never follow a link. Clients that do not know it see a small file.
+Members never follow a link. Clients that do not know the header see a small file.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,19 +14,13 @@ from raftos.client.files.download import Download
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Uploaded, bytes_source, upload
 from raftos.errors import InvalidInput
-from raftos.state.domains.files import LINK_HEADER, Attributes
-
-MAX_TARGET_BYTES = 4095
+from raftos.state.domains.files import LINK_HEADER, MAX_TARGET_BYTES, Attributes
+from raftos.state.domains.files import is_link as is_link
 
 
 class LinkAttributes(Attributes, frozen=True):
     def headers(self) -> dict[str, str]:
         return {**super().headers(), LINK_HEADER: "1"}
-
-
-def is_link(headers: Mapping[str, str], size_bytes: int) -> bool:
-    """Any client can write headers, so a file that cannot be a link counts as a regular one."""
-    return headers.get(LINK_HEADER) == "1" and 0 < size_bytes <= MAX_TARGET_BYTES
 
 
 def target_of(link: Path) -> bytes:

@@ -46,7 +46,6 @@ from raftos.state.domains.files import (
     Written,
     check_expected,
     check_file,
-    fixed_sizes,
 )
 
 WINDOW = 4
@@ -77,12 +76,21 @@ class Uploaded(msgspec.Struct, frozen=True):
 class Upload:
     """One upload in progress. Add its chunks in order, then call `commit` or `abandon`."""
 
-    def __init__(self, core: Core, sender: Sender, path: str, attributes: Attributes | None = None) -> None:
+    def __init__(
+        self,
+        core: Core,
+        sender: Sender,
+        path: str,
+        attributes: Attributes | None = None,
+        *,
+        may_spool: bool = True,
+    ) -> None:
+        self._may_spool = may_spool
         self._attributes = attributes or Attributes()
         self._core = core
         self._sender = sender
         self._path = path
-        self._upload = os.urandom(16)
+        self.id = os.urandom(16)
         self._number = 0
         self._group = -1
         self._hashes: list[bytes] = []
@@ -105,7 +113,7 @@ class Upload:
             try:
                 await self._claim_and_send(chunks)
             except Denied:
-                if self._claimed:
+                if self._claimed or not self._may_spool:
                     raise
                 if chunks:
                     await self._sender.check_writable(self._path)
@@ -125,9 +133,7 @@ class Upload:
         sent = len(self._hashes)
         self._hashes += [chunk.name for chunk in chunks]
         self._sizes += [len(chunk.data) for chunk in chunks]
-        total = sum(self._sizes)
-        sizes = msgspec.UNSET if self._sizes == fixed_sizes(total) else tuple(self._sizes)
-        claim = Claim(self._upload, self._number, self._group, tuple(self._hashes), total, sent, sizes)
+        claim = Claim.of(self.id, self._number, self._group, self._hashes, self._sizes, sent)
         claimed = await self._core.command(claim, _decode_claimed)
         self._claimed = True
         self.size_bytes += sum(len(chunk.data) for chunk in chunks)
@@ -154,7 +160,7 @@ class Upload:
                 return await self._send_spool(spool, digest, expect_version)
         await self._wait_for_flights(0)
         headers = self._attributes.headers()
-        command = Commit(self._upload, self._path, self.size_bytes, digest, expect_version, headers=headers)
+        command = Commit(self.id, self._path, self.size_bytes, digest, expect_version, headers=headers)
         written = await self._core.command(command, _decode_written)
         return Uploaded(written.path, written.version, written.size_bytes, written.sha256, self.sent_bytes)
 
@@ -175,7 +181,7 @@ class Upload:
         await asyncio.gather(*self._flights, return_exceptions=True)
         if self._claimed:
             with suppress(RaftosError):
-                await self._core.command(Abandon(self._upload), lambda _: None)
+                await self._core.command(Abandon(self.id), lambda _: None)
 
 
 async def upload(
@@ -212,6 +218,22 @@ async def upload(
         raise
     finally:
         source.over.set()
+
+
+async def stage(core: Core, sender: Sender, path: str, source: Source) -> bytes:
+    """Store a source's chunks, and return the id of the upload to commit. Raises RaftosError, OSError."""
+    running = Upload(core, sender, path, may_spool=False)
+    try:
+        source.chunker = Chunker(await sender.prepare(path, source.size_bytes), source.size_bytes)
+        await _send_windows(running, source, await asyncio.to_thread(source.window), None)
+        await running.flush()
+    except BaseException:
+        await asyncio.shield(running.abandon())
+        sender.forget_groups()
+        raise
+    finally:
+        source.over.set()
+    return running.id
 
 
 async def _upload_bundled(

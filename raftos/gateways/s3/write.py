@@ -161,7 +161,7 @@ async def copy(call: Call) -> Response:
         source = await source_of(call)
         if source.path == call.path and not replaces and not algorithm:
             raise S3Error("InvalidRequest", "copying an object to itself requires new metadata")
-        kept = {name: value for name, value in source.headers.items() if _is_derived(name)}
+        kept = {name: value for name, value in source.headers.items() if files.is_derived(name)}
         headers = {**call.stored_headers(), **kept} if replaces else source.headers
         headers = files.with_tags(
             headers, call.given_tags() if replaces_tags else files.tags_in(source.headers)
@@ -181,11 +181,6 @@ async def copy(call: Call) -> Response:
         [("LastModified", modified), ("ETag", f'"{etag}"'), *checksums.elements(headers)],
         header_lines(call.expiration()),
     )
-
-
-def _is_derived(header: str) -> bool:
-    """Whether a stored header is derived from the object's contents."""
-    return header in {"etag", "parts"} or header.startswith(checksums.PREFIX)
 
 
 async def _copy(
@@ -220,7 +215,7 @@ async def _rewrite(
     async def end(stored: Stored) -> dict[str, str]:
         kept = {name: value for name, value in headers.items() if name != "parts"}
         if algorithm:
-            kept = {name: value for name, value in kept.items() if not _is_derived(name)}
+            kept = {name: value for name, value in kept.items() if not files.is_derived(name)}
             kept["etag"] = digests["md5"].digest().hex()
             kept |= checksums.as_headers(algorithm, digests[algorithm].digest())
         command = files.Commit(

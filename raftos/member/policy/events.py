@@ -94,7 +94,7 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "kv.locked kv.unlocked": Readable("kv", "name", LOCKED),
     "chat.created chat.archived chat.changed chat.deleted chat.trimmed": Readable("chat", "room"),
     "chat.posted chat.edited chat.redacted chat.marked": Readable("chat", "room"),
-    "files.written files.removed files.made": Readable("files", "path"),
+    "files.written files.removed files.made inodes.changed": Readable("files", "path"),
     "secrets.written secrets.removed": Readable("secret", "name"),
     "services.changed": Readable("service", "name"),
     "triggers.changed": Readable("trigger", "name"),

@@ -11,13 +11,14 @@ from raftos.errors import Denied
 from raftos.levels import OWN_PURGE_SINCE
 from raftos.rpc.base import Identity
 from raftos.rpc.chunks import PutMany
-from raftos.state.domains import files
+from raftos.state.domains import files, inodes
 from raftos.state.domains.access.grants import Grants, Mode, missing_grant
 from raftos.state.domains.access.policies import owns_path
 from raftos.state.domains.files import queries
 from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.walk import walk_visible
 from raftos.state.tally import enabled_level
+from raftos.state.domains.inodes import queries as inode_queries
 
 
 def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:
@@ -25,7 +26,9 @@ def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:
         who.grants.require("write", "files", file.path)
 
 
-def check_both_paths(who: Identity, command: files.Move | files.Copy | files.Restore) -> None:
+def check_both_paths(
+    who: Identity, command: files.Move | files.Copy | files.Restore | inodes.RenameInode
+) -> None:
     who.grants.require("read" if isinstance(command, files.Copy) else "write", "files", command.path)
     who.grants.require("write", "files", command.to or command.path)
 
@@ -110,3 +113,33 @@ def walk_folder(db: sqlite3.Connection, who: Identity, query: files.Walk) -> fil
 
 def list_uploads(db: sqlite3.Connection, who: Identity, query: files.Uploads) -> files.BegunFiles:
     return queries.uploads(db, query, partial(who.grants.allows, "read", "files"))
+
+
+def _masked(who: Identity, path: str, inode: inodes.Inode) -> inodes.Inode:
+    """The inode as the caller may see it: a folder above a grant has no attributes."""
+    if who.grants.allows("read", "files", path):
+        return inode
+    if inode.kind != "folder":
+        raise missing_grant("read", "files", path)
+    return inodes.Inode(inode.number, "folder", 0)
+
+
+def lookup_inode(db: sqlite3.Connection, who: Identity, query: inodes.LookupInode) -> inodes.LocatedInode:
+    require_visible(who, query.path)
+    found = inode_queries.lookup(db, query, partial(_is_visible, who.grants))
+    return msgspec.structs.replace(found, inode=found.inode and _masked(who, found.path, found.inode))
+
+
+def list_inodes(db: sqlite3.Connection, who: Identity, query: inodes.ListInodes) -> inodes.Inodes:
+    require_visible(who, query.path)
+    page = inode_queries.list_inodes(db, query, partial(_is_visible, who.grants))
+    base = query.path.removesuffix("/") + "/"
+    entries = {name: _masked(who, base + name, inode) for name, inode in page.entries.items()}
+    return msgspec.structs.replace(page, entries=entries)
+
+
+def read_content(db: sqlite3.Connection, who: Identity, query: inodes.OpenContent) -> msgspec.Struct:
+    who.grants.require("read", "files", query.path)
+    if isinstance(query, inodes.GetLayout):
+        return inode_queries.layout(db, query, partial(_is_visible, who.grants))
+    return inode_queries.open_content(db, query, partial(_is_visible, who.grants))

@@ -85,6 +85,12 @@ _TABLE: dict[str, Rule] = {
     "files.walk": Rule(answer=files.walk_folder),
     "files.uploads": Rule(answer=files.list_uploads),
     "files.groups files.stores": PUBLIC,
+    "inodes.change inodes.mkdir inodes.save inodes.unlink inodes.lock": needs("write", "files", "path"),
+    "inodes.write": Rule(lambda who, request: who.grants.require("write", "files", request.save.path)),
+    "inodes.rename": Rule(files.check_both_paths),
+    "inodes.lookup": Rule(answer=files.lookup_inode),
+    "inodes.list": Rule(answer=files.list_inodes),
+    "inodes.open inodes.layout": Rule(answer=files.read_content),
     # Chunks are shared by all files, so a hash would give access to another user's data.
     "files.claim files.claim_many files.chunks files.segment files.needed": FORBIDDEN,
     "files.check files.verify": FORBIDDEN,

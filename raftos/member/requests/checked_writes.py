@@ -10,7 +10,7 @@ from raftos.levels import LEVEL
 from raftos.member.policy.rules import Rule
 from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
-from raftos.state.domains import files, kv
+from raftos.state.domains import files, inodes, kv
 
 SIMPLE = frozenset({kv.Put, kv.Delete, kv.Touch, kv.Txn})
 """Commands that are not rewritten, prepared or audited, and name no task, upload or secret."""
@@ -35,7 +35,10 @@ class CheckedWrites:
             self.simple[type(command)] = rule
             return
         self.others[place] = write
-        if isinstance(command, files.Commit | files.CommitMany | files.Part):
+        if (
+            isinstance(command, files.Commit | files.CommitMany | files.Part | inodes.SaveInode)
+            and command.upload
+        ):
             self.uploads[place] = command
 
     def accepted(self) -> list[Write]:

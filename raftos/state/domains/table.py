@@ -16,6 +16,7 @@ from raftos.state.domains.chat import domain as chat
 from raftos.state.domains.cluster import domain as cluster
 from raftos.state.domains.etcd import domain as etcd
 from raftos.state.domains.files import domain as files
+from raftos.state.domains.inodes import domain as inodes
 from raftos.state.domains.kv import domain as kv
 from raftos.state.domains.ledger import domain as ledger
 from raftos.state.domains.members import domain as members
@@ -45,6 +46,7 @@ DOMAINS: tuple[Domain, ...] = (
     access.DOMAIN,
     audit.DOMAIN,
     files.DOMAIN,
+    inodes.DOMAIN,
     etcd.DOMAIN,
     ledger.DOMAIN,
     usage.DOMAIN,

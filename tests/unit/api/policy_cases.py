@@ -153,6 +153,16 @@ CASES = [
     denied("files.set_tags", path=FILE, tags={}),
     denied("files.rules", path="/shared"),
     denied("files.set_rules", path="/shared", lifecycle=[{"id": "a", "prefix": "", "days": 1}]),
+    *(
+        denied(f"inodes.{verb}", path=FILE)
+        for verb in ("change", "mkdir", "save", "unlink", "lookup", "list")
+    ),
+    *(denied(f"inodes.{verb}", path=FILE, content=1) for verb in ("open", "layout")),
+    *(filtered(f"inodes.{verb}", path=path) for verb in ("lookup", "list") for path in ("/", "/shared")),
+    denied("inodes.rename", path=FILE, to=OWN_FILE),
+    denied("inodes.rename", path=OWN_FILE, to=FILE),
+    denied("inodes.lock", path=FILE, holder="h"),
+    denied("inodes.write", save={"type": "inodes.save", "path": FILE}),
     denied("chunks.group", path=FILE),
     denied("chunks.replicas", path=FILE),
     denied(

@@ -7,15 +7,13 @@ two steps: `check_target`, then `write`.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import msgspec
 
-from raftos.errors import NotFound
-from raftos.levels import FILE_HISTORY_SINCE
-from raftos.state.clock import wall_of
-from raftos.state.command import Ok, Rejected, Result
+from raftos.levels import FILE_HISTORY_SINCE, INODES_SINCE
+from raftos.state.command import Event, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
@@ -31,7 +29,8 @@ from raftos.state.domains.files.retention import (
     remove_from_trash,
     supersede,
 )
-from raftos.state.domains.files.spec import OLD_BYTES, copies_of, parts_of
+from raftos.state.domains.files.spec import OLD_BYTES, parts_of
+from raftos.state.domains.files.status import folder_status, status_of
 from raftos.state.domains.files.tree import (
     ROOT,
     Folder,
@@ -44,6 +43,7 @@ from raftos.state.domains.files.tree import (
     find,
     find_in,
     folder_of,
+    inode_of,
     is_empty,
     link,
     make_folder,
@@ -71,9 +71,11 @@ from raftos.state.domains.files.types import (
     Removed,
     Restore,
     Set,
-    Status,
 )
 from raftos.state.limits import shown
+
+Tidy = Callable[[sqlite3.Connection, list[Folder], Context], None]
+"""Handles the folders that an entry has left: `prune` or `keep_parent`."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
@@ -125,11 +127,18 @@ def check_target(
     return check_room(db, spot.chain, size_bytes - before)
 
 
-def write(db: sqlite3.Connection, spot: Spot, content: Content, author: str, context: Context) -> Written:
+def write(
+    db: sqlite3.Connection,
+    spot: Spot,
+    content: Content,
+    author: str,
+    context: Context,
+    event: Event | None = None,
+) -> Written:
     """Write `content`, whose reference count the caller has raised, as the next file version at `spot`."""
     ids = Ids(context)
     chain = make_folders(db, spot, ids, context)
-    version, more_bytes = add_to(db, chain, spot, content, author, ids, context)
+    version, more_bytes = add_to(db, chain, spot, content, author, ids, context, event)
     add_totals(db, chain, int(spot.file is None), more_bytes)
     return Written(spot.path, version, content.size_bytes, content.sha256)
 
@@ -142,6 +151,7 @@ def add_to(
     author: str,
     ids: Ids,
     context: Context,
+    event: Event | None = None,
 ) -> tuple[int, int]:
     """Add a version to a file whose folder exists, without updating its ancestors' file and byte counts.
 
@@ -153,7 +163,7 @@ def add_to(
         file = spot.file
         version, before = supersede(db, file, rules_of(chain).keep_ms, context)
     add_version(db, file, version + 1, content.number, author, context, content.headers)
-    context.emit(FileWritten(spot.path, version + 1))
+    context.emit(event or FileWritten(spot.path, version + 1))
     return version + 1, content.size_bytes - before
 
 
@@ -161,17 +171,19 @@ def _create_file(
     db: sqlite3.Connection, chain: list[Folder], spot: Spot, ids: Ids, context: Context
 ) -> tuple[int, int]:
     """Create a file at an unused path; return its id, and the highest version that the path has had."""
-    deleted = _deleted_files(db, spot.path, context)
+    deleted = deleted_files(db, spot.path, context)
     last = max(deleted) if deleted else None
+    inode = None
     if last is None or last.is_within:
         file = ids.mint()
         if last is not None:
             link_predecessor(db, file, last.file, last.version)
     else:
         file = last.file
+        inode = ids.mint() if context.level >= INODES_SINCE else None
         remove_from_trash(db, last.removal, spot.path, context)
         supersede(db, file, rules_of(chain).keep_ms, context)
-    link(db, chain[-1].number, spot.name, file, context)
+    link(db, chain[-1].number, spot.name, file, context, inode)
     return file, max(each.version for each in deleted) if deleted else 0
 
 
@@ -182,7 +194,7 @@ class _DeletedFile(NamedTuple):
     is_within: bool
 
 
-def _deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[_DeletedFile]:
+def deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[_DeletedFile]:
     """Return the latest files deleted at `path`, either directly or along with an ancestor folder."""
     found = []
     for number, kind, file in db.execute(_TRASHED, (path,)).fetchall():
@@ -233,7 +245,7 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
         return Rejected("conflict", f"{shown(command.path)} is a folder; copy the files in it")
     if source.file is None:
         return missing(command.path)
-    content = _content_of(db, source.file, command.version, context)
+    content = content_of(db, source.file, command.version, context)
     if content is None:
         return _no_version(command.path, command.version)
     target = find(db, command.to)
@@ -246,7 +258,7 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
     return Ok(write(db, target, content, command.author, context))
 
 
-def _content_of(db: sqlite3.Connection, file: int, version: int | None, context: Context) -> Content | None:
+def content_of(db: sqlite3.Connection, file: int, version: int | None, context: Context) -> Content | None:
     row = db.execute(_OF_VERSION, (owner_of(db, file, version, context.level), version)).fetchone()
     return row and Content(*row)
 
@@ -280,7 +292,7 @@ def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Res
             db.execute(_KEEP, (command.keep_ms, folder.number))
             folder.keep_ms = command.keep_ms
         context.emit(FolderMade(command.path))
-        return Ok(_folder_status(command.path, [*chain, folder], context.wall_of(context.time_ms)))
+        return Ok(folder_status(command.path, [*chain, folder], context.wall_of(context.time_ms)))
     if not spot.folder.lasting:
         db.execute(_LAST, (spot.folder.number,))
     return Ok(status_of(db, command.path))
@@ -338,7 +350,7 @@ def _detach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: 
     add_totals(db, spot.chain, -folder.files, -folder.size_bytes)
 
 
-def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list[Folder]) -> Rejected | None:
+def check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list[Folder]) -> Rejected | None:
     """Return a rejection if `spot` exists, lies below a file, or has no quota left for `more_bytes`.
 
     The quotas of the folders in `beside` are not checked, because their sizes already include `more_bytes`.
@@ -353,7 +365,7 @@ def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: lis
 # Commands that move, delete and restore files and folders
 
 
-def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Result:
+def apply_move(db: sqlite3.Connection, command: Move, context: Context, tidy: Tidy = prune) -> Result:
     source = find(db, command.path)
     if not source.exists:
         return missing(command.path)
@@ -380,7 +392,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
     overwrites = command.replace and source.file is not None and target.file not in {None, source.file}
     free = target._replace(file=None) if overwrites else target
     more_bytes = _size_of(db, source) - (_size_of(db, target) if overwrites else 0)
-    if rejected := _check_free(db, free, more_bytes, source.chain):
+    if rejected := check_free(db, free, more_bytes, source.chain):
         return rejected
     if source.folder is not None:
         _detach_folder(db, source.folder, source, context)
@@ -388,7 +400,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
         replicate_folder(db, source.folder, free.chain, rules_of(source.chain).copies, context)
     else:
         _move_file(db, source, target, command.author, context)
-    prune(db, source.chain, context)
+    tidy(db, source.chain, context)
     kind = _kind(source)
     context.emit(FileMoved(command.path, command.to, kind))
     return Ok(Moved(command.to, kind))
@@ -402,14 +414,15 @@ def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, 
         last_version = current(db, target.file).version
         trash_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
-        last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
+        last_version = max((each.version for each in deleted_files(db, target.path, context)), default=0)
     # If another file existed at the destination path, give the moved file a higher version number than that
     # file had, so that a conditional write meant for the old file fails.
     if last_version:
         db.execute(_RENUMBER, (max(version, last_version + 1), source.file, version))
+    inode = inode_of(db, source, context)
     unlink(db, source.chain[-1].number, source.name, context)
     chain = make_folders(db, target, Ids(context), context)
-    link(db, chain[-1].number, target.name, source.file, context)
+    link(db, chain[-1].number, target.name, source.file, context, inode)
     if chain != source.chain:
         add_totals(db, source.chain, -1, -size_bytes)
         add_totals(db, chain, 1, size_bytes)
@@ -444,7 +457,7 @@ def trash_file(
     return size_bytes
 
 
-def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> Result:
+def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy: Tidy = prune) -> Result:
     spot = find(db, command.path)
     if spot.file is None and (spot.folder is None or command.only_file):
         return missing(command.path)
@@ -467,7 +480,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> R
             keep_ms = rules_of([*spot.chain, folder]).keep_ms
             add_to_trash(db, spot.path, FOLDER, folder.number, keep_ms, context, context.revision)
             context.counts[OLD_BYTES] += size_bytes
-    prune(db, spot.chain, context)
+    tidy(db, spot.chain, context)
     context.emit(FileRemoved(command.path, _kind(spot)))
     return Ok(Removed(command.path, files, size_bytes))
 
@@ -534,7 +547,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     if source.file is None:
         assert removal is not None
         return _restore_folder(db, removal, target, context)
-    content = _content_of(db, source.file, command.version, context)
+    content = content_of(db, source.file, command.version, context)
     if content is None:
         return _no_version(command.path, command.version)
     expected = 0 if command.to is not None else None
@@ -549,7 +562,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
 def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, context: Context) -> Result:
     folder = removal.spot.folder
     assert folder is not None
-    if rejected := _check_free(db, target, folder.size_bytes, []):
+    if rejected := check_free(db, target, folder.size_bytes, []):
         return rejected
     if removal.is_within:
         _detach_folder(db, folder, removal.spot, context)
@@ -566,34 +579,3 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
 
 def _kind(spot: Spot) -> Kind:
     return "folder" if spot.file is None else "file"
-
-
-# Building the `Status` response (size, version, replication factor) of a file or folder
-
-_FILE = f"""
-SELECT bytes, lower(hex(sha256)), version, {wall_of("time_ms")}, chunks, grp
-FROM file_versions JOIN file_contents ON id = content WHERE file = ? ORDER BY version DESC LIMIT 1
-"""  # noqa: S608 - constants only
-_MADE = f"SELECT {wall_of('made_ms')} FROM file_folders WHERE id = ?"  # noqa: S608
-
-
-def status_of(db: sqlite3.Connection, path: str) -> Status:
-    """Return the status of the file or folder at `path`. Raises NotFound."""
-    spot = find(db, path)
-    if spot.folder is not None:
-        (made_ms,) = db.execute(_MADE, (spot.folder.number,)).fetchone()
-        return _folder_status(path, [*spot.chain, spot.folder], made_ms)
-    row = spot.file and db.execute(_FILE, (spot.file,)).fetchone()
-    if not row:
-        raise NotFound(missing(path).message)
-    size_bytes, sha256, version, modified_ms, chunks, group = row
-    return Status(path, "file", size_bytes, sha256, version, modified_ms, chunks, copies_of(group), 1)
-
-
-def _folder_status(path: str, chain: list[Folder], made_ms: int) -> Status:
-    """Return the status of the last folder in `chain`; `made_ms` is its wall-clock creation time."""
-    folder = chain[-1]
-    return Status(
-        path, "folder", folder.size_bytes, "", 0, made_ms, 0, rules_of(chain).copies, folder.files,
-        folder.keep_ms, folder.quota_bytes,
-    )  # fmt: skip

@@ -13,7 +13,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.levels import FILE_ATTRIBUTES_SINCE
-from raftos.state.command import Command, described
+from raftos.state.command import Command, Event, described
 from raftos.state.domains.files.spec import Path, check_path
 from raftos.state.limits import check_number
 
@@ -21,10 +21,21 @@ MODE_BITS = 0o1777
 """The permissions and the sticky bit, without setuid and setgid."""
 MAX_MTIME_NS = 2**63 - 1
 LINK_HEADER = "symlink"
-"""Marks a file as a symbolic link, whose target is its content. Only clients read it."""
+"""Marks a file as a symbolic link, whose target is its content. Members never follow one."""
+MAX_TARGET_BYTES = 4095
 
 _MODE = re.compile("[0-7]{1,6}")
 _MTIME = re.compile("-?[0-9]{1,19}")
+
+
+def is_link(headers: Mapping[str, str], size_bytes: int) -> bool:
+    """Any client can write headers, so a file that cannot be a link counts as a regular one."""
+    return headers.get(LINK_HEADER) == "1" and 0 < size_bytes <= MAX_TARGET_BYTES
+
+
+def is_derived(header: str) -> bool:
+    """Whether a header of an S3 object is derived from its contents."""
+    return header in {"etag", "parts"} or header.startswith("x-amz-checksum-")
 
 
 class Attributes(msgspec.Struct, frozen=True, gc=False):
@@ -65,3 +76,9 @@ class SetAttributes(Command, frozen=True, tag="files.set_attributes"):
         check_number("version", self.version, 0)
         check_number("mode", self.mode or 0, 0, MODE_BITS)
         check_number("mtime_ns", self.mtime_ns or 0, -MAX_MTIME_NS, MAX_MTIME_NS)
+
+
+class AttributesChanged(Event, frozen=True, tag="inodes.changed"):
+    """A mode, time or owner was set. It is outside the topic `files`, whose triggers must not fire for it."""
+
+    path: str

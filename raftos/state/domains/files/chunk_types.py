@@ -106,6 +106,14 @@ class Claim(Command, frozen=True, tag="files.claim"):
         features.since(VARIABLE_CHUNKS_SINCE),
     ] = msgspec.UNSET
 
+    @classmethod
+    def of(
+        cls, upload: bytes, number: int, group: int, hashes: list[bytes], sizes: list[int], sent: int
+    ) -> Claim:
+        """A claim of chunks with these sizes."""
+        given = msgspec.UNSET if sizes == fixed_sizes(sum(sizes)) else tuple(sizes)
+        return cls(upload, number, group, tuple(hashes), sum(sizes), sent, given)
+
     def validate(self) -> None:
         check_upload(self.upload)
         check_number("sent", self.sent, 0, MAX_CHUNKS)

@@ -13,7 +13,7 @@ from typing import TypeVar
 from raftos.errors import Conflict, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
-from raftos.state.domains.files.apply import decode_headers, find_removed, status_of
+from raftos.state.domains.files.apply import decode_headers, find_removed
 from raftos.state.domains.files.apply_multipart import BEGUN, PARTS, begun, begun_in, parts_in
 from raftos.state.domains.files.apply_placement import decode_members
 from raftos.state.domains.files.chunk_sizes import stored_sizes
@@ -44,6 +44,7 @@ from raftos.state.domains.files.multipart_types import (
 from raftos.state.domains.files.replication import replication_due
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import copies_of
+from raftos.state.domains.files.status import status_of
 from raftos.state.domains.files.tree import ID_BITS, check_ancestors, find, missing, rules_of
 from raftos.state.domains.files.types import (
     Entries,
@@ -227,12 +228,7 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
             f"{shown(query.path)} has no stored version {query.version}; `raftos fs log` lists its versions"
         )
     version, size_bytes, sha256, modified_ms, group, content, headers = row
-    first = content << SEGMENT_BITS
-    found = db.execute(_SEGMENTS, (first, first + (1 << SEGMENT_BITS))).fetchall()
-    segments = [
-        Piece(number >> SEGMENT_BITS, number % (1 << SEGMENT_BITS), held_bytes)
-        for number, held_bytes in found or db.execute(_JOINED, (content,))
-    ]
+    segments = pieces_of(db, content)
     return Opened(
         query.path,
         version,
@@ -244,6 +240,15 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
         segments,
         decode_headers(headers),
     )
+
+
+def pieces_of(db: sqlite3.Connection, content: int) -> list[Piece]:
+    first = content << SEGMENT_BITS
+    found = db.execute(_SEGMENTS, (first, first + (1 << SEGMENT_BITS))).fetchall()
+    return [
+        Piece(number >> SEGMENT_BITS, number % (1 << SEGMENT_BITS), held_bytes)
+        for number, held_bytes in found or db.execute(_JOINED, (content,))
+    ]
 
 
 @in_one_transaction
@@ -336,6 +341,14 @@ def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:
         return []
     segments = db.execute(f"{_HASHES} ORDER BY id", (row[0] << SEGMENT_BITS, (row[0] + 1) << SEGMENT_BITS))
     return [name for (blob,) in segments for name in hashes_in(blob)]
+
+
+def claimed_sizes(db: sqlite3.Connection, upload: bytes, number: int) -> dict[bytes, int]:
+    """The size of each chunk in one segment of a plain upload, by hash."""
+    row = db.execute(f"{_UPLOAD} AND segments > ?", (upload, number)).fetchone()
+    if row is None:
+        return {}
+    return {name: size_bytes for name, _, size_bytes in segment(db, Segment(row[0], number)).chunks()}
 
 
 def moved_chunks(db: sqlite3.Connection, upload: bytes) -> dict[int, list[bytes]]:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import BUCKET_RULES_SINCE
+from raftos.levels import BUCKET_RULES_SINCE, INODES_SINCE
 from raftos.state.command import Rejected
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -41,7 +41,9 @@ _EITHER = f"""
 SELECT id, NULL, 0, 0, 0, 0, 0 FROM file_entries WHERE parent = ?1 AND name = ?3 UNION ALL {_STEP}
 """  # noqa: S608 - constants only
 _TOTALS = "UPDATE file_folders SET files = files + ?, bytes = bytes + ? WHERE id = ?"
-_LINK = "INSERT INTO file_entries VALUES (?, ?, ?)"
+_LINK = "INSERT INTO file_entries (parent, name, id) VALUES (?, ?, ?)"
+_INODE = "SELECT inode FROM file_entries WHERE parent = ? AND name = ?"
+_TOUCH = "UPDATE file_folders SET changed_us = ?1 WHERE id = ?2 AND changed_us IS NOT ?1"
 _UNLINK = "DELETE FROM file_entries WHERE parent = ? AND name = ?"
 _NEW_FOLDER = """
 INSERT INTO file_folders (id, parent, name, files, bytes, lasting, made_ms) VALUES (?, ?, ?, 0, 0, ?, ?)
@@ -218,14 +220,37 @@ def make_folder(
     return Folder(number, 0, 0, int(lasting), None, None, None)
 
 
-def link(db: sqlite3.Connection, parent: int, name: str, number: int, context: Context) -> None:
-    db.execute(_LINK, (parent, name, number))
+def link(
+    db: sqlite3.Connection, parent: int, name: str, number: int, context: Context, inode: int | None = None
+) -> None:
+    if inode is None:
+        db.execute(_LINK, (parent, name, number))
+    else:
+        db.execute("INSERT INTO file_entries VALUES (?, ?, ?, ?)", (parent, name, number, inode))
+    _touch(db, parent, context)
     context.counts[STATE_BYTES] += ROW_BYTES + len(name.encode())
 
 
 def unlink(db: sqlite3.Connection, parent: int, name: str, context: Context) -> None:
     db.execute(_UNLINK, (parent, name))
+    _touch(db, parent, context)
     context.counts[STATE_BYTES] -= ROW_BYTES + len(name.encode())
+
+
+def inode_of(db: sqlite3.Connection, spot: Spot, context: Context) -> int | None:
+    """A file's inode number, if that is not its id."""
+    row = context.level >= INODES_SINCE and db.execute(_INODE, (spot.chain[-1].number, spot.name)).fetchone()
+    return row[0] if row else None
+
+
+def change_time_us(context: Context) -> int:
+    """The time of a folder that this command changes. It differs for commands of the same millisecond."""
+    return context.wall_of(context.time_ms) * 1000 + context.revision % 1000
+
+
+def _touch(db: sqlite3.Connection, folder: int, context: Context) -> None:
+    if context.level >= INODES_SINCE:
+        db.execute(_TOUCH, (change_time_us(context), folder))
 
 
 def add_totals(db: sqlite3.Connection, chain: list[Folder], files: int, size_bytes: int) -> None:
@@ -249,6 +274,12 @@ def drop_rules(db: sqlite3.Connection, folder: int, context: Context) -> None:
     if context.level >= BUCKET_RULES_SINCE and (row := db.execute(_RULES_BYTES, (folder,)).fetchone()):
         db.execute("DELETE FROM file_rules WHERE folder = ?", (folder,))
         context.counts[STATE_BYTES] -= row[0]
+
+
+def keep_parent(db: sqlite3.Connection, chain: list[Folder], _context: Context) -> None:
+    """Make the last folder of `chain` persist if it is now empty."""
+    if not chain[-1].lasting and is_empty(db, chain[-1].number):
+        db.execute("UPDATE file_folders SET lasting = 1 WHERE id = ?", (chain[-1].number,))
 
 
 def prune(db: sqlite3.Connection, chain: list[Folder], context: Context) -> None:

@@ -1,0 +1,85 @@
+"""Serves `inodes.write`: claims and stores chunks for a client, and commits them. A retry is safe."""
+
+from __future__ import annotations
+
+from raftos.chunks.content import name_of
+from raftos.client.files.bundler import Chunk
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
+from raftos.files.groups import Groups, checked
+from raftos.files.upload import Uploads, is_short
+from raftos.member.member import Member
+from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.chunks import check_contents, check_hashes, check_room
+from raftos.rpc.inodes import WriteInode
+from raftos.state.command import REQUEST_ID_BYTES
+from raftos.state.domains import files, inodes
+from raftos.state.domains.files.queries import claimed_sizes
+from raftos.state.limits import check_number
+
+
+class InodeWrites:
+    def __init__(self, member: Member, groups: Groups, uploads: Uploads) -> None:
+        self._member, self._groups, self._uploads = member, groups, uploads
+
+    async def write(self, request: WriteInode, who: Identity, deadline: float) -> inodes.InodeResult:
+        save = checked(request.save)
+        check_hashes(request.hashes)
+        check_contents(request.contents)
+        check_number("segment", request.segment, 0, files.MAX_SEGMENTS - 1)
+        if len(request.request_id) not in {0, REQUEST_ID_BYTES}:
+            raise InvalidInput(f"a request id has {REQUEST_ID_BYTES} bytes")
+        if not request.request_id:
+            check_room(await self._groups.ask(files.Policy(save.path)), save.size_bytes)
+        try:
+            await self._stage(request, who, deadline)
+        except NotFound:
+            # The base version is gone. The commit then conflicts, or returns an earlier attempt's result.
+            if not request.request_id:
+                raise
+        if not request.request_id:
+            return inodes.InodeResult()
+        try:
+            return await self._uploads.submit(who, save, inodes.InodeResult, request.request_id)
+        except RaftosError as error:
+            if save.upload and not isinstance(error, Unavailable):
+                self._uploads.abandon(save.upload)
+            raise
+
+    async def _stage(self, request: WriteInode, who: Identity, deadline: float) -> None:
+        if not (hashes := request.hashes):
+            return
+        save, given = request.save, {name_of(each): memoryview(each) for each in request.contents}
+        sizes = {name: len(data) for name, data in given.items()}
+        if request.sent:
+            await self._member.consensus.read_barrier(deadline)
+            sizes |= self._member.read_now(lambda db: claimed_sizes(db, save.upload, request.segment))
+        if save.base and not sizes.keys() >= set(hashes):
+            query = inodes.GetLayout(save.path, save.base)
+            [base] = await self._member.query(who, [query], "linearizable", deadline)
+            if isinstance(base, RaftosError):
+                raise base
+            assert isinstance(base, inodes.ChunkLayout)
+            sizes |= zip(base.hashes, base.sizes, strict=True)
+        if not sizes.keys() >= set(hashes) >= given.keys():
+            raise Conflict(
+                "the hashes match neither the contents nor the base version; upload the file again"
+            )
+        each_bytes = [sizes[name] for name in hashes]
+        claim = files.Claim.of(
+            save.upload,
+            request.segment,
+            await self._uploads.group_for(save.path),
+            hashes,
+            each_bytes,
+            request.sent,
+        )
+        groups = (await self._uploads.submit(MEMBER, checked(claim), files.Claimed)).groups
+        group_of = dict(zip(hashes, groups, strict=True))
+        small = [Chunk(name, data) for name, data in given.items() if is_short(len(data))]
+        claimed = files.ClaimedMany([group_of[each.name] for each in small], [False] * len(small))
+        await self._uploads.spread(small, claimed)
+        for name, data in given.items():
+            if not is_short(len(data)):
+                async with self._uploads.store.from_clients.buffer() as buffer:
+                    buffer[: len(data)] = data
+                    await self._uploads.keep(group_of[name], name, buffer, len(data))

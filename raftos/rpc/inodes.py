@@ -1,0 +1,38 @@
+"""Writes of mounts, in one request for a small file or a small change."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from raftos.errors import Conflict, LimitReached, NoSpace, NotFound, Unavailable
+from raftos.rpc.base import Verb
+from raftos.rpc.chunks import PATIENCE_S, Contents, Hashes
+from raftos.state.command import described
+from raftos.state.domains.inodes import InodeResult, SaveInode
+
+
+class WriteInode(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Add chunks to the upload of `save`, and commit it if `request_id` is given.
+
+    Each hash must be that of one of `contents`, of a chunk of the base version, or of a chunk that this
+    segment already has. So a hash gives no access to other files.
+    """
+
+    save: SaveInode
+    segment: Annotated[int, described("The segment's number, as in `files.claim`.", minimum=0)] = 0
+    hashes: Hashes = []
+    sent: Annotated[int, described("How many of the hashes earlier requests had.", minimum=0)] = 0
+    contents: Contents = []
+    request_id: Annotated[bytes, described("The 16 bytes of the commit's request id.")] = b""
+
+
+WRITE = Verb(
+    name="inodes.write",
+    request=WriteInode,
+    answer=InodeResult,
+    raises=(NotFound, Conflict, LimitReached, NoSpace, Unavailable),
+    patience_s=PATIENCE_S,
+)
+VERBS = (WRITE,)

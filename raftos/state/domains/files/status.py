@@ -1,0 +1,39 @@
+"""Builds the `Status` of a file or folder."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.errors import NotFound
+from raftos.state.clock import wall_of
+from raftos.state.domains.files.spec import copies_of
+from raftos.state.domains.files.tree import Folder, find, missing, rules_of
+from raftos.state.domains.files.types import Status
+
+_FILE = f"""
+SELECT bytes, lower(hex(sha256)), version, {wall_of("time_ms")}, chunks, grp
+FROM file_versions JOIN file_contents ON id = content WHERE file = ? ORDER BY version DESC LIMIT 1
+"""  # noqa: S608 - constants only
+_MADE = f"SELECT {wall_of('made_ms')} FROM file_folders WHERE id = ?"  # noqa: S608
+
+
+def status_of(db: sqlite3.Connection, path: str) -> Status:
+    """Return the status of the file or folder at `path`. Raises NotFound."""
+    spot = find(db, path)
+    if spot.folder is not None:
+        (made_ms,) = db.execute(_MADE, (spot.folder.number,)).fetchone()
+        return folder_status(path, [*spot.chain, spot.folder], made_ms)
+    row = spot.file and db.execute(_FILE, (spot.file,)).fetchone()
+    if not row:
+        raise NotFound(missing(path).message)
+    size_bytes, sha256, version, modified_ms, chunks, group = row
+    return Status(path, "file", size_bytes, sha256, version, modified_ms, chunks, copies_of(group), 1)
+
+
+def folder_status(path: str, chain: list[Folder], made_ms: int) -> Status:
+    """Return the status of the last folder in `chain`; `made_ms` is its wall-clock creation time."""
+    folder = chain[-1]
+    return Status(
+        path, "folder", folder.size_bytes, "", 0, made_ms, 0, rules_of(chain).copies, folder.files,
+        folder.keep_ms, folder.quota_bytes,
+    )  # fmt: skip

@@ -1,0 +1,136 @@
+"""Byte-range locks of files.
+
+A mount that locks files is a **holder**, and renews the cluster lock `mounts/ID`. Once that has expired, a
+conflicting request evicts the holder with all its ranges, which invalidates its fencing token. A holder that
+returns before then has lost nothing.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from hashlib import sha256
+
+import msgspec
+
+from raftos.errors import Denied, LimitReached
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.tree import find
+from raftos.state.domains.inodes.rows import inode_at, path_to, subject_of
+from raftos.state.domains.inodes.types import (
+    LOCK_TTL_MS,
+    LOCKS_LOST,
+    MAX_LOCKS,
+    InodeLock,
+    LockedRange,
+    LockInode,
+)
+from raftos.state.domains.kv import LOCKED, Lock, Renew
+from raftos.state.domains.kv.apply import apply_lock, apply_renew
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+IDLE_MS = 7 * 24 * 3_600_000
+"""A holder that is unresponsive for this long is evicted without a conflict."""
+
+_LOCKS = """
+SELECT token, name, sequence, ranges FROM inode_locks JOIN inode_holders USING (token)
+WHERE number = ? ORDER BY token
+"""
+_HELD = f"SELECT count(*), ifnull(sum({ROW_BYTES} + length(ranges)), 0) FROM inode_locks"  # noqa: S608
+_IDLE = "SELECT token FROM inode_holders WHERE seen_ms < ? ORDER BY token LIMIT 2"
+_decode = msgspec.msgpack.Decoder(list[LockedRange]).decode
+
+
+def require_token(db: sqlite3.Connection, token: int) -> None:
+    if token and not db.execute("SELECT 1 FROM inode_holders WHERE token = ?", (token,)).fetchone():
+        raise Denied(LOCKS_LOST)
+
+
+def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Context) -> Result:
+    require_token(db, command.token)
+    name = "mounts/" + sha256(command.holder.encode()).hexdigest()[:24]
+    [token] = db.execute("SELECT token FROM inode_holders WHERE name = ?", (name,)).fetchone() or [0]
+    inode = inode_at(db, find(db, command.path))
+    inode = inode if inode and inode.number == command.number else None
+    rows = db.execute(_LOCKS, (command.number,)).fetchall()
+    own = next((row[2:] for row in rows if row[0] == token), None)
+    if rows and not (inode or own) and path_to(db, subject_of(db, command.number)):
+        return Ok(InodeLock(token))  # The caller is authorized only for the path that it named.
+    expired = []
+    for other, other_name, _, blob in rows:
+        if other != token and (blocker := _conflict(command.ranges, _decode(blob))):
+            if _lease(db, other_name):
+                return Ok(InodeLock(0, blocker, inode))
+            expired.append(other)
+    if command.test or (own and own[0] > command.sequence):
+        return Ok(InodeLock(token, None, inode))
+    if command.ranges and not own and _held(db, token)[0] >= MAX_LOCKS:
+        raise LimitReached(f"a mount can lock at most {MAX_LOCKS} files; release some")
+    if isinstance(renewed := _renew(db, name, command.author, context), Rejected):
+        return renewed
+    if not token:
+        token = context.revision
+        expired += [idle for (idle,) in db.execute(_IDLE, (context.time_ms - IDLE_MS,))]
+        context.counts[STATE_BYTES] += ROW_BYTES
+    for other in dict.fromkeys(expired):
+        _evict(db, other, context)
+    db.execute("REPLACE INTO inode_holders VALUES (?, ?, ?)", (token, name, context.time_ms))
+    if own:
+        db.execute("DELETE FROM inode_locks WHERE number = ? AND token = ?", (command.number, token))
+        context.counts[STATE_BYTES] -= ROW_BYTES + len(own[1])
+    if command.ranges and (inode or own):
+        blob = msgspec.msgpack.encode(command.ranges)
+        db.execute(
+            "INSERT INTO inode_locks VALUES (?, ?, ?, ?)", (command.number, token, command.sequence, blob)
+        )
+        context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
+    return Ok(InodeLock(token, None, inode))
+
+
+def _conflict(wanted: Sequence[LockedRange], held: Sequence[LockedRange]) -> LockedRange | None:
+    """The first held range that conflicts. Both lists are sorted."""
+    ours = theirs = 0
+    while ours < len(wanted) and theirs < len(held):
+        if wanted[ours].conflicts_with(held[theirs]):
+            return held[theirs]
+        ours, theirs = (ours + 1, theirs) if wanted[ours].end < held[theirs].end else (ours, theirs + 1)
+    return None
+
+
+def _lease(db: sqlite3.Connection, name: str) -> int:
+    """The token of a holder's cluster lock; 0 once that has expired."""
+    row = db.execute("SELECT revision FROM kv WHERE key = ?", (LOCKED + name,)).fetchone()
+    return int(row[0]) if row else 0
+
+
+def _renew(db: sqlite3.Connection, name: str, author: str, context: Context) -> Result:
+    if lease := _lease(db, name):
+        return apply_renew(db, Renew(name, lease, LOCK_TTL_MS), context)
+    return apply_lock(db, Lock(name, author.encode(), LOCK_TTL_MS), context)
+
+
+def _held(db: sqlite3.Connection, token: int) -> tuple[int, int]:
+    [(rows, size_bytes)] = db.execute(f"{_HELD} WHERE token = ?", (token,))
+    return rows, size_bytes
+
+
+def _evict(db: sqlite3.Connection, token: int, context: Context) -> None:
+    rows, size_bytes = _held(db, token)
+    context.expect_rows(rows)
+    db.execute("DELETE FROM inode_locks WHERE token = ?", (token,))
+    db.execute("DELETE FROM inode_holders WHERE token = ?", (token,))
+    context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
+
+
+def kept_bytes(db: sqlite3.Connection) -> int:
+    [(holders,)] = db.execute("SELECT count(*) FROM inode_holders")
+    return int(holders * ROW_BYTES + db.execute(_HELD).fetchone()[1])
+
+
+def check(db: sqlite3.Connection) -> Iterator[str]:
+    pairs = """SELECT number, a.ranges, b.ranges FROM inode_locks AS a JOIN inode_locks AS b USING (number)
+        WHERE a.token < b.token"""
+    for number, first, second in db.execute(pairs):
+        if _conflict(_decode(first), _decode(second)):
+            yield f"two mounts hold conflicting locks on inode {number}"

@@ -1,0 +1,76 @@
+"""Lookups, listings and contents by id. `visible` tests a path, which ends in a slash for a folder."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from itertools import islice
+
+from raftos.errors import NotFound
+from raftos.state.command import MAX_ROWS
+from raftos.state.domains.files import Opened, fixed_sizes
+from raftos.state.domains.files.chunk_sizes import stored_sizes
+from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
+from raftos.state.domains.files.queries import pieces_of
+from raftos.state.domains.files.tree import find, missing
+from raftos.state.domains.inodes.rows import entries, inode_at, parent_of, path_to, subject_of
+from raftos.state.domains.inodes.types import (
+    MAX_LAYOUT_CHUNKS,
+    ChunkLayout,
+    GetLayout,
+    Inodes,
+    ListInodes,
+    LocatedInode,
+    LookupInode,
+    OpenContent,
+)
+from raftos.state.limits import shown
+
+Visible = Callable[[str], bool]
+
+_HAS_CONTENT = "SELECT 1 FROM file_versions WHERE content = ? AND file = ?"
+_USERS = "SELECT DISTINCT file FROM file_versions WHERE content = ? LIMIT 100"
+_CONTENT = "SELECT bytes, lower(hex(sha256)), grp FROM file_contents WHERE id = ?"
+
+
+def lookup(db: sqlite3.Connection, query: LookupInode, visible: Visible = bool) -> LocatedInode:
+    path = path_to(db, subject_of(db, query.number)) if query.number else None
+    spot = find(db, path if path and visible(path) else query.path)
+    return LocatedInode(spot.path, inode_at(db, spot), parent_of(spot))
+
+
+def list_inodes(db: sqlite3.Connection, query: ListInodes, visible: Visible = bool) -> Inodes:
+    if (folder := find(db, query.path).folder) is None:
+        raise NotFound(missing(query.path).message)
+    base = query.path.removesuffix("/") + "/"
+    found = (each for each in entries(db, folder.number, query.after) if visible(base + each[0]))
+    page = list(islice(found, MAX_ROWS))
+    after = page[-1][0] if len(page) == MAX_ROWS else None
+    return Inodes(folder.number, {name.removesuffix("/"): inode for name, inode in page}, after)
+
+
+def open_content(db: sqlite3.Connection, query: OpenContent, visible: Visible = bool) -> Opened:
+    """The contents must belong to a version at a visible path."""
+    row = db.execute(_CONTENT, (query.content,)).fetchone()
+    paths = (
+        path_to(db, file, or_deleted=True) for (file,) in db.execute(_USERS, (query.content,)).fetchall()
+    )
+    is_at_path = db.execute(_HAS_CONTENT, (query.content, find(db, query.path).file)).fetchone()
+    if not (row and ((is_at_path and visible(query.path)) or any(each and visible(each) for each in paths))):
+        raise NotFound(f"this version of {shown(query.path)} is no longer retained; open the file again")
+    size_bytes, sha256, group = row
+    return Opened(
+        query.path, 0, size_bytes, sha256, 0, group, query.content, pieces_of(db, query.content), {}
+    )
+
+
+def layout(db: sqlite3.Connection, query: GetLayout, visible: Visible = bool) -> ChunkLayout:
+    found = ChunkLayout([], [])
+    for piece in open_content(db, query, visible).segments:
+        segment = piece.content << SEGMENT_BITS | piece.number
+        [(blob,)] = db.execute("SELECT hashes FROM file_segments WHERE id = ?", (segment,))
+        found.hashes.extend(hashes_in(blob))
+        found.sizes.extend(stored_sizes(db, segment, query.min_level) or fixed_sizes(piece.size_bytes))
+        if len(found.hashes) > MAX_LAYOUT_CHUNKS:
+            return ChunkLayout([], [])
+    return found
