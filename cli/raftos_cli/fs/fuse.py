@@ -1,44 +1,47 @@
-"""Serves a `FileSystem` through libfuse 3, with the binding mfusepy."""
+"""Mounts a `FileSystem` with `fusermount3`, and serves it until it is unmounted."""
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import errno
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from ctypes.util import find_library
-from functools import wraps
+from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
-from raftos import errors
+from raftos.client.core import Core
+from raftos.client.mount.blocks import Blocks, DiskCache
+from raftos.client.mount.buffers import BufferDirectory
 from raftos.client.mount.filesystem import FileSystem
-from raftos.errors import InvalidInput, RaftosError
+from raftos.client.mount.kernel import Session
+from raftos.client.mount.metadata import Metadata
+from raftos.client.mount.nodes import Nodes
+from raftos.client.mount.open_file import Mount
+from raftos.client.mount.path_store import PathStore
+from raftos.client.mount.store import Store
+from raftos.errors import InvalidInput, NotEnabled, NotFound, RaftosError
 
 assert sys.platform == "linux"
 
 FUSE_DEVICE = Path("/dev/fuse")
-UNMOUNT_TIMEOUT_S = 30.0
+FUSERMOUNT_TIMEOUT_S = 30.0
 M_ARENA_MAX = -8
-OPERATIONS = """
-    getattr access opendir readdir releasedir readlink statfs chmod chown utimens mkdir symlink link rmdir
-    unlink rename create open read write truncate fsync flush release
-"""
-ERROR_NUMBERS = (
-    (errors.NotFound, errno.ENOENT),
-    (errors.TooLarge, errno.ENAMETOOLONG),
-    (errors.InvalidInput, errno.EINVAL),
-    (errors.Conflict, errno.ESTALE),
-    (errors.NoSpace, errno.ENOSPC),
-    (errors.RateLimited, errno.EIO),
-    (errors.LimitReached, errno.EDQUOT),
-    (errors.Denied, errno.EACCES),
-    (errors.Unauthorized, errno.EACCES),
-)
+
+
+class Options(NamedTuple):
+    read_only: bool
+    allow_other: bool
+    sync_appends: float | None
+    cache_size: int
+    cache_missing: bool
 
 
 def check_installation() -> None:
@@ -52,12 +55,6 @@ def check_installation() -> None:
             f"cannot open {FUSE_DEVICE}; run `modprobe fuse`, or start the container with "
             "`--device /dev/fuse --cap-add SYS_ADMIN`"
         )
-    # mfusepy would prefer libfuse 2.
-    os.environ.setdefault("FUSE_LIBRARY_PATH", find_library("fuse3") or "libfuse3.so.3")
-    try:
-        import mfusepy  # noqa: F401
-    except OSError as error:
-        raise RaftosError(f"cannot load libfuse 3: {error}; install `fuse3` or `fuse3-libs`") from error
 
 
 def check_mount_point(directory: Path) -> None:
@@ -65,8 +62,8 @@ def check_mount_point(directory: Path) -> None:
     try:
         os.statvfs(directory)
     except OSError as error:
-        if error.errno == errno.ENOTCONN and (fusermount := shutil.which("fusermount3")):
-            subprocess.run([fusermount, "-uzq", directory], check=False, timeout=UNMOUNT_TIMEOUT_S)
+        if error.errno == errno.ENOTCONN and shutil.which("fusermount3"):
+            _fusermount("-uzq", directory)
     if os.path.ismount(directory):
         raise InvalidInput(f"{directory} is already a mount point; unmount it, or choose another directory")
     try:
@@ -78,74 +75,78 @@ def check_mount_point(directory: Path) -> None:
         ) from error
 
 
-def caller() -> int:
-    """The thread id of the program whose request this thread serves."""
-    import mfusepy
-
-    return int(mfusepy.fuse_get_context()[2])
-
-
-class _Operations:
-    use_ns = True
-
-    def __init__(
-        self, files: FileSystem, on_mounted: Callable[[], None], warn: Callable[[str], None]
-    ) -> None:
-        self._on_mounted, self._warn, self._last_warning = on_mounted, warn, ""
-        for name in OPERATIONS.split():
-            setattr(self, name, self._with_error_numbers(getattr(files, name)))
-
-    def _with_error_numbers(self, operation: Callable[..., object]) -> Callable[..., object]:
-        @wraps(operation)
-        def call(*arguments: object) -> object:
-            try:
-                return operation(*arguments)
-            except RaftosError as error:
-                number = next(
-                    (number for kind, number in ERROR_NUMBERS if isinstance(error, kind)), errno.EIO
-                )
-                if number != errno.ENOENT and error.message != self._last_warning:
-                    self._last_warning = error.message
-                    self._warn(error.message)
-                raise OSError(number, error.message) from error
-
-        return call
-
-    def init_with_config(self, _connection: Any, config: Any) -> None:
-        config.nullpath_ok = config.hard_remove = config.use_ino = True
-        self._on_mounted()
+def _fusermount(option: str, directory: Path, *channel: int) -> str:
+    """Returns its error message."""
+    return subprocess.run(
+        [shutil.which("fusermount3") or "", option, "--", directory], check=False, capture_output=True,
+        env=os.environ | {"_FUSE_COMMFD": "".join(map(str, channel))}, pass_fds=channel,
+        timeout=FUSERMOUNT_TIMEOUT_S,
+    ).stderr.decode(errors="replace").strip()  # fmt: skip
 
 
-def serve(
-    files: FileSystem, directory: Path, on_mounted: Callable[[], None], warn: Callable[[str], None]
-) -> None:
-    """Serve until the directory is unmounted, or SIGINT, SIGTERM or SIGHUP arrives. Raises RaftosError."""
-    import mfusepy
+def _mount(directory: Path, options: Options) -> int:
+    """Returns the descriptor of the FUSE device, which `fusermount3` passes through a socket."""
+    flags = "-ofsname=raftos,subtype=raftos,noatime" + ",ro" * options.read_only
+    flags += ",allow_other,default_permissions" * options.allow_other
+    ours, theirs = socket.socketpair()
+    with ours:
+        with theirs:
+            problem = _fusermount(flags, directory, theirs.fileno())
+        devices = socket.recv_fds(ours, 1, 1)[1]
+    if not devices:
+        raise RaftosError(f"cannot mount on {directory}: {problem}")
+    return devices[0]
 
-    class Fuse(mfusepy.FUSE):  # type: ignore[misc]
-        def truncate_fuse_3(self, path: bytes | None, length: int, info: Any) -> Any:
-            return self.ftruncate(path, length, info)  # The binding would drop the descriptor.
 
-        def rename_fuse_3(self, old: bytes, new: bytes, flags: int) -> Any:
-            # The binding would drop the flags, and so turn an exchange into a replacement.
-            names = (each.decode(self.encoding, self.errors) for each in (old, new))
-            return self.operations.rename(*names, flags)
+async def _open_store(core: Core, path: str, options: Options, warn: Callable[[str], None]) -> Store:
+    try:
+        await (store := Store(core)).lookup(path)
+    except (InvalidInput, NotEnabled, NotFound):
+        if options.allow_other:
+            raise NotEnabled("--allow-other needs feature level 6; upgrade the members to 0.5") from None
+        warn("below feature level 6, mounts do not exclude each other; mount again after the upgrade")
+        return PathStore(core)
+    return store
 
+
+async def serve(
+    core: Core,
+    path: str,
+    directory: Path,
+    options: Options,
+    buffers: BufferDirectory,
+    on_mounted: Callable[[], None],
+    warn: Callable[[str], None],
+) -> int:
+    """Serve until an unmount, SIGINT, SIGTERM or SIGHUP, and return `FileSystem.lost`. Raises RaftosError."""
     # glibc would keep freed blocks and chunks in a separate arena for each thread.
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         mallopt(M_ARENA_MAX, 1)
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) != signal.SIG_IGN:  # libfuse handles only signals that have no handler.
-            signal.signal(number, signal.SIG_DFL)
-    try:
-        Fuse(
-            _Operations(files, on_mounted, warn),
-            str(directory),
-            foreground=True,
-            fsname="raftos",
-            subtype="raftos",
-            max_idle_threads=10,  # libfuse 3.14 prints a warning about its own default.
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(core.close)
+        store, cache = (
+            await _open_store(core, path, options, warn),
+            DiskCache(buffers.path, options.cache_size),
         )
-    except RuntimeError as error:
-        if error.args not in {(7,), (8,)}:  # libfuse's codes, by version, for a loop that a signal ended.
-            raise RaftosError(f"cannot mount on {directory}; see the message above") from error
+        buffers.make_room = partial(cache.shrink, 0)
+        stopped = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+        stack.callback(os.close, device := _mount(directory, options))
+        session, nodes = Session(device, on_mounted, stopped.set, warn), Nodes(path)
+        metadata = Metadata(store, path, caches_missing=options.cache_missing)
+        mount = Mount(
+            store, metadata, Blocks(store, cache), buffers, nodes, session, warn, options.allow_other
+        )
+        files = FileSystem(mount, directory, options.sync_appends)
+        stack.push_async_callback(files.close)
+        session.start(files, nodes.forget, has_locks=store.has_inodes)
+        async with asyncio.TaskGroup() as tasks:
+            background = tasks.create_task(files.run())
+            await stopped.wait()
+            if session.is_mounted:
+                await asyncio.to_thread(_fusermount, "-uzq", directory)
+            await session.stop()
+            background.cancel()
+    return files.lost

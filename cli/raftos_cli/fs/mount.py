@@ -5,13 +5,16 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 
 from raftos.errors import Conflict, InvalidInput, RaftosError
-from raftos_cli.common.base import Command, Invocation, pass_invocation
+from raftos_cli.common.base import Command, Duration, Invocation, pass_invocation
+from raftos_cli.common.sizes import Size
 from raftos_cli.fs.paths import remote, remote_paths
 
 
@@ -21,26 +24,30 @@ from raftos_cli.fs.paths import remote, remote_paths
     examples="""
         raftos fs mount /docs ~/docs
         raftos fs mount /photos /mnt/photos --read-only
+        raftos fs mount /team /mnt/team --allow-other --sync-appends 5s
     """,
 )
 @click.argument("path", shell_complete=remote_paths)
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path, readable=False))
 @click.option("--read-only", is_flag=True, help="Reject writes.")
+@click.option("--allow-other", is_flag=True, help="Let other local users in. Stores owners, enforces modes.")
+@click.option("--sync-appends", type=Duration(), help="Store growing files this often; readers follow them.")
+@click.option("--cache-size", type=Size(), default="1GiB", show_default=True, help="Limit the disk cache.")
+@click.option("--cache-missing", is_flag=True, help="Cache missing names. Others' new files appear later.")
 @click.option("--cache", is_flag=True, help="Exit 1 if any write failed. Appends and edits work without it.")
 @pass_invocation
-def mount(run: Invocation, path: str, directory: Path, read_only: bool, cache: bool) -> None:
+def mount(run: Invocation, path: str, directory: Path, cache: bool, **options: Any) -> None:
     """Mount a folder on an empty local directory.
 
     Needs Linux and FUSE 3, and runs until Ctrl-C or SIGTERM. Writes are buffered in RAFTOS_HOME, and are
     durable when close or fsync returns.
     """
     if sys.platform == "linux":
+        import uvloop
+
         from raftos.client import contexts
+        from raftos.client.core import Core
         from raftos.client.mount.buffers import BufferDirectory, left_unsent
-        from raftos.client.mount.filesystem import FileSystem
-        from raftos.client.mount.metadata import Metadata
-        from raftos.client.mount.open_file import Mount
-        from raftos.client.mount.store import Store
         from raftos.common.home import home
         from raftos_cli.fs import fuse
 
@@ -55,18 +62,19 @@ def mount(run: Invocation, path: str, directory: Path, read_only: bool, cache: b
             if client.files.status(path).kind != "folder":
                 raise Conflict(f"{path} is a file; only a folder can be mounted")
         _report_unsent(left_unsent(home()), warn)
-        with closing(Store(contexts.resolve(run.endpoints, run.context), run.timeout_s)) as store:
-            shared = Mount(store, Metadata(store, path), BufferDirectory(home()), warn)
-            files = FileSystem(shared, path, directory, fuse.caller, read_only=read_only)
-            mounted = f"Mounted {path} on {directory}. Ctrl-C unmounts it."
-            try:
-                fuse.serve(files, directory, lambda: run.output.say(mounted), warn)
-            finally:
-                files.close()
-                unsent = shared.buffers.close()
-        _report_unsent(unsent, warn)
-        if unsent and (files.lost or cache):
-            raise RaftosError(f"files not stored: {len(unsent)}; their contents are in {shared.buffers.path}")
+        core = Core(
+            contexts.resolve(run.endpoints, run.context), timeout_s=run.timeout_s, attempt_timeout_s=1.0
+        )
+        buffers = BufferDirectory(home())
+        mounted = partial(run.output.say, f"Mounted {path} on {directory}. Ctrl-C unmounts it.")
+        try:
+            lost = uvloop.run(
+                fuse.serve(core, path, directory, fuse.Options(**options), buffers, mounted, warn)
+            )
+        finally:
+            _report_unsent(unsent := buffers.close(), warn)
+        if unsent and (lost or cache):
+            raise RaftosError(f"files not stored: {len(unsent)}; their contents are in {buffers.path}")
     else:
         raise InvalidInput("`fs mount` needs Linux; here, use rclone with `raftos token show --s3`")
 

@@ -1,14 +1,16 @@
-"""The file system behind `raftos fs mount`, without its FUSE binding.
+"""The file system behind `raftos fs mount`. It runs on one event loop; see docs/decisions/mount.md.
 
-| module          | job                                                              |
-|-----------------|------------------------------------------------------------------|
-| `store.py`      | blocking requests to the cluster                                 |
-| `metadata.py`   | the cache of folder listings                                     |
-| `blocks.py`     | the cache of file contents, with read-ahead                      |
-| `buffers.py`    | local copies of the files being written, and their recovery      |
-| `open_file.py`  | one open version of a file: reads, writes and commits            |
-| `inodes.py`     | the table of open files                                          |
-| `filesystem.py` | the operations that the kernel calls                             |
-
-docs/decisions/mount.md explains how each version gets its own inode.
+| module          | job                                                          |
+|-----------------|--------------------------------------------------------------|
+| `kernel.py`     | the FUSE protocol                                            |
+| `filesystem.py` | the operations that the kernel calls                         |
+| `nodes.py`      | the inodes that the kernel knows                             |
+| `open_file.py`  | one open version of a file: reads, writes and commits        |
+| `locks.py`      | `flock` and `fcntl` locks                                    |
+| `buffers.py`    | local copies of the files being written, and their recovery  |
+| `metadata.py`   | the cache of folder listings                                 |
+| `blocks.py`     | the caches of file contents, with read-ahead                 |
+| `layout.py`     | the chunks of a changed file                                 |
+| `store.py`      | requests to the cluster                                      |
+| `path_store.py` | the same for a cluster without inodes                        |
 """

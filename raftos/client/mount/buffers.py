@@ -1,7 +1,8 @@
 """Local copies of the files that a mount writes.
 
 A mount has one directory, which it locks. `N.data` is a copy, and `N.path` exists while that copy has data
-that the cluster lacks, and names its path there. Such a pair is never deleted automatically.
+that the cluster lacks, and names its path there. Such a pair is never deleted automatically. The disk
+cache shares the directory, and gives up its space when a write fails.
 """
 
 from __future__ import annotations
@@ -11,23 +12,34 @@ import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import suppress
 from io import FileIO
 from itertools import count
 from pathlib import Path
+from typing import TypeVar
 
 assert sys.platform == "linux"
 
-PREFIX = "mount-"
+PREFIX, CACHED = "mount-", ".cached"
+
+Value = TypeVar("Value")
 
 
 class Buffer:
     """Methods raise OSError."""
 
-    def __init__(self, file: Path) -> None:
-        self.file = FileIO(file, "x+")
+    def __init__(self, file: Path, make_room: Callable[[], None]) -> None:
+        self._make_room = make_room
+        self.file = self._with_room(lambda: FileIO(file, "x+"))
         self._data, self._marker = file, file.with_suffix(".path")
         self._unsent: str | None = None
+
+    def _with_room(self, write: Callable[[], Value]) -> Value:
+        with suppress(OSError):
+            return write()
+        self._make_room()
+        return write()
 
     @property
     def is_unsent(self) -> bool:
@@ -35,19 +47,26 @@ class Buffer:
 
     def mark_unsent(self, path: str) -> None:
         if path != self._unsent:
-            self._marker.write_text(path, "utf-8")
+            self._with_room(lambda: self._marker.write_text(path, "utf-8"))
             self._unsent = path
 
     def mark_sent(self) -> None:
         self._marker.unlink(missing_ok=True)
         self._unsent = None
 
-    def write(self, data: bytes | memoryview, at: int) -> int:
-        return os.pwrite(self.file.fileno(), data, at)
+    def read(self, at: int, size_bytes: int) -> bytes:
+        return os.pread(self.file.fileno(), size_bytes, at)
 
-    def append(self, data: memoryview) -> None:
-        while data:
-            data = data[self.file.write(data) :]
+    def write(self, data: bytes | memoryview, at: int) -> int:
+        count = self._with_room(lambda: os.pwrite(self.file.fileno(), data, at))
+        if count < len(data):
+            with suppress(OSError):
+                return count + self.write(data[count:], at + count)
+        return count
+
+    def write_all(self, data: bytes, at: int) -> None:
+        if (count := self.write(data, at)) < len(data):
+            self.write_all(data[count:], at + count)
 
     def close(self) -> None:
         if self.is_unsent:
@@ -66,12 +85,14 @@ class BufferDirectory:
         self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
         self._numbers = count(1)
+        self.make_room: Callable[[], None] = lambda: None
 
     def create(self) -> Buffer:
-        return Buffer(self.path / f"{next(self._numbers)}.data")
+        return Buffer(self.path / f"{next(self._numbers)}.data", self.make_room)
 
     def close(self) -> dict[Path, str]:
         """Return the unsent files. Without any, delete the directory."""
+        self.make_room()
         if not (found := _unsent_in(self.path)):
             shutil.rmtree(self.path)
         os.close(self._lock)
@@ -93,7 +114,7 @@ def left_unsent(parent: Path) -> dict[Path, str]:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 unsent = _unsent_in(directory)
                 found |= unsent
-                for data in set(directory.glob("*.data")) - unsent.keys():
+                for data in {*directory.glob("*.data"), *directory.glob(f"*{CACHED}")} - unsent.keys():
                     data.unlink()
             finally:
                 os.close(lock)

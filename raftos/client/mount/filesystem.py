@@ -1,53 +1,49 @@
-"""The operations that the kernel calls, with the names and arguments of libfuse's high-level API.
+"""The operations that the kernel calls, with the arguments that `kernel.py` lists.
 
-`open` always asks the cluster for the current version, and `flush` (a close) and `fsync` commit: this is
-close-to-open consistency. If the kernel's inode has another version's size or pages, `open` fails with
-ESTALE, which makes the kernel look the name up again and retry, once.
+`open` always asks the cluster for the newest version, and `flush` (a close) and `fsync` commit: this is
+close-to-open consistency. If the kernel's node is not the one at its path, a call fails with ESTALE, which
+makes the kernel look the path up again and retry, once.
 """
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import fcntl
 import os
+import random
 import stat
 import sys
-import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from hashlib import blake2b
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from posixpath import join, split
+from posixpath import basename, dirname, join
 from typing import NamedTuple
 
-from raftos.client.mount.inodes import DETACH_TIMEOUT_S, HIDDEN, Inodes
+from msgspec.structs import replace
+
+from raftos.client.mount import kernel
+from raftos.client.mount.kernel import Call, Stat, failure
+from raftos.client.mount.locks import FLOCK, LAST_BYTE, Held, Locks, without
+from raftos.client.mount.metadata import is_under
+from raftos.client.mount.nodes import Node
 from raftos.client.mount.open_file import Mount, OpenFile
-from raftos.client.mount.store import Entry
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
-from raftos.state.domains.files import (
-    MAX_PART_BYTES,
-    MODE_BITS,
-    Mkdir,
-    Move,
-    Remove,
-    SetAttributes,
-    check_path,
-)
+from raftos.state.domains import inodes
+from raftos.state.domains.files import MAX_MTIME_NS, MAX_PART_BYTES, MODE_BITS, Policy, check_path
+from raftos.state.domains.files import Stat as FolderStat
+from raftos.state.domains.inodes import Inode, InodeAttributes, InodeResult, LockedRange
 
 assert sys.platform == "linux"
 
-FILE_MODE, FOLDER_MODE = 0o644, 0o755
-UTIME_NOW, UTIME_OMIT = 2**30 - 1, 2**30 - 2
-RENAME_NOREPLACE = 1
+MODES = {"file": stat.S_IFREG | 0o644, "folder": stat.S_IFDIR | 0o755, "link": stat.S_IFLNK | 0o777}
+RENAME_NOREPLACE = WRITE_CACHE = 1
 MAX_KEPT_BYTES = 64 << 20
 """An open file up to this size is copied locally before it is deleted. A larger one relies on retention."""
-MAX_REPORTED = 100_000
-OPEN_LOCKS = 64
-
-
-def failure(number: int) -> OSError:
-    return OSError(number, os.strerror(number))
+RETRY_S = 10.0
 
 
 class _Descriptor(NamedTuple):
@@ -55,411 +51,483 @@ class _Descriptor(NamedTuple):
     is_writable: bool
 
 
-class FileSystem:
-    """Thread-safe. A `name` is a path below the mount point. Methods raise OSError and RaftosError."""
+@dataclass
+class _Directory:
+    """The encoded entries that were read so far, from the offset `first`, and where the next page starts."""
 
-    def __init__(
-        self, mount: Mount, root: str, mount_point: Path, caller: Callable[[], int], *, read_only: bool
-    ) -> None:
-        self._mount, self._store, self._metadata = mount, mount.store, mount.metadata
-        self._root, self._mount_point, self._caller = root.rstrip("/"), mount_point, caller
-        self._read_only = read_only
-        self._inodes = Inodes(mount_point)
-        self._numbers = count(1)
+    entries: list[bytes] = field(default_factory=list)
+    first: int = 0
+    after: str | None = ""
+    local: dict[str, Inode] = field(default_factory=dict)
+
+
+def _mode_of(inode: Inode) -> int:
+    default = MODES[inode.kind]
+    return default if inode.mode is None or inode.kind == "link" else stat.S_IFMT(default) | inode.mode
+
+
+class FileSystem:
+    """Methods return their encoded reply, and raise OSError and RaftosError."""
+
+    def __init__(self, mount: Mount, mount_point: Path, append_interval_s: float | None) -> None:
+        self._mount, self._mount_point, self._append_interval_s = mount, mount_point, append_interval_s
+        self._store, self._metadata, self._nodes = mount.store, mount.metadata, mount.nodes
+        self._root = mount.nodes[kernel.ROOT].path
+        self._locks = Locks(mount)
+        self._handles = count(1)
         self._descriptors: dict[int, _Descriptor] = {}
-        self._folders: dict[int, str] = {}
-        self._open_locks = [threading.Lock() for _ in range(OPEN_LOCKS)]
-        self._reported: dict[str, Entry] = {}
-        """What the kernel was last told about each file."""
-        self._retries: dict[int, tuple[str, float]] = {}
-        """The threads that got ESTALE from `open`, each with the name and the time."""
-        self._owner = {"st_uid": os.getuid(), "st_gid": os.getgid()}
+        self._directories: dict[int, _Directory] = {}
+        self._retries: dict[tuple[int, str], float] = {}
+        """When `open` failed with ESTALE, by thread and name."""
+        self._uid, self._gid = os.getuid(), os.getgid()
         self.lost = 0
         """How many files stayed unsent without an error to their program."""
 
-    def _path(self, name: str) -> str:
-        return (self._root + name).removesuffix("/") or "/"
-
-    def _writable_path(self, name: str) -> str:
-        if self._read_only:
-            raise failure(errno.EROFS)
-        check_path(path := self._path(name))
-        return path
-
-    @contextmanager
-    def _open_file(self, name: str) -> Iterator[OpenFile | None]:
-        """The open file at a name, locked, if there is one."""
-        if (file := self._inodes.acquire(name)) is None:
-            yield None
-            return
-        try:
-            with file.lock:
-                yield file
-        finally:
-            self._inodes.release(file)
-
     # Metadata
 
-    def _entry(self, name: str) -> Entry:
-        is_detacher = self._inodes.is_detacher(self._caller(), name)
-        if not is_detacher:
-            self._inodes.wait_detached(name)
-        is_hidden = split(name)[1].startswith(HIDDEN)
-        if (file := self._inodes.get(name)) is not None:
-            if not (is_detacher or is_hidden or file.writers):
-                with suppress(RaftosError):
-                    self._detach_if_superseded(name, file)
-            return file.entry
-        with suppress(InvalidInput):
-            check_path(path := self._path(name))
-            if not is_hidden and (entry := self._metadata.find(path)) is not None:
-                return entry
-        raise failure(errno.ENOENT)
+    def _stat(self, node: Node) -> Stat:
+        inode, is_shared = node.inode, self._mount.is_shared
+        uid = inode.uid if is_shared and inode.uid is not None else self._uid
+        gid = inode.gid if is_shared and inode.gid is not None else self._gid
+        links = int(not node.is_deleted)
+        return Stat(node.shown_number, inode.size_bytes, inode.mtime_ns, _mode_of(inode), links, uid, gid)
 
-    def _detach_if_superseded(self, name: str, file: OpenFile) -> None:
-        before, listed = file.entry, self._metadata.find(file.path)
-        if listed is None or not listed.is_same_version(before):
-            current = self._store.find(file.path)
-            if (
-                file.entry is before
-                and not file.writers
-                and not (current and current.is_same_version(before))
-            ):
-                self._inodes.detach(name)
+    def _entry(self, node: Node) -> bytes:
+        node.lookups += 1
+        return self._stat(node).as_entry(node.id)
 
-    def getattr(self, name: str | None, fh: int | None = None) -> dict[str, int]:
-        if fh in self._descriptors:
-            entry, path = self._descriptors[fh].file.entry, self._descriptors[fh].file.path
-        else:
-            name = self._folders[fh or 0] if name is None else name
-            entry, path = self._entry(name), self._path(name)
-            if len(self._reported) >= MAX_REPORTED:
-                self._reported = {}
-            self._reported[name] = entry
-        return {
-            **self._owner,
-            "st_mode": _mode_of(entry),
-            "st_ino": int.from_bytes(blake2b(os.fsencode(path), digest_size=7).digest()) + 1,
-            "st_nlink": 1,
-            "st_size": entry.size_bytes,
-            "st_blocks": (entry.size_bytes + 511) // 512,
-            **dict.fromkeys(("st_atime", "st_mtime", "st_ctime"), entry.mtime_ns),
-        }
+    def _child(self, folder_id: int, name: str) -> tuple[Node, str]:
+        folder = self._nodes[folder_id]
+        check_path(path := join(folder.path, name))
+        return folder, path
 
-    def access(self, name: str, wanted: int) -> None:
-        if wanted & os.W_OK and self._read_only:
-            raise failure(errno.EROFS)
-        if wanted & os.X_OK and not (entry := self._entry(name)).is_folder and not _mode_of(entry) & 0o111:
+    async def _relocate(self, folder: Node) -> bool:
+        """Whether a folder was moved or replaced. Its node follows it, or else stays at its path."""
+        if not folder.expected:
+            return False
+        self._metadata.doubt(folder.path)
+        found = await self._store.lookup(folder.path, folder.expected)
+        if not is_under(dirname(found.path), self._root):
+            found = await self._store.lookup(folder.path)
+        if found.inode is None:
+            raise failure(errno.ENOENT)
+        if not self._mount.may_substitute(folder.inode, found.inode):
+            raise failure(errno.ESTALE)
+        if (found.path, found.inode.number) == (folder.path, folder.expected):
+            return False
+        self._metadata.forget(folder.path)
+        self._nodes.update(folder, found.inode)
+        self._nodes.moved(folder, found.path)
+        return True
+
+    async def lookup(self, call: Call, name: str) -> bytes:
+        try:
+            folder, path = self._child(call.node, name)
+        except InvalidInput:
+            is_long = len(name.encode(errors="surrogateescape")) > MAX_PART_BYTES
+            raise failure(errno.ENAMETOOLONG if is_long else errno.ENOENT) from None
+        if path in self._nodes.unstored:
+            return self._entry(self._nodes.unstored[path])
+        found = await self._metadata.find(path, folder.expected)
+        if folder.expected not in {0, found.parent}:
+            await self._relocate(folder)
+            raise failure(errno.ESTALE)
+        if found.inode is None:
+            self._retries.pop((call.pid, name), None)
+            raise failure(errno.ENOENT)
+        return self._entry(self._nodes.found(path, found.inode))
+
+    async def getattr(self, call: Call) -> bytes:
+        node = self._nodes[call.node]
+        if node.inode.kind == "folder":
+            inode = (await self._metadata.find(node.path)).inode
+            if inode and inode.kind == "folder" and node.expected in {0, inode.number}:
+                node.inode = inode
+        elif self._append_interval_s and (file := node.file) and not (file.writers or node.is_deleted):
+            with suppress(OSError, RaftosError):  # The open version stays readable.
+                inode = (await self._metadata.find(file.path)).inode
+                if not inode or inode.number != file.base.number or inode.size_bytes > file.base.size_bytes:
+                    async with file.locked():
+                        if not file.is_dirty:
+                            await file.refresh(only_if_grown=True)
+        return self._stat(node).as_attributes()
+
+    async def access(self, call: Call, wanted: int) -> None:
+        inode = self._nodes[call.node].inode
+        if wanted & os.X_OK and inode.kind != "folder" and not _mode_of(inode) & 0o111:
             raise failure(errno.EACCES)
 
-    def opendir(self, name: str) -> int:
-        self._folders[fh := next(self._numbers)] = name
-        return fh
+    async def setattr(self, call: Call, valid: int, size_bytes: int, *values: int) -> bytes:
+        """Unless the mount is shared, owners are ignored, so that `tar` and `cp -a` succeed."""
+        node, (seconds, nanoseconds, mode, uid, gid) = self._nodes[call.node], values
+        mtime_ns = time.time_ns() if valid & kernel.SET_MTIME_NOW else seconds * 10**9 + nanoseconds
+        fields = {
+            kernel.SET_MODE: ("mode", mode & MODE_BITS),
+            kernel.SET_MTIME: ("mtime_ns", max(-MAX_MTIME_NS, min(mtime_ns, MAX_MTIME_NS))),
+        }
+        if self._mount.is_shared:
+            fields |= {kernel.SET_UID: ("uid", uid), kernel.SET_GID: ("gid", gid)}
+        given = dict(pair for flag, pair in fields.items() if valid & flag)
+        if valid & kernel.SET_SIZE:
+            self._locks.require_held()
+            by_path = not valid & kernel.SET_HANDLE
+            file = self._file_of(await self._newest(call) if by_path else node)
+            async with file.locked():
+                await file.truncate(size_bytes)
+                await file.change(**given)
+                if by_path:
+                    await file.commit()
+        elif given and node.file:
+            async with (file := node.file).locked():
+                await file.set_attributes(given)
+        elif given:
+            await self._change(node, given)
+        return self._stat(node).as_attributes()
 
-    def readdir(self, _name: None, fh: int) -> list[tuple[str, dict[str, int], int]]:
-        folder = self._folders[fh]
-        entries = dict(self._metadata.listing(self._path(folder), whole=True).entries)
-        for name, file in self._inodes.under(folder).items():
-            parent, leaf = split(name)
-            if parent == folder and file.is_dirty and not leaf.startswith(HIDDEN):
-                entries[leaf] = file.entry
-        entries |= dict.fromkeys((".", ".."), Entry(True, 0))
-        # Programs skip an entry whose inode number is 0.
-        return [
-            (leaf, {"st_mode": _mode_of(entry), "st_ino": 2**32 - 1}, 0) for leaf, entry in entries.items()
+    async def _change(self, node: Node, given: dict[str, int]) -> None:
+        command = inodes.ChangeInode(
+            path=node.path, number=node.expected, attributes=InodeAttributes(**given)
+        )
+        try:
+            self._metadata.update(command.path, await self._store.submit(command))
+        except (Conflict, NotFound):
+            self._metadata.doubt(node.path)
+            if node.inode.kind == "folder":
+                await self._relocate(node)
+            raise failure(errno.ESTALE) from None
+        node.inode = replace(node.inode, **given)
+
+    async def readlink(self, call: Call) -> bytes:
+        node = await self._newest(call)
+        return await self._mount.blocks.read(node.path, node.inode, 0, node.inode.size_bytes)
+
+    async def statfs(self, _call: Call) -> bytes:
+        """The space of the local buffer, which limits the size of a file, or a smaller quota."""
+        local = os.statvfs(self._mount.buffers.path)
+        total, free = local.f_blocks, local.f_bavail
+        with suppress(RaftosError, TimeoutError):
+            async with asyncio.timeout(1):
+                room_bytes = (await self._store.ask(Policy(self._root), stale=True)).room_bytes
+                if room_bytes is not None and room_bytes < free * local.f_frsize:
+                    used_bytes = (await self._store.ask(FolderStat(self._root), stale=True)).size_bytes
+                    total, free = (used_bytes + room_bytes) // local.f_frsize, room_bytes // local.f_frsize
+        return kernel.disk_space(total, free, free, local.f_bsize, MAX_PART_BYTES, local.f_frsize)
+
+    async def opendir(self, _call: Call) -> bytes:
+        self._directories[handle := next(self._handles)] = _Directory()
+        return kernel.opened(handle, 0)
+
+    async def readdir(self, call: Call, handle: int, offset: int, size_bytes: int) -> bytes:
+        if not offset or offset < self._directories[handle].first:
+            self._directories[handle] = _Directory()
+        directory, reply = self._directories[handle], bytearray()
+        while offset >= directory.first + len(directory.entries) and directory.after is not None:
+            await self._next_page(self._nodes[call.node], directory, directory.after)
+        for entry in directory.entries[offset - directory.first :]:
+            if len(reply) + len(entry) > size_bytes:
+                break
+            reply += entry
+        return bytes(reply)
+
+    async def _next_page(self, folder: Node, directory: _Directory, after: str) -> None:
+        if not after:
+            unstored = self._nodes.unstored.items()
+            directory.local = dict.fromkeys((".", ".."), replace(folder.inode, number=folder.shown_number))
+            directory.local |= {
+                basename(at): each.inode for at, each in unstored if dirname(at) == folder.path
+            }
+        page = None
+        with suppress(NotFound):
+            page = await self._metadata.page(folder.path, after)
+        if page is None or folder.expected not in {0, page.folder}:
+            await self._relocate(folder)
+            page = await self._store.page(folder.path, after)
+        found = [] if after else list(directory.local.items())
+        found += [each for each in page.entries.items() if each[0] not in directory.local]
+        directory.first, directory.after = directory.first + len(directory.entries), page.next
+        directory.entries = [
+            kernel.directory_entry(name, inode.number, _mode_of(inode), offset)
+            for offset, (name, inode) in enumerate(found, directory.first + 1)
         ]
 
-    def releasedir(self, _name: None, fh: int) -> None:
-        del self._folders[fh]
-
-    def readlink(self, name: str) -> str:
-        entry = self._store.find(path := self._path(name))
-        if entry is None or not entry.is_link:
-            self._metadata.update(path, entry)
-            raise failure(errno.ESTALE)
-        return self._store.read_link(path, entry).decode(errors="surrogateescape")
-
-    def statfs(self, _name: str) -> dict[str, int]:
-        """The space of the local buffer, which limits the size of a file."""
-        local = os.statvfs(self._mount.buffers.path)
-        fields = ("f_bsize", "f_frsize", "f_blocks", "f_bfree", "f_bavail")
-        return {field: getattr(local, field) for field in fields} | {"f_namemax": MAX_PART_BYTES}
-
-    def chmod(self, name: str, mode: int) -> None:
-        self._set_attributes(name, mode & MODE_BITS, None)
-
-    def chown(self, name: str, _uid: int, _gid: int) -> None:
-        """Owners are not stored, but `tar` and `cp -a` must succeed."""
-
-    def utimens(self, name: str, times: tuple[int, int] | None) -> None:
-        mtime_ns = UTIME_NOW if times is None else times[1]
-        if mtime_ns != UTIME_OMIT:
-            self._set_attributes(name, None, time.time_ns() if mtime_ns == UTIME_NOW else mtime_ns)
-
-    def _set_attributes(self, name: str, mode: int | None, mtime_ns: int | None) -> None:
-        path = self._writable_path(name)
-        with self._open_file(name) as file:
-            if file is not None:
-                file.set_attributes(mode, mtime_ns)
-                return
-        if (entry := self._store.find(path)) is None:
-            raise failure(errno.ENOENT)
-        self._store.submit(SetAttributes(path, entry.version, mode, mtime_ns))
-        self._metadata.update(path, entry.with_attributes(mode, mtime_ns))
+    async def releasedir(self, _call: Call, handle: int) -> None:
+        del self._directories[handle]
 
     # Names
 
-    def mkdir(self, name: str, mode: int) -> None:
-        self._store.submit(Mkdir(path := self._writable_path(name)))
-        self._store.submit(SetAttributes(path, 0, mode & MODE_BITS, time.time_ns()))
-        self._metadata.update(path, Entry(True, 0))
+    @asynccontextmanager
+    async def _changing(self, conflict: int, *entries: tuple[Node, str]) -> AsyncIterator[None]:
+        """Surrounds a command on these entries. `conflict` is its error while the folders are in place."""
+        try:
+            yield
+        except RaftosError as error:
+            for _, path in entries:
+                self._metadata.doubt(path)
+            if not isinstance(error, Conflict | NotFound):
+                raise
+            if sum([await self._relocate(folder) for folder, _ in entries]):
+                raise failure(errno.ESTALE) from error
+            raise failure(conflict if isinstance(error, Conflict) else errno.ENOENT) from error
 
-    def symlink(self, name: str, target: str) -> None:
-        path = self._writable_path(name)
-        with _conflict_as(errno.EEXIST):
-            self._store.put_link(path, target.encode(errors="surrogateescape"), time.time_ns())
-        self._metadata.update(path, self._store.find(path))
-
-    def link(self, _name: str, _existing: str) -> None:
-        raise failure(errno.EPERM)
-
-    def rmdir(self, name: str) -> None:
-        path = self._writable_path(name)
-        if any(file.is_dirty for file in self._inodes.under(name).values()):
+    @asynccontextmanager
+    async def _holding(self, removed: str, moved: str | None = None) -> AsyncIterator[list[OpenFile]]:
+        """Lock the open files at or under paths, and keep those at `removed` readable."""
+        if any(path != removed and is_under(path, removed) for path in self._nodes.unstored):
             raise failure(errno.ENOTEMPTY)
-        self._metadata.keep_parent(path)
-        with _conflict_as(errno.ENOTEMPTY):
-            self._store.submit(Remove(path, expect_version=0))
-        self._metadata.update(path, None)
+        files = [
+            each for each in self._nodes.open
+            if not each.node.is_deleted
+            and (each.node.path == removed or (moved and is_under(each.node.path, moved)))
+        ]  # fmt: skip
+        async with AsyncExitStack() as stack:
+            for file in sorted(files, key=lambda each: each.node.id):
+                await stack.enter_async_context(file.locked())
+                if file.node.path == removed and file.users > 1 and file.base.size_bytes <= MAX_KEPT_BYTES:
+                    with suppress(OSError, Conflict):
+                        await file.copy_locally()
+            yield files
 
-    def unlink(self, name: str) -> None:
-        path = self._writable_path(name)
-        with self._open_file(name) as file:
-            if file is None or file.entry.version:
-                if file is not None and file.entry.size_bytes <= MAX_KEPT_BYTES:
-                    _keep_readable(file)
-                self._metadata.keep_parent(path)
-                self._store.submit(Remove(path, only_file=True))
-            if file is not None:
-                file.discard()
-                self._inodes.rename(name, None)
-        self._metadata.update(path, None)
+    def _discard(self, path: str, number: int) -> None:
+        unstored = self._nodes.unstored.get(path)
+        for file in filter(None, (*self._nodes.files_of(number), unstored and unstored.file)):
+            file.discard()
 
-    def rename(self, name: str, to: str, flags: int) -> None:
+    def _owner(self, call: Call) -> tuple[int | None, int | None]:
+        return (call.uid, call.gid) if self._mount.is_shared else (None, None)
+
+    async def mkdir(self, call: Call, mode: int, name: str) -> bytes:
+        folder, path = entry = self._child(call.node, name)
+        attributes = InodeAttributes(mode & MODE_BITS, time.time_ns(), *self._owner(call))
+        async with self._changing(errno.EEXIST, entry):
+            result = await self._store.submit(
+                inodes.CreateFolder(path=path, parent=folder.expected, attributes=attributes)
+            )
+        self._metadata.update(path, result, is_new_folder=True)
+        return self._entry(self._nodes.found(path, result.inode))
+
+    async def unlink(self, call: Call, name: str, *, is_folder: bool = False) -> None:
+        folder, path = entry = self._child(call.node, name)
+        command = inodes.UnlinkInode(path=path, parent=folder.expected, is_folder=is_folder)
+        async with self._holding(path), self._changing(errno.ENOTEMPTY if is_folder else errno.ESTALE, entry):
+            result = InodeResult()
+            if path not in self._nodes.unstored:
+                self._metadata.update(path, result := await self._store.submit(command))
+            self._discard(path, result.removed)
+
+    async def rmdir(self, call: Call, name: str) -> None:
+        await self.unlink(call, name, is_folder=True)
+
+    async def rename(self, call: Call, to_folder: int, name: str, to_name: str) -> None:
+        await self.rename2(call, to_folder, 0, name, to_name)
+
+    async def rename2(self, call: Call, to_folder: int, flags: int, name: str, to_name: str) -> None:
         if flags & ~RENAME_NOREPLACE:
             raise failure(errno.EINVAL)
-        if self._inodes.is_detacher(self._caller(), to):
-            self._inodes.rename(name, to)
-            return
-        path, target = self._writable_path(name), self._writable_path(to)
-        if split(path)[0] != split(target)[0]:
-            self._metadata.keep_parent(path)
-        if self._entry(name).is_folder:
-            self._rename_folder(name, to, replace=not flags)
-            return
-        with self._open_file(name) as file, self._open_file(to) as replaced:
-            if replaced is not None:
-                _keep_readable(replaced)
-            with _conflict_as(errno.EEXIST) if flags else nullcontext():
-                if file is None:
-                    self._store.submit(Move(path, target, replace=not flags))
-                else:
-                    file.move(target, replace=not flags)
-            if replaced is not None:
-                replaced.discard()
-            self._inodes.rename(to, None)
-            self._inodes.rename(name, to)
-        self._metadata.update(path, None)
-        self._metadata.forget(split(target)[0])
+        (folder, path), (target, to) = entries = self._child(call.node, name), self._child(to_folder, to_name)
+        command = inodes.RenameInode(
+            path=path, parent=folder.expected, to=to, to_parent=target.expected, replace=not flags
+        )
+        async with self._holding(to, path) as files:
+            for file in files:
+                if file.path == path:
+                    await file.commit()
+            async with self._changing(errno.EEXIST if flags else errno.ENOTEMPTY, *entries):
+                result = await self._store.submit(command)
+            self._discard(to, result.removed)
+            self._metadata.update(path, replace(result, inode=None))
+            self._metadata.update(to, result)
+            if result.inode.kind == "folder":
+                self._metadata.forget(path)
+                self._metadata.forget(to)
+                self._nodes.rename_folder(path, to)
+            self._nodes.rename_file(result.inode.number, to)
+            for file in files:
+                if is_under(file.node.path, to) and is_under(file.path, path):
+                    file.follow(to + file.path.removeprefix(path), result.inode)
 
-    def _rename_folder(self, name: str, to: str, *, replace: bool) -> None:
-        with ExitStack() as stack:
-            inside = {
-                each: stack.enter_context(self._open_file(each)) for each in sorted(self._inodes.under(name))
-            }
-            if replace and self._store.find(self._path(to)) is not None:
-                self.rmdir(to)
-            with _conflict_as(errno.EEXIST):
-                self._store.submit(Move(self._path(name), self._path(to)))
-            for old, file in inside.items():
-                self._inodes.rename(old, to + old.removeprefix(name))
-                if file is not None:
-                    file.follow(self._path(to) + file.path.removeprefix(self._path(name)))
-        for fh, folder in list(self._folders.items()):
-            if join(folder, "").startswith(join(name, "")):
-                self._folders[fh] = to + folder.removeprefix(name)
-        self._metadata.clear()
+    async def link(self, _call: Call, _existing: int, _name: str) -> None:
+        raise failure(errno.EPERM)
+
+    async def symlink(self, call: Call, name: str, target: str) -> bytes:
+        async with self._creating(call, name, None) as file:
+            await file.write(target.encode(errors="surrogateescape"), 0)
+            await file.save()
+            return self._entry(file.node)
+
+    async def mknod(self, call: Call, mode: int, name: str) -> bytes:
+        if not stat.S_ISREG(mode):
+            raise failure(errno.EPERM)
+        async with self._creating(call, name, mode & MODE_BITS) as file:
+            await file.save()
+            return self._entry(file.node)
+
+    async def create(self, call: Call, flags: int, mode: int, name: str) -> bytes:
+        async with self._creating(call, name, mode & MODE_BITS) as file:
+            if flags & os.O_EXCL:  # It must exclude other mounts, as for git's lock files.
+                await file.save()
+                file.is_placeholder = True
+            else:
+                await (file.truncate(0) if flags & os.O_TRUNC else file.change())
+                self._nodes.unstored[file.node.path] = file.node
+                self._metadata.touch(dirname(file.path), time.time_ns())
+            return self._entry(file.node) + self._describe(file, flags, is_writable=True)
+
+    @asynccontextmanager
+    async def _creating(self, call: Call, name: str, mode: int | None) -> AsyncIterator[OpenFile]:
+        """A new file; without a mode, a link."""
+        self._locks.require_held()
+        folder, path = entry = self._child(call.node, name)
+        inode = Inode(
+            random.SystemRandom().choice(inodes.NEW_NUMBERS), "link" if mode is None else "file",
+            time.time_ns(), mode, *self._owner(call), sha256=inodes.EMPTY_SHA256,
+        )  # fmt: skip
+        file = self._file_of(self._nodes.found(path, inode), folder.expected)
+        async with self._changing(errno.EEXIST, entry), file.locked():
+            try:
+                yield file
+            except BaseException:
+                file.discard()
+                raise
 
     # Contents
 
-    def create(self, name: str, mode: int, flags: int) -> int:
-        file = OpenFile(
-            self._mount, self._writable_path(name), Entry(False, time.time_ns(), mode & MODE_BITS)
-        )
-        try:
-            if flags & os.O_EXCL:  # It must exclude other mounts, as for git's lock files.
-                with _conflict_as(errno.EEXIST):
-                    file.create()
-            else:
-                file.truncate(0)
-        except BaseException:
-            file.discard()
-            file.close()
-            raise
-        self._inodes.acquire(name, file)
-        return self._describe(file, is_writable=True)
+    def _file_of(self, node: Node, parent: int = 0) -> OpenFile:
+        if node.file is None:
+            node.file = OpenFile(self._mount, node, parent)
+            self._nodes.open.add(node.file)
+        return node.file
 
-    def open(self, name: str, flags: int) -> int:
-        is_writable = flags & os.O_ACCMODE != os.O_RDONLY or bool(flags & os.O_TRUNC)
-        if is_writable:
-            self._writable_path(name)
-        with self._open_locks[hash(name) % OPEN_LOCKS]:
-            file = self._acquire(name)
-            fh = self._describe(file, is_writable=is_writable)
-        try:
-            if flags & os.O_TRUNC:
-                self.truncate(None, 0, fh)
-        except BaseException:
-            self.release(None, fh)
-            raise
-        return fh
-
-    def _acquire(self, name: str) -> OpenFile:
-        """The current version as an open file, if the kernel's inode is that version's. Raises ESTALE."""
-        path, caller = self._path(name), self._caller()
-        retried, at_s = self._retries.pop(caller, ("", 0.0))
-        is_retry = retried == name and time.monotonic() - at_s < DETACH_TIMEOUT_S
-        if (file := self._inodes.acquire(name)) is not None:
-            try:
-                with file.lock:
-                    if self._is_usable(name, file, is_retry=is_retry):
-                        self._inodes.acquire(name)
-                        return file
-            finally:
-                self._inodes.release(file)
-            self._inodes.detach(name).wait(DETACH_TIMEOUT_S)
-        else:
-            reported = self._reported.get(name)
-            # On a retry, the kernel has just been told of a version that was current during this call.
-            is_known = is_retry and reported is not None and bool(reported.sha256 or reported.content)
-            entry = reported if is_known else self._store.find(path)
-            if (
-                entry
-                and not (entry.is_folder or entry.is_link)
-                and (is_retry or _looks_the_same(entry, reported))
-            ):
-                new = OpenFile(self._mount, path, entry)
-                self._inodes.acquire(name, new)
-                return new
-            self._metadata.update(path, entry)
-        self._retries[caller] = (name, time.monotonic())
+    async def _newest(self, call: Call) -> Node:
+        """The call's node, if it is the newest version at its path. On a retry, it was during this call."""
+        node, now_s = self._nodes[call.node], time.monotonic()
+        key = (call.pid, basename(node.path))
+        if self._retries.pop(key, -RETRY_S) > now_s - RETRY_S or self._nodes.unstored.get(node.path) is node:
+            return node
+        inode = (await self._metadata.refresh(node.path)).inode
+        if inode and self._nodes.matching(inode) is node and node.moved_s < now_s - 2 * kernel.CACHE_S:
+            return node
+        if not inode or inode.number != node.inode.number:
+            self._metadata.doubt(dirname(node.path))
+        self._retries = {other: at_s for other, at_s in self._retries.items() if at_s > now_s - RETRY_S}
+        self._retries[key] = time.monotonic()
         raise failure(errno.ESTALE)
 
-    def _is_usable(self, name: str, file: OpenFile, *, is_retry: bool) -> bool:
-        """Whether a new descriptor may share an open file."""
-        if split(name)[1].startswith(HIDDEN) or is_retry or (file.is_dirty and not file.is_outdated):
-            return True
-        current = self._store.find(file.path)
-        if current is not None and current.is_same_version(file.entry) and not file.is_outdated:
-            return True
-        self._metadata.update(file.path, current)
-        return False
+    async def open(self, call: Call, flags: int) -> bytes:
+        file = self._file_of(await self._newest(call))
+        if not flags & os.O_TRUNC:
+            return self._describe(file, flags, is_writable=flags & os.O_ACCMODE != os.O_RDONLY)
+        async with file.locked():
+            self._locks.require_held()
+            await file.truncate(0)
+            return self._describe(file, flags, is_writable=True)
 
-    def _describe(self, file: OpenFile, *, is_writable: bool) -> int:
-        with file.lock:
-            file.writers += is_writable
-        self._descriptors[fh := next(self._numbers)] = _Descriptor(file, is_writable)
-        return fh
+    def _describe(self, file: OpenFile, flags: int, *, is_writable: bool) -> bytes:
+        file.users += 1
+        file.writers += is_writable
+        self._descriptors[handle := next(self._handles)] = _Descriptor(file, is_writable)
+        # The page cache would split an append at a page boundary, where another mount's could come between.
+        is_direct = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
+        return kernel.opened(handle, kernel.KEEP_CACHE | (kernel.DIRECT_IO if is_direct else 0))
 
-    def read(self, _name: None, size_bytes: int, at: int, fh: int) -> bytes:
-        with (file := self._descriptors[fh].file).lock:
-            try:
-                return file.read(at, size_bytes)
-            except NotFound as error:
-                raise failure(errno.ESTALE) from error
+    async def read(self, _call: Call, handle: int, at: int, size_bytes: int) -> bytes:
+        return await self._descriptors[handle].file.read(at, size_bytes)
 
-    def write(self, _name: None, data: bytes, at: int, fh: int) -> int:
-        with (file := self._descriptors[fh].file).lock:
-            return file.write(data, at)
+    async def write(
+        self, _call: Call, handle: int, at: int, origin: int, flags: int, data: memoryview
+    ) -> bytes:
+        async with (file := self._descriptors[handle].file).locked():
+            self._locks.require_held()
+            is_append = flags & os.O_APPEND and not origin & WRITE_CACHE
+            return kernel.written(await file.write(data, None if is_append else at))
 
-    def truncate(self, name: str | None, size_bytes: int, fh: int | None = None) -> None:
-        if fh is not None:
-            with (file := self._descriptors[fh].file).lock:
-                file.truncate(size_bytes)
-            return
-        assert name is not None
-        fh = self.open(name, os.O_WRONLY)
-        try:
-            self.truncate(None, size_bytes, fh)
-            self.fsync(None, 0, fh)
-        finally:
-            self.release(None, fh)
+    async def fsync(self, _call: Call, handle: int) -> None:
+        await self._locks.commit(self._descriptors[handle].file)
 
-    def fsync(self, _name: None, _data_only: int, fh: int) -> None:
-        with (file := self._descriptors[fh].file).lock:
-            file.commit()
+    async def flush(self, call: Call, handle: int, owner: int) -> None:
+        file, is_writable = self._descriptors[handle]
+        await self._locks.release(
+            file, lambda held: without(held, Held(LockedRange(0, LAST_BYTE, True), owner))
+        )
+        if (
+            is_writable
+            and file.is_dirty
+            and (file.node.inode.size_bytes or not self._has_duplicate(call, file))
+        ):
+            await self._locks.commit(file)
 
-    def flush(self, _name: None, fh: int) -> None:
-        file, is_writable = self._descriptors[fh]
-        if is_writable and file.is_dirty and (file.entry.size_bytes or not self._has_duplicate(file)):
-            self.fsync(None, 0, fh)
-
-    def _has_duplicate(self, file: OpenFile) -> bool:
+    def _has_duplicate(self, call: Call, file: OpenFile) -> bool:
         """Whether the caller still has the file open. A shell closes it once before writing to `> FILE`."""
-        local = f"{self._mount_point}{file.path.removeprefix(self._root)}"
+        local = f"{self._mount_point}{file.node.path.removeprefix(self._root.removesuffix('/'))}"
         with suppress(OSError):
-            for link in Path(f"/proc/{self._caller()}/fd").iterdir():
+            for link in Path(f"/proc/{call.pid}/fd").iterdir():
                 with suppress(OSError):
                     if str(link.readlink()) == local:
                         return True
         return False
 
-    def release(self, _name: None, fh: int) -> None:
-        file, is_writable = self._descriptors.pop(fh)
+    async def release(self, _call: Call, handle: int) -> None:
+        """Also stores what was written after the last close, such as through a memory map."""
+        file, is_writable = self._descriptors.pop(handle)
+        file.writers -= is_writable
+        was_reported = file.has_failed
         try:
-            with file.lock:
-                file.writers -= is_writable
-                if is_writable and not file.writers and file.is_dirty:
-                    self._commit_last(file)
+            await self._locks.release(file, lambda held: [each for each in held if each.handle != handle])
+            if is_writable and not file.writers and not file.has_failed:
+                await self._locks.commit(file)
         finally:
-            self._inodes.release(file)
+            if is_writable and not file.writers and file.is_dirty and file.has_failed:
+                self.lost += not was_reported
+                self._mount.warn(
+                    f"{file.path!r} was not stored; its contents stay in {self._mount.buffers.path}"
+                )
+            file.is_placeholder &= bool(file.writers)
+            file.release()
 
-    def _commit_last(self, file: OpenFile) -> None:
-        """Store what was written after the last close, such as through a memory map."""
-        if not file.has_failed:
-            try:
-                file.commit()
-            except (OSError, RaftosError):
-                self.lost += file.is_dirty
-        if file.is_dirty:
-            self._mount.warn(f"{file.path!r} was not stored; its contents stay in {self._mount.buffers.path}")
+    # Locks
 
-    def close(self) -> None:
+    def _lock(self, handle: int, owner: int, *fields: int) -> tuple[OpenFile, Held, int]:
+        start, end, kind, pid, is_flock = fields
+        span = LockedRange(FLOCK if is_flock else start, FLOCK if is_flock else end, kind == fcntl.F_WRLCK)
+        return self._descriptors[handle].file, Held(span, owner, handle, pid), kind
+
+    async def getlk(self, _call: Call, *fields: int) -> bytes:
+        if (found := await self._locks.test(*self._lock(*fields)[:2])) is None:
+            return kernel.lock_holder(0, 0, fcntl.F_UNLCK, 0)
+        kind = fcntl.F_WRLCK if found.span.exclusive else fcntl.F_RDLCK
+        return kernel.lock_holder(max(0, found.span.start), found.span.end, kind, found.pid)
+
+    async def setlk(self, _call: Call, *fields: int) -> None:
+        await self.setlkw(None, *fields)
+
+    async def setlkw(self, waiter: Call | None, *fields: int) -> None:
+        file, lock, kind = self._lock(*fields)
+        if kind == fcntl.F_UNLCK:
+            await self._locks.release(file, lambda held: without(held, lock))
+        else:
+            await self._locks.acquire(file, lock, waiter)
+
+    # Background work
+
+    async def run(self) -> None:
+        watchers = [self._locks.renew(), self._metadata.watch()] if self._store.has_inodes else []
+        await asyncio.gather(self._store_growing_files(), *watchers)
+
+    async def _store_growing_files(self) -> None:
+        while self._append_interval_s:
+            await asyncio.sleep(self._append_interval_s)
+            for file in list(self._nodes.open):
+                with suppress(OSError):
+                    async with file.locked():
+                        try:
+                            if file.has_only_grown and file.node.inode.size_bytes and not file.conflict:
+                                await file.commit()
+                        except (OSError, RaftosError) as error:
+                            self._mount.warn(f"{file.path!r} is not stored yet: {error}")
+                            await file.change()  # Its program gets the error at the next close.
+
+    async def close(self) -> None:
         """Call it after the unmount. Files that are still being written stay unsent."""
-        for file in {each.file for each in self._descriptors.values()}:
+        for file in self._nodes.open:
             self.lost += file.is_dirty
             file.close()
-
-
-def _mode_of(entry: Entry) -> int:
-    if entry.is_link:
-        return stat.S_IFLNK | 0o777
-    kind, default = (stat.S_IFDIR, FOLDER_MODE) if entry.is_folder else (stat.S_IFREG, FILE_MODE)
-    return kind | (default if entry.mode is None else entry.mode)
-
-
-def _looks_the_same(entry: Entry, reported: Entry | None) -> bool:
-    return reported is not None and reported._replace(content=0) == entry._replace(content=0)
-
-
-def _keep_readable(file: OpenFile) -> None:
-    with suppress(NotFound, Conflict):  # Its version is already gone.
-        file.copy_locally()
-
-
-@contextmanager
-def _conflict_as(number: int) -> Iterator[None]:
-    try:
-        yield
-    except Conflict as error:
-        raise failure(number) from error
+        await self._locks.close()

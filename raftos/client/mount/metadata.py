@@ -1,112 +1,197 @@
-"""The cache of folder listings. A listing is used for TTL_S, and the mount's own changes update it.
+"""The cache of folder listings. The mount's own changes update it, and other clients' events invalidate it.
 
-A name that the listing lacks is looked up in the cluster, so a new file can be opened immediately.
+Events arrive after their writes are acknowledged. So by default, a name that a listing lacks is looked up
+in the cluster, and a new file can be opened immediately.
 """
 
 from __future__ import annotations
 
-import threading
+import asyncio
 import time
+from collections import deque
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from posixpath import split
 
-from raftos.client.mount.store import Entry, Store
-from raftos.errors import NotFound
-from raftos.state.domains.files import Attributes, Mkdir
+from msgspec.structs import replace
 
-TTL_S = 1.0
+from raftos.client.events import Event, EventSource, Wanted
+from raftos.client.mount.store import Store
+from raftos.errors import NotFound, RaftosError
+from raftos.state.domains.inodes import Inode, InodeResult, Inodes, LocatedInode
+
+TTL_S, WATCHED_TTL_S = 1.0, 60.0
+"""How long a listing is used without events, and with them. A changed grant has no event."""
+MAX_SILENCE_MS = 2_500
+EVENT_BATCH_S = 0.02
+MAX_ENTRIES, MAX_DOUBTFUL = 50_000, 100
 
 
-@dataclass
-class Listing:
-    attributes: Attributes
-    until_s: float
-    entries: dict[str, Entry] = field(default_factory=dict)
-    is_complete: bool = True
-    is_lasting: bool = False
-    """Whether the folder is known to outlast its last entry."""
+def is_under(path: str, folder: str) -> bool:
+    return path == folder or path.startswith(folder.removesuffix("/") + "/")
+
+
+@dataclass(slots=True)
+class _Listing:
+    number: int | None = None
+    is_complete: bool = False
+    entries: dict[str, Inode | None] = field(default_factory=dict)
+    doubtful: set[str] = field(default_factory=set)
+    """The names that may have changed."""
+    loaded_s: float = field(default_factory=time.monotonic)
 
 
 class Metadata:
-    """Thread-safe. Methods raise RaftosError."""
+    """Methods raise RaftosError."""
 
-    def __init__(self, store: Store, root: str) -> None:
-        self._store, self._root = store, root
-        self._lock = threading.Lock()
-        self._listings: dict[str, Listing] = {}
-        """In the order in which they expire."""
-        self._changes = 0
+    def __init__(self, store: Store, root: str, *, caches_missing: bool) -> None:
+        self._store, self._root, self.caches_missing = store, root, caches_missing
+        self._listings: dict[str, _Listing] = {}
+        self._entries = 0
+        self._lookups: dict[object, str] = {}
+        """The path of each lookup in flight. A change of that path removes it."""
+        self._own_revisions: deque[int] = deque(maxlen=256)
+        self._sources: dict[Wanted, EventSource[Event] | None] = {
+            Wanted(topics=("files.written", "inodes.changed"), prefix=root): None,
+            # These can affect the mounted folder from outside it.
+            Wanted(topics=("files.moved", "files.removed", "files.made")): None,
+        }
 
-    def listing(self, path: str, *, whole: bool = False) -> Listing:
-        """Without `whole`, only the first page is loaded. Raises NotFound."""
-        with self._lock:
-            while (oldest := next(iter(self._listings), None)) and self._listings[
-                oldest
-            ].until_s < time.monotonic():
-                del self._listings[oldest]
-            known, changes = self._listings.get(path), self._changes
-        if known is not None and (known.is_complete or not whole):
-            return known
-        page = self._store.list_page(path)
-        listing = Listing(page.attributes or Attributes(), 0.0)
-        while True:
-            for each in page.items:
-                entry = Entry.of_file(each) if each.version else Entry(True, each.modified_ms * 10**6)
-                listing.entries[each.name.removesuffix("/")] = entry
-            if not (page.more and whole):
-                break
-            page = self._store.list_page(path, page.items[-1].name)
-        listing.is_complete, listing.until_s = not page.more, time.monotonic() + TTL_S
-        with self._lock:
-            if changes == self._changes:  # Otherwise it may lack one of the mount's own changes.
-                self._listings.pop(path, None)
-                self._listings[path] = listing
+    def _split(self, path: str) -> tuple[str, str]:
+        return ("", "") if path == self._root else split(path)
+
+    def _cached(self, folder: str) -> _Listing | None:
+        listing = self._listings.get(folder)
+        if listing and (age_s := time.monotonic() - listing.loaded_s) > TTL_S:
+            ages = [each.age_ms if each else None for each in self._sources.values()]
+            is_watched = all(each is not None and each < MAX_SILENCE_MS for each in ages)
+            if not is_watched or age_s > WATCHED_TTL_S or len(listing.doubtful) > MAX_DOUBTFUL:
+                return None
         return listing
 
-    def find(self, path: str) -> Entry | None:
-        """The entry at a path; a folder's has its attributes."""
-        parent, name = split(path)
-        try:
-            entry = self.listing(parent).entries.get(name) if path != self._root else Entry(True, 0)
-            if entry is None and (entry := self._store.find(path)) is not None:
-                self.forget(parent, only_if_complete=True)
-            if entry is None or not entry.is_folder:
-                return entry
-            attributes = self.listing(path).attributes
-        except NotFound:
-            return None
-        return Entry(
-            True, entry.mtime_ns if attributes.mtime_ns is None else attributes.mtime_ns, attributes.mode
-        )
+    def _count(self, entries: int) -> None:
+        self._entries += entries
+        if self._entries > MAX_ENTRIES:
+            self.forget("/")
 
-    def update(self, path: str, entry: Entry | None) -> None:
-        """Record the entry that is now at a path, or that there is none."""
-        parent, name = split(path)
-        with self._lock:
-            self._changes += 1
-            self._listings.pop(path, None)
-            if (listing := self._listings.get(parent)) is None:
-                return
-            if entry is None:
-                listing.entries.pop(name, None)
+    async def page(self, folder: str, after: str = "") -> Inodes:
+        """A page of a folder's entries. Raises NotFound."""
+        listing = self._cached(folder)
+        if not after:
+            if listing and listing.is_complete and not listing.doubtful:
+                return Inodes(
+                    listing.number or 0, {name: each for name, each in listing.entries.items() if each}
+                )
+            if old := self._listings.get(folder):
+                self._entries -= len(old.entries)
+            listing = self._listings[folder] = _Listing()
+        page = await self._store.page(folder, after)
+        if listing and listing.number in {None, page.folder}:
+            listing.number, listing.is_complete = page.folder, not (after or page.next)
+            for name, inode in page.entries.items():
+                listing.entries.setdefault(name, inode)  # A change during the request is newer.
+            self._count(len(page.entries) + 1)
+        return page
+
+    async def find(self, path: str, parent: int = 0) -> LocatedInode:
+        """The cached inode at a path whose folder should have the number `parent`."""
+        folder, name = self._split(path)
+        if self._cached(folder) is None:
+            if folder:
+                with suppress(NotFound):
+                    await self.page(folder)
             else:
-                listing.entries[name] = entry
+                self._listings[folder] = _Listing()
+        listing = self._listings.get(folder)
+        if listing and parent in {0, listing.number} and name not in listing.doubtful:
+            inode = listing.entries.get(name)
+            if inode or (self.caches_missing and listing.is_complete):
+                return LocatedInode(path, inode, listing.number)
+        return await self.refresh(path)
 
-    def forget(self, path: str, *, only_if_complete: bool = False) -> None:
-        """Drop the listing of one folder."""
-        with self._lock:
-            self._changes += 1
-            if (listing := self._listings.get(path)) and (listing.is_complete or not only_if_complete):
-                del self._listings[path]
+    async def refresh(self, path: str) -> LocatedInode:
+        """The inode that is at a path now."""
+        folder, name = self._split(path)
+        for _ in range(3):
+            self._lookups[key := object()] = path
+            try:
+                found = await self._store.lookup(path)
+            finally:
+                is_newest = self._lookups.pop(key, None)
+            if not is_newest:
+                continue
+            if (listing := self._listings.get(folder)) and listing.number not in {None, found.parent}:
+                del self._listings[folder]
+            elif listing and (found.inode or name in listing.entries or name in listing.doubtful):
+                self._set(listing, name, found.inode)
+                listing.doubtful.discard(name)
+            break
+        return found
 
-    def clear(self) -> None:
-        with self._lock:
-            self._changes += 1
-            self._listings.clear()
+    def _set(self, listing: _Listing, name: str, inode: Inode | None) -> None:
+        self._count(name not in listing.entries)
+        listing.entries[name] = inode
 
-    def keep_parent(self, path: str) -> None:
-        """Call it before an entry leaves its folder: an implicit folder would vanish with its last entry."""
-        parent = split(path)[0]
-        if parent != "/" and not (listing := self.listing(parent)).is_lasting and len(listing.entries) <= 1:
-            self._store.submit(Mkdir(parent))
-            listing.is_lasting = True
+    def _outdate_lookups(self, path: str) -> None:
+        self._lookups = {key: each for key, each in self._lookups.items() if each != path}
+
+    def update(self, path: str, result: InodeResult, *, is_new_folder: bool = False) -> None:
+        """Record what a command of this mount has left at a path."""
+        self._own_revisions.append(result.revision)
+        self._outdate_lookups(path)
+        folder, name = self._split(path)
+        if listing := self._listings.get(folder):
+            self._set(listing, name, result.inode)
+        if is_new_folder and result.inode:
+            self._listings[path] = _Listing(result.inode.number, is_complete=True)
+        if result.folder_mtime_ns:
+            self.touch(folder, result.folder_mtime_ns)
+
+    def touch(self, path: str, mtime_ns: int) -> None:
+        folder, name = self._split(path)
+        if (listing := self._listings.get(folder)) and (inode := listing.entries.get(name)):
+            listing.entries[name] = replace(inode, mtime_ns=mtime_ns)
+
+    def doubt(self, path: str) -> None:
+        """Invalidate a name and the folders above it, which it may have created, changed or deleted."""
+        self._outdate_lookups(path)
+        while is_under(path, self._root) and path:
+            path, name = self._split(path)
+            if (listing := self._listings.get(path)) and name not in listing.doubtful:
+                listing.doubtful.add(name)
+                self._count(1)
+
+    def forget(self, folder: str) -> None:
+        """Drop the listings of a folder and those below it."""
+        if is_under(self._root, folder):
+            self._listings, self._entries = {}, 0
+        elif is_under(folder, self._root):
+            self._listings = {
+                path: each for path, each in self._listings.items() if not is_under(path, folder)
+            }
+
+    async def watch(self) -> None:
+        await asyncio.gather(*map(self._watch, self._sources))
+
+    async def _watch(self, wanted: Wanted) -> None:
+        while True:
+            with suppress(RaftosError):  # Listings then expire after TTL_S.
+                async with aclosing(EventSource(self._store.core, wanted, lambda event: event)) as source:
+                    while not source.connected:
+                        await source.step()
+                    self.forget("/")
+                    self._sources[wanted] = source
+                    while True:
+                        news = await source.step()
+                        await asyncio.sleep(EVENT_BATCH_S)  # Lets the mount's own responses arrive first.
+                        for each in news:
+                            if isinstance(each, Event) and each.revision not in self._own_revisions:
+                                self._invalidate(each)
+            self._sources[wanted] = None
+            await asyncio.sleep(WATCHED_TTL_S / 10)
+
+    def _invalidate(self, event: Event) -> None:
+        for path in filter(None, map(event.fields.get, ("path", "to"))):
+            self.doubt(path)
+            if event.type == "files.made" or event.fields.get("kind") == "folder":
+                self.forget(path)

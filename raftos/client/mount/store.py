@@ -1,129 +1,137 @@
-"""The mount's requests to the cluster. They block until their timeout, and raise RaftosError."""
+"""The mount's requests to the cluster. Paths are absolute in the cluster, and methods raise RaftosError."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+import asyncio
+import os
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import cache, partial
 from io import FileIO
-from typing import Any, NamedTuple, TypeVar
+from itertools import accumulate
+from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from raftos.client.blocking import Background
-from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.client.files import links
-from raftos.client.files.download import Download, read_range
+from raftos.client.files.download import read_range
 from raftos.client.files.sender import Sender
-from raftos.client.files.upload import file_source, upload
-from raftos.errors import Conflict, NotFound, OutcomeUnknown
-from raftos.state.command import Command
-from raftos.state.domains.files import Attributes, Found, FoundFiles, Open, Opened, Walk
+from raftos.client.files.upload import INLINE_BYTES, Source, file_source, stage
+from raftos.client.mount.layout import Block, cut
+from raftos.errors import Denied
+from raftos.rpc.chunks import MAX_BATCH_BYTES
+from raftos.rpc.inodes import WRITE, WriteInode
+from raftos.state.command import Query
+from raftos.state.domains import files, inodes
+from raftos.state.domains.inodes import Inode, InodeResult, SaveInode
 
-ATTEMPT_TIMEOUT_S = 1.0
-
-Value = TypeVar("Value")
-_decode_found = msgspec.msgpack.Decoder(FoundFiles).decode
-_decode_opened = msgspec.msgpack.Decoder(Opened).decode
+assert sys.platform == "linux"
 
 
-class Entry(NamedTuple):
-    """A version of a file or link, or a folder."""
+@cache
+def _decoder(kind: type) -> Callable[[msgspec.Raw], Any]:
+    return msgspec.msgpack.Decoder({**files.ANSWERS, **inodes.ANSWERS}[kind]).decode
 
-    is_folder: bool
-    mtime_ns: int
-    mode: int | None = None
-    size_bytes: int = 0
-    version: int = 0
-    sha256: str = ""
-    is_link: bool = False
-    content: int = 0
-    """The content id, which identifies a version without a SHA-256; 0 in a listing."""
 
-    @classmethod
-    def of_file(cls, found: Found | Opened) -> Entry:
-        attributes = Attributes.from_headers(found.headers)
-        return cls(
-            False,
-            found.modified_ms * 10**6 if attributes.mtime_ns is None else attributes.mtime_ns,
-            attributes.mode,
-            found.size_bytes,
-            found.version,
-            found.sha256,
-            links.is_link(found.headers, found.size_bytes),
-            getattr(found, "content", 0),
-        )
+class Staged(NamedTuple):
+    """A prepared version. `commit` applies at most once, however often it is called."""
 
-    def with_attributes(self, mode: int | None, mtime_ns: int | None) -> Entry:
-        return self._replace(
-            mode=self.mode if mode is None else mode, mtime_ns=self.mtime_ns if mtime_ns is None else mtime_ns
-        )
+    commit: Callable[[], Awaitable[InodeResult]]
+    layout: Sequence[Block] = ()
 
-    def is_same_version(self, other: Entry) -> bool:
-        return (self.version, self.sha256, self.size_bytes) == (other.version, other.sha256, other.size_bytes)
+
+def source_of(file: FileIO, size_bytes: int) -> Source:
+    file.seek(0)
+    source = file_source(file, size_bytes)
+    source.guard = None
+    return source
 
 
 class Store:
-    """Paths are absolute in the cluster."""
+    has_inodes = True
 
-    def __init__(self, target: Target, timeout_s: float) -> None:
-        self._core = Core(target, timeout_s=timeout_s, attempt_timeout_s=ATTEMPT_TIMEOUT_S)
-        self._sender = Sender(self._core)
-        self._background = Background(self._core.close)
+    def __init__(self, core: Core) -> None:
+        self.core, self._sender = core, Sender(core)
+        self.token = 0
+        """The fencing token of the mount's locks, which every write carries."""
+        self.on_locks_lost: Callable[[], None] = lambda: None
 
-    def close(self) -> None:
-        self._background.stop()
+    async def ask(self, query: Query, *, stale: bool = False) -> Any:
+        return await self.core.query(query, _decoder(type(query)), stale=stale)
 
-    def _run(self, work: Coroutine[Any, Any, Value]) -> Value:
-        return self._background.run(work)
-
-    def submit(self, command: Command) -> None:
-        self._run(self._core.command(command, lambda _: None))
-
-    def list_page(self, path: str, after: str = "") -> FoundFiles:
-        return self._run(self._core.query(Walk(path, after=after, deep=False), _decode_found))
-
-    def find(self, path: str) -> Entry | None:
-        """The current entry at a path, if any. A folder's has no attributes."""
+    @contextmanager
+    def _fenced(self, token: int) -> Iterator[None]:
         try:
-            return Entry.of_file(self._run(self._core.query(Open(path), _decode_opened)))
-        except NotFound:
-            return None
-        except Conflict:
-            return Entry(True, 0)
-
-    def start_read(self, path: str, entry: Entry, start: int, size_bytes: int) -> Future[bytes]:
-        """The read fails if the version at the path has other contents."""
-        opened = Opened(path, entry.version, entry.size_bytes, entry.sha256, 0, 0, entry.content, [], {})
-        return self._background.start(read_range(self._core, opened, start, size_bytes))
-
-    def download(self, path: str, entry: Entry, write: Callable[[memoryview], object]) -> None:
-        done = self._run(Download(self._core, path, entry.version, write).run())
-        if (done.sha256, done.size_bytes) != (entry.sha256, entry.size_bytes):
-            raise Conflict(f"{path!r} was replaced")
-
-    def read_link(self, path: str, entry: Entry) -> bytes:
-        return self._run(links.read_link(self._core, path, entry.version))
-
-    def put_link(self, path: str, target: bytes, mtime_ns: int) -> None:
-        self._run(links.put_link(self._core, self._sender, path, target, mtime_ns, expect_version=0))
-
-    def commit(self, path: str, file: FileIO, entry: Entry) -> Entry:
-        """Store a file as the successor of `entry`, which has its size and attributes. Raises Conflict."""
-        try:
-            return self._commit_once(path, file, entry, is_retry=False)
-        except OutcomeUnknown:  # The expected version makes a second attempt safe.
-            return self._commit_once(path, file, entry, is_retry=True)
-
-    def _commit_once(self, path: str, file: FileIO, entry: Entry, *, is_retry: bool) -> Entry:
-        file.seek(0)
-        source = file_source(file, entry.size_bytes)
-        source.guard, source.attributes = None, Attributes(entry.mode, entry.mtime_ns)
-        try:
-            done = self._run(upload(self._core, self._sender, path, source, expect_version=entry.version))
-        except Conflict:
-            stored = self.find(path) if is_retry else None
-            if stored and (stored.sha256, stored.mtime_ns) == (source.digest(), entry.mtime_ns):
-                return stored
+            yield
+        except Denied as error:
+            if error.message == inodes.LOCKS_LOST and token == self.token:
+                self.on_locks_lost()
             raise
-        return entry._replace(version=done.version, sha256=done.sha256)
+
+    async def submit(self, command: inodes.InodeCommand) -> Any:
+        with self._fenced(self.token):
+            is_lock = isinstance(command, inodes.LockInode)
+            return await self.core.command(
+                replace(command, token=self.token), _decoder(type(command)), urgent=is_lock
+            )
+
+    async def lookup(self, path: str, number: int = 0) -> inodes.LocatedInode:
+        found: inodes.LocatedInode = await self.ask(inodes.LookupInode(path, number))
+        return found
+
+    async def page(self, path: str, after: str = "") -> inodes.Inodes:
+        page: inodes.Inodes = await self.ask(inodes.ListInodes(path, after))
+        return page
+
+    async def layout(self, path: str, inode: Inode) -> list[Block]:
+        """A version's chunks; none if they are not known."""
+        found: inodes.ChunkLayout = await self.ask(inodes.GetLayout(path, inode.content))
+        return list(map(Block, accumulate(found.sizes, initial=0), found.sizes, found.hashes))
+
+    async def read(self, path: str, inode: Inode, at: int, size_bytes: int) -> bytes:
+        opened = files.Opened(path, 0, inode.size_bytes, inode.sha256, 0, 0, inode.content, [], {})
+        return await read_range(self.core, opened, at, size_bytes)
+
+    async def stage(self, save: SaveInode, file: FileIO, base: Sequence[Block]) -> Staged:
+        """Send the contents for `save`, except what `base` has and what fits into the commit's request."""
+        if save.size_bytes > MAX_BATCH_BYTES and not base:
+            with suppress(Denied):  # A policy forbids the requests that deduplicate across files.
+                source = source_of(file, save.size_bytes)
+                upload = await stage(self.core, self._sender, save.path, source)
+                return await self._staged(
+                    WriteInode(replace(save, upload=upload, sha256=source.digest())), ()
+                )
+        plan = partial(cut, file.fileno(), save.size_bytes, base)
+        layout, sha256 = plan() if save.size_bytes <= INLINE_BYTES else await asyncio.to_thread(plan)
+        save = replace(save, sha256=sha256, upload=os.urandom(files.UPLOAD_BYTES) if layout else b"")
+        request, known, room_bytes = WriteInode(save), {each.name for each in base}, MAX_BATCH_BYTES
+        for block in layout:
+            if len(request.hashes) == files.MAX_CHUNKS:
+                await self.core.ask(WRITE, request)
+                request, room_bytes = WriteInode(save, request.segment + 1), MAX_BATCH_BYTES
+            if block.name not in known and block.name not in request.hashes:
+                if block.size_bytes > room_bytes:
+                    await self.core.ask(WRITE, request)
+                    request, room_bytes = (
+                        replace(request, sent=len(request.hashes), contents=[]),
+                        MAX_BATCH_BYTES,
+                    )
+                request.contents.append(os.pread(file.fileno(), block.size_bytes, block.at))
+                room_bytes -= block.size_bytes
+            request.hashes.append(block.name)
+        if request.sent or request.segment:  # Such a request cannot be repeated once the upload has ended.
+            await self.core.ask(WRITE, request)
+            request = WriteInode(save)
+        return await self._staged(request, layout if len(layout) <= inodes.MAX_LAYOUT_CHUNKS else ())
+
+    async def _staged(self, request: WriteInode, layout: Sequence[Block]) -> Staged:
+        clock = self.core.open_pool().clock
+        request_id = clock.mint() if clock.is_synchronized else await self.core.new_request_id()
+
+        async def commit() -> InodeResult:
+            with self._fenced(request.save.token):
+                return await self.core.ask(WRITE, replace(request, request_id=request_id))
+
+        return Staged(commit, layout)

@@ -11,14 +11,14 @@ import subprocess
 import threading
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import raftos.gateways
 from tests.cluster.harness.daemons import running_cluster, wait_until
-from tests.cluster.harness.mounts import mounted, needs_fuse
+from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), *needs_fuse]
 ROOT = "/My Docs/sub"
@@ -44,12 +44,6 @@ def files(cluster):
 def mount(cluster, files, tmp_path):
     with mounted(cluster, ROOT, tmp_path / "mount"):
         yield tmp_path / "mount"
-
-
-@contextmanager
-def fails_with(number):
-    with pytest.raises(OSError, match=os.strerror(number)):
-        yield
 
 
 def unsent_file(process):
@@ -165,7 +159,8 @@ def test_deleted_or_replaced_file_stays_readable(mount):
 def test_later_writer_fails_and_its_contents_are_kept(cluster, mount, files, tmp_path):
     (mount / "file").write_text("base ")
     with mounted(cluster, ROOT, tmp_path / "other") as other:
-        late = (tmp_path / "other/file").open("a")
+        late = (tmp_path / "other/file").open("r+")
+        late.seek(0, os.SEEK_END)
         late.write("late")
         late.flush()
         (mount / "file").write_text("early")
@@ -187,10 +182,7 @@ def test_writer_does_not_replace_another_file_with_its_version_number(mount, fil
         log.write(b" mine")
         files.mv(path, f"{path}.1")
         assert files.put(path, b"theirs").version == 1
-        with fails_with(errno.ESTALE):
-            log.close()
-    [conflict] = mount.glob("rotated.conflict-*")
-    assert (files.cat(path), conflict.read_bytes()) == (b"theirs", b"old mine")
+    assert (files.cat(path), files.cat(f"{path}.1")) == (b"theirs", b"old mine")
 
 
 def test_open_file_is_written_after_it_replaced_another(mount, files):

@@ -6,11 +6,7 @@ import random
 import shutil
 import sqlite3
 import stat
-import subprocess
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from itertools import cycle
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -18,7 +14,7 @@ import pytest
 import raftos.gateways
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.gateway import needs
-from tests.cluster.harness.mounts import mounted, needs_fuse
+from tests.cluster.harness.mounts import killing_members, mounted, needs_fuse, shell
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600), needs("git", "vim"), *needs_fuse]
 GIT = "git -c user.name=ann -c user.email=ann@example.com"
@@ -30,33 +26,6 @@ def cluster(tmp_path_factory):
     with running_cluster(tmp_path_factory.mktemp("workloads"), 3) as found:
         found.start()
         yield found
-
-
-@contextmanager
-def killing_members(cluster):
-    def kill_in_turn():
-        for kills, member in enumerate(cycle(cluster.members)):
-            if done.wait(2):
-                return kills
-            cluster.kill(member)
-            done.wait(2)
-            cluster.start(member)
-        return 0
-
-    done = threading.Event()
-    with ThreadPoolExecutor(1) as pool:
-        killer = pool.submit(kill_in_turn)
-        try:
-            yield
-        finally:
-            done.set()
-        assert killer.result() >= 1
-
-
-def shell(script, directory):
-    done = subprocess.run(["sh", "-ec", script], cwd=directory, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 def test_git_sqlite_vim_and_tar(cluster, tmp_path):

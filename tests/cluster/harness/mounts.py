@@ -1,7 +1,11 @@
 """Runs `raftos fs mount` beside a test cluster."""
 
+import os
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -36,3 +40,36 @@ def mounted(cluster, path, directory, *options, code=0, **variables):
     assert process.returncode == code, log.read_text()
     assert "Traceback" not in log.read_text(), log.read_text()
     assert code < 0 or f" {directory} " not in Path("/proc/mounts").read_text()
+
+
+@contextmanager
+def killing_members(cluster):
+    def kill_in_turn():
+        for kills, member in enumerate(cycle(cluster.members)):
+            if done.wait(2):
+                return kills
+            cluster.kill(member)
+            done.wait(2)
+            cluster.start(member)
+        return 0
+
+    done = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        killer = pool.submit(kill_in_turn)
+        try:
+            yield
+        finally:
+            done.set()
+        assert killer.result() >= 1
+
+
+def shell(script, directory):
+    done = subprocess.run(["sh", "-ec", script], cwd=directory, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@contextmanager
+def fails_with(number):
+    with pytest.raises(OSError, match=os.strerror(number)):
+        yield

@@ -1,0 +1,195 @@
+"""The FUSE protocol 7.28 of `<linux/fuse.h>`: decodes the kernel's requests, and runs each as a task."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import sys
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from struct import Struct, iter_unpack, pack, unpack_from
+from typing import NamedTuple
+
+from raftos import errors
+from raftos.state.domains.inodes import LOCKS_LOST
+
+assert sys.platform == "linux"
+
+ROOT = 1
+CACHE_S = 1
+"""How long the kernel uses a name or its attributes without a request."""
+MAX_WRITE_BYTES = 1 << 20
+WAIT_S = 30.0
+DIRECT_IO, KEEP_CACHE = 1, 2
+SET_MODE, SET_UID, SET_GID, SET_SIZE, _, SET_MTIME, SET_HANDLE, _, SET_MTIME_NOW = (1 << n for n in range(9))
+
+_FORGET, _WRITE, _INIT, _INTERRUPT, _BATCH_FORGET = 2, 16, 26, 36, 42
+_NOTIFY_INVAL_INODE = 2
+_FEATURES = 1 << 0 | 1 << 3 | 1 << 5 | 1 << 12 | 1 << 18 | 1 << 22
+"""ASYNC_READ, ATOMIC_O_TRUNC, BIG_WRITES, AUTO_INVAL_DATA, PARALLEL_DIROPS and MAX_PAGES."""
+_LOCK_FEATURES = 1 << 1 | 1 << 10
+_REQUEST, _REPLY = Struct("=4xIQQIII4x"), Struct("=IiQ")
+_ATTRIBUTES = Struct("=QQQqqqIIIIIII12x")
+_LOCK = "QQQQIII4x"
+_OPERATIONS = {
+    1: ("lookup", ""), 3: ("getattr", "16x"), 4: ("setattr", "I12xQ16xq12xI4xI4xII4x"), 5: ("readlink", ""),
+    6: ("symlink", ""), 8: ("mknod", "I12x"), 9: ("mkdir", "I4x"), 10: ("unlink", ""), 11: ("rmdir", ""),
+    12: ("rename", "Q"), 13: ("link", "Q"), 14: ("open", "I4x"), 15: ("read", "QQI20x"),
+    16: ("write", "QQ4xI8xI4x"), 17: ("statfs", ""), 18: ("release", "Q16x"), 20: ("fsync", "Q8x"),
+    25: ("flush", "Q8xQ"), 27: ("opendir", "8x"), 28: ("readdir", "QQI20x"), 29: ("releasedir", "Q16x"),
+    31: ("getlk", _LOCK), 32: ("setlk", _LOCK), 33: ("setlkw", _LOCK), 34: ("access", "I4x"),
+    35: ("create", "II8x"), 45: ("rename2", "QI4x"),
+}  # fmt: skip
+"""Each opcode's method, and the fields that it gets. The request's names or data follow them."""
+_ERROR_NUMBERS = (
+    (errors.NotFound, errno.ENOENT),
+    (errors.TooLarge, errno.ENAMETOOLONG),
+    (errors.InvalidInput, errno.EINVAL),
+    (errors.Conflict, errno.ESTALE),
+    (errors.NoSpace, errno.ENOSPC),
+    (errors.RateLimited, errno.EIO),
+    (errors.LimitReached, errno.EDQUOT),
+    (errors.Denied, errno.EACCES),
+    (errors.Unauthorized, errno.EACCES),
+)
+
+
+def failure(number: int) -> OSError:
+    return OSError(number, os.strerror(number))
+
+
+@dataclass(slots=True)
+class Call:
+    """A request's node, and its caller. `pid` is the id of a thread."""
+
+    node: int
+    uid: int
+    gid: int
+    pid: int
+    is_interrupted: bool = False
+
+
+class Stat(NamedTuple):
+    number: int
+    size_bytes: int
+    mtime_ns: int
+    mode: int
+    links: int
+    uid: int
+    gid: int
+
+    def _encoded(self) -> bytes:
+        seconds, nanoseconds = divmod(self.mtime_ns, 10**9)
+        blocks = (self.size_bytes + 511) // 512
+        return _ATTRIBUTES.pack(*self[:2], blocks, *[seconds] * 3, *[nanoseconds] * 3, *self[3:])
+
+    def as_attributes(self) -> bytes:
+        return pack("=Q8x", CACHE_S) + self._encoded()
+
+    def as_entry(self, node: int) -> bytes:
+        return pack("=Q8xQQ8x", node, CACHE_S, CACHE_S) + self._encoded()
+
+
+def directory_entry(name: str, number: int, mode: int, next_offset: int) -> bytes:
+    encoded = name.encode()
+    return pack("=QQII", number, next_offset, len(encoded), mode >> 12) + encoded + bytes(-len(encoded) % 8)
+
+
+opened, written = Struct("=QI4x").pack, Struct("=I4x").pack
+lock_holder, disk_space = Struct("=QQII").pack, Struct("=QQQ16xIII28x").pack
+
+
+class Session:
+    """One mount's connection to the kernel."""
+
+    def __init__(
+        self,
+        device: int,
+        on_mounted: Callable[[], None],
+        on_unmounted: Callable[[], None],
+        warn: Callable[[str], None],
+    ) -> None:
+        self._device, self._warn, self._last_warning = device, warn, ""
+        self._buffer = memoryview(bytearray(MAX_WRITE_BYTES + 4096))
+        self._calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
+        self._on_mounted, self._on_unmounted, self.is_mounted = on_mounted, on_unmounted, True
+
+    def start(self, operations: object, forget: Callable[[int, int], None], *, has_locks: bool) -> None:
+        """Without `has_locks`, the kernel locks files locally."""
+        self._methods = {
+            opcode: (getattr(operations, name), Struct(f"={fields}"))
+            for opcode, (name, fields) in _OPERATIONS.items()
+        }
+        self._forget, self._features = forget, _FEATURES | (_LOCK_FEATURES if has_locks else 0)
+        os.set_blocking(self._device, False)
+        asyncio.get_running_loop().add_reader(self._device, self._receive)
+
+    async def stop(self) -> None:
+        """Finish the requests in progress, and accept no more."""
+        asyncio.get_running_loop().remove_reader(self._device)
+        for call, _ in self._calls.values():
+            call.is_interrupted = True
+        if tasks := [task for _, task in self._calls.values()]:
+            for late in (await asyncio.wait(tasks, timeout=WAIT_S))[1]:
+                late.cancel()
+            await asyncio.wait(tasks)
+
+    async def invalidate(self, node: int) -> None:
+        """Drop a node's cached attributes and pages. That waits for the requests on these pages."""
+        sending = asyncio.to_thread(self._send, 0, _NOTIFY_INVAL_INODE, pack("=Q16x", node))
+        await asyncio.wait_for(sending, WAIT_S)
+
+    def _send(self, unique: int, status: int, body: bytes = b"") -> None:
+        with suppress(OSError):  # The request, the node or the mount is gone.
+            os.writev(self._device, (_REPLY.pack(_REPLY.size + len(body), status, unique), body))
+
+    def _receive(self) -> None:
+        try:
+            count = os.readv(self._device, (self._buffer,))
+        except OSError as error:
+            if error.errno not in {errno.EAGAIN, errno.ENOENT}:
+                self.is_mounted = False
+                self._on_unmounted()
+            return
+        opcode, unique, node, *caller = _REQUEST.unpack_from(self._buffer)
+        body = bytes(self._buffer[_REQUEST.size : count])
+        if opcode in self._methods:
+            call = Call(node, *caller)
+            self._calls[unique] = call, asyncio.create_task(self._serve(unique, opcode, call, body))
+        elif opcode in {_FORGET, _BATCH_FORGET}:
+            for each in iter_unpack("=QQ", pack("=Q", node) + body if opcode == _FORGET else body[8:]):
+                self._forget(*each)
+        elif opcode == _INTERRUPT:
+            if running := self._calls.get(unpack_from("=Q", body)[0]):
+                running[0].is_interrupted = True
+        elif opcode == _INIT:
+            read_ahead, offered = unpack_from("=8xII", body)
+            limits = (1024, 768, MAX_WRITE_BYTES, 1, MAX_WRITE_BYTES // 4096)
+            self._send(unique, 0, pack("=IIIIHHIIH34x", 7, 28, read_ahead, offered & self._features, *limits))
+            self._on_mounted()
+        else:
+            self._send(unique, -errno.ENOSYS)
+
+    async def _serve(self, unique: int, opcode: int, call: Call, body: bytes) -> None:
+        method, fields = self._methods[opcode]
+        rest = memoryview(body)[fields.size :]
+        reply, number = b"", errno.EIO
+        try:
+            last = [rest] if opcode == _WRITE else str(rest, "utf-8", "surrogateescape").split("\0")[:-1]
+            reply, number = await method(call, *fields.unpack_from(body), *last) or b"", 0
+        except OSError as error:
+            number = error.errno or errno.EIO
+        except errors.RaftosError as error:
+            if error.message != LOCKS_LOST:
+                number = next((each for kind, each in _ERROR_NUMBERS if isinstance(error, kind)), errno.EIO)
+            if number != errno.ENOENT and error.message != self._last_warning:
+                self._last_warning = error.message
+                self._warn(error.message)
+        except Exception:  # noqa: BLE001 - one request fails, and the mount continues
+            self._warn(traceback.format_exc())
+        finally:
+            del self._calls[unique]
+            self._send(unique, -number, reply)

@@ -1,0 +1,128 @@
+"""The inodes that the kernel knows, as **nodes**.
+
+The kernel keeps one size and one page cache per node. So a version that another client wrote gets a new node
+with the same inode number, and descriptors of the older version keep theirs.
+"""
+
+from __future__ import annotations
+
+import errno
+import time
+from dataclasses import dataclass
+from itertools import count, islice
+from typing import TYPE_CHECKING
+
+from raftos.client.mount.kernel import ROOT, failure
+from raftos.client.mount.metadata import is_under
+from raftos.state.domains.inodes import Inode
+
+if TYPE_CHECKING:
+    from raftos.client.mount.open_file import OpenFile
+
+MAX_CLOSED_FILES = 40_000
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    id: int
+    path: str
+    """Where the kernel has it."""
+    inode: Inode
+    """With the changes that are not stored yet. The version is 0 until a new file is stored."""
+    shown_number: int
+    lookups: int = 0
+    moved_s: float = 0.0
+    """When it was last found under another name. The kernel may still have the former one."""
+    file: OpenFile | None = None
+    is_deleted: bool = False
+
+    @property
+    def expected(self) -> int:
+        """The number that a command must find. The mounted folder is whichever one has its path."""
+        return 0 if self.id == ROOT else self.inode.number
+
+
+class Nodes:
+    def __init__(self, root: str) -> None:
+        self._ids = count(ROOT + 1)
+        self._nodes = {ROOT: Node(ROOT, root, Inode(0, "folder", 0), ROOT)}
+        self._by_number: dict[int, list[Node]] = {}
+        self._limit = MAX_CLOSED_FILES
+        self.open: set[OpenFile] = set()
+        self.unstored: dict[str, Node] = {}
+        """The new files that only this mount knows, by path."""
+
+    def __getitem__(self, node_id: int) -> Node:
+        if node_id not in self._nodes:
+            raise failure(errno.ESTALE)  # It was evicted, and the kernel looks its name up again.
+        return self._nodes[node_id]
+
+    def files_of(self, number: int) -> list[OpenFile]:
+        return [each.file for each in self._by_number.get(number, ()) if each.file]
+
+    def matching(self, inode: Inode) -> Node | None:
+        """The node that stands for an inode: the one being written, or else one with its contents."""
+        nodes = [each for each in self._by_number.get(inode.number, ()) if each.inode.kind == inode.kind]
+        for node in nodes:
+            if node.file and node.file.is_dirty:
+                return node
+        return next((each for each in nodes if each.inode.content == inode.content), None)
+
+    def found(self, path: str, inode: Inode) -> Node:
+        """The node for the inode at a path, which is created if necessary."""
+        if (node := self.matching(inode)) is None:
+            self._evict()
+            others = self._by_number.setdefault(inode.number, [])
+            node = Node(next(self._ids), path, inode, others[0].shown_number if others else inode.number)
+            others.append(node)
+        elif not (node.file and node.file.is_dirty):
+            node.inode = inode
+        if node.path != path:
+            node.moved_s = time.monotonic()
+            self.moved(node, path)
+        self._nodes.pop(node.id, None)
+        self._nodes[node.id] = node
+        return node
+
+    def moved(self, node: Node, path: str) -> None:
+        if node.inode.kind == "folder":
+            self.rename_folder(node.path, path)
+        node.path = path
+
+    def rename_folder(self, path: str, to: str) -> None:
+        for node in self._nodes.values():
+            if is_under(node.path, path):
+                node.path = to + node.path.removeprefix(path)
+        self.unstored = {each.path: each for each in self.unstored.values()}
+
+    def rename_file(self, number: int, to: str) -> None:
+        for node in self._by_number.get(number, ()):
+            node.path = to
+
+    def update(self, node: Node, inode: Inode) -> None:
+        """Give a node the inode that the cluster has, which can have another number."""
+        if inode.number != node.inode.number or not node.inode.version:
+            self.retire(node)
+            self._by_number.setdefault(inode.number, []).append(node)
+        node.inode = inode
+
+    def retire(self, node: Node) -> None:
+        """Stop returning a node from lookups."""
+        if self.unstored.get(node.path) is node:
+            del self.unstored[node.path]
+        if others := [each for each in self._by_number.pop(node.inode.number, ()) if each is not node]:
+            self._by_number[node.inode.number] = others
+
+    def forget(self, node_id: int, lookups: int) -> None:
+        if node_id != ROOT and (node := self._nodes.get(node_id)):
+            node.lookups -= lookups
+            if node.lookups <= 0 and node.file is None:
+                self.retire(self._nodes.pop(node_id))
+
+    def _evict(self) -> None:
+        """Drop the closed files that were looked up longest ago."""
+        if len(self._nodes) > self._limit:
+            closed = [each for each in self._nodes.values() if each.inode.version and each.file is None]
+            for node in islice(closed, len(closed) // 4):
+                self.retire(self._nodes.pop(node.id))
+            self._limit = max(MAX_CLOSED_FILES, len(self._nodes) + MAX_CLOSED_FILES // 4)

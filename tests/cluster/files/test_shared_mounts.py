@@ -1,0 +1,264 @@
+"""File identity, locks, appends and caches on two mounts of one folder, with real FUSE."""
+
+import errno
+import fcntl
+import mmap
+import os
+import random
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.gateway import needs
+from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse, shell
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs("vim", "rsync"), *needs_fuse]
+HOME = "/home/ann"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("shared"), 1) as found:
+        found.start()
+        yield found
+
+
+@pytest.fixture(scope="module")
+def admin(cluster):
+    with cluster.client() as client:
+        client.files.mkdir(HOME)
+        yield client
+
+
+@pytest.fixture(scope="module")
+def mounts(cluster, admin, tmp_path_factory):
+    """The first is a restricted user's."""
+    token = admin.access.create_token("user", name="ann", policies=["personal"]).token
+    a, b = (tmp_path_factory.mktemp("mounts") / name for name in "ab")
+    with mounted(cluster, HOME, a, RAFTOS_TOKEN=token), mounted(cluster, HOME, b):
+        yield a, b
+
+
+@pytest.fixture
+def root(admin, tmp_path):
+    return admin.files.mkdir(f"{HOME}/{tmp_path.name}").path
+
+
+@pytest.fixture
+def a(mounts, root):
+    return mounts[0] / Path(root).name
+
+
+@pytest.fixture
+def b(mounts, root):
+    return mounts[1] / Path(root).name
+
+
+def on_both(action, *directories):
+    with ThreadPoolExecutor(2) as pool:
+        return list(pool.map(action, directories))
+
+
+def test_every_save_is_listed_and_can_be_restored(admin, root, a, tmp_path):
+    vim = "vim -es -u NONE -i NONE -c 'set nocp writebackup backupskip= backupcopy=no' -c s/.*/{}/ -c wq f"
+    saves = (vim, "sed -i s/.*/{}/ f", f"echo {{}} > {tmp_path}/f; rsync -aI {tmp_path}/f f") * 2
+    for number, save in enumerate(("echo {} > f", *saves)):
+        shell(save.format(number), a)
+    texts = []
+    for each in admin.files.log(f"{root}/f"):
+        if not each.deleted:
+            admin.files.restore(f"{root}/f", version=each.version)
+            texts.append((a / "f").read_text())
+    assert texts == [f"{number}\n" for number in reversed(range(7))]
+
+
+@pytest.mark.parametrize(
+    "change", ["echo new > d/g; mv d/g d/f", "mv d e; rm e/f", "rm -r d; mkdir d; echo > d/f"]
+)
+def test_open_version_stays_readable(admin, root, a, b, change):
+    admin.files.put(f"{root}/d/f", content := random.Random(change).randbytes(500_000))
+    with (a / "d/f").open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
+        shell(change, b)
+        assert (mapped[:] == content, os.fstat(file.fileno()).st_size) == (True, len(content))
+
+
+def test_descriptor_of_a_deleted_file_works(a):
+    with tempfile.TemporaryFile(dir=a, buffering=0) as file:
+        file.write(b"text")
+        os.fchmod(file.fileno(), 0o400)
+        os.utime(file.fileno(), (1, 1))
+        status = os.fstat(file.fileno())
+        assert (status.st_nlink, status.st_mode & 0o777, status.st_mtime, status.st_size) == (0, 0o400, 1, 4)
+    assert not any(a.iterdir())
+
+
+def test_open_files_follow_their_folder_and_keep_others_attributes(a, b):
+    shell("mkdir d; echo old > d/old", a)
+    with (b / "d/old").open("r+") as old, (b / "d/new").open("w") as new:
+        numbers = [os.fstat(each.fileno()).st_ino for each in (old, new)]
+        shell("chmod 600 d/old; mv d e", a)
+        old.write("OLD")
+        new.write("new")
+    assert shell("cat e/old e/new; ls; stat -c %a e/old", a) == "OLD\nnewe\n600\n"
+    assert [(a / "e" / name).stat().st_ino for name in ("old", "new")] == numbers
+
+
+def test_python_imports_a_module_written_after_its_neighbor(a):
+    script = "for name in 'abc': open(f'm{name}.py', 'w').close(); print(__import__(f'm{name}').__name__)"
+    assert shell(f'{sys.executable} -Bc "{script}"', a).split() == ["ma", "mb", "mc"]
+
+
+def test_events_invalidate_listings_and_attributes(admin, root, a, b):
+    assert not any(a.iterdir())
+    before = a.stat().st_mtime_ns
+    admin.files.put(f"{root}/d/f", b"")
+    wait_until("it is listed", lambda: any(a.glob("*/*")) and a.stat().st_mtime_ns != before, 30)
+    assert (a / "d/f").exists()
+    (b / "d/f").chmod(0o600)
+    wait_until("it has the mode", lambda: (a / "d/f").stat().st_mode & 0o777 == 0o600, 30)
+    admin.files.rm(f"{root}/d/f")
+    wait_until("it is gone", lambda: not any(a.iterdir()), 30)
+
+
+def test_mkdir_has_one_winner(a, b):
+    def wins(directory):
+        with suppress(FileExistsError):
+            return not directory.mkdir()
+
+    for name in map(str, range(20)):
+        assert on_both(wins, a / name, b / name).count(True) == 1
+
+
+def test_counter_under_a_lock_file(a, b):
+    (a / "count").write_text("0")
+    loop = "for n in $(seq 15); do (flock 9; n=$(cat count); echo $((n + 1)) > count) 9> lock; done"
+    on_both(lambda each: shell(loop, each), a, b)
+    assert shell("cat count; ls", a) == "30\ncount\nlock\n"
+
+
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+def test_lock_refreshes_and_unlock_commits(a, b, lock):
+    (a / "f").write_text("0")
+    with (a / "f").open("r+b", buffering=0) as first, (b / "f").open("r+b", buffering=0) as second:
+        for number, (file, other) in enumerate([(first, second), (second, first)] * 6):
+            lock(file, fcntl.LOCK_EX)
+            with fails_with(errno.EAGAIN):
+                lock(other, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            assert int(os.pread(file.fileno(), 9, 0)) == number
+            os.pwrite(file.fileno(), b"%d" % (number + 1), 0)
+            lock(file, fcntl.LOCK_UN)
+
+
+def test_lock_follows_a_rename_and_a_signal_ends_the_wait(a, b):
+    with (a / "f").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        (b / "f").rename(b / "g")
+        assert [shell("flock -w 0.3 g echo taken || true", each) for each in (a, b)] == ["", ""]
+    assert shell("flock -w 10 g echo taken", b) == "taken\n"
+
+
+def test_paused_mount_loses_its_lock_and_overwrites_nothing(cluster, root, b, tmp_path):
+    (b / "data").write_text("first")
+    with mounted(cluster, root, paused := tmp_path / "paused") as process:
+        with (paused / "lock").open("w") as lock, (paused / "data").open("r+b", buffering=0) as data:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            data.write(b"stale")
+            process.send_signal(signal.SIGSTOP)
+            try:
+                with (b / "lock").open() as other:
+                    fcntl.flock(other, fcntl.LOCK_EX)
+            finally:
+                process.send_signal(signal.SIGCONT)
+            for write in (lambda: os.fsync(data), lambda: data.write(b"x"), (paused / "data").unlink):
+                with fails_with(errno.EIO):
+                    write()
+            fcntl.flock(lock, fcntl.LOCK_UN)
+            with fails_with(errno.ESTALE):
+                data.close()
+        assert (b / "data").read_text() == "first"
+        assert shell("flock lock sh -c 'echo again > data'; cat data data.*", paused) == "again\nstale"
+
+
+def test_wal_mode_fails_for_the_second_mount_only(a, b):
+    with closing(sqlite3.connect(b / "db", isolation_level=None)) as second:
+        with closing(sqlite3.connect(a / "db", isolation_level=None)) as first:
+            first.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x)")
+            for _ in range(3):
+                with pytest.raises(sqlite3.OperationalError):
+                    second.execute("SELECT * FROM t")
+                first.execute("INSERT INTO t VALUES (1)")
+        assert second.execute("SELECT count(*) FROM t").fetchall() == [(3,)]
+    assert not list(a.glob("*conflict*"))
+
+
+def test_small_writes_and_holes_store_few_bytes(cluster, admin, root, a):
+    def stored_bytes():
+        files = cluster.directory.glob("**/files/**/*")
+        return sum(each.stat().st_size for each in files if each.is_file() and "-wal" not in each.name)
+
+    admin.files.put(f"{root}/log", content := random.Random(1).randbytes(10**6))
+    before = stored_bytes()
+    shell("for n in $(seq 100); do echo $n >> log; done", a)
+    assert stored_bytes() - before < 3 << 20
+    assert admin.files.cat(f"{root}/log") == content + b"".join(b"%d\n" % n for n in range(1, 101))
+    shell("truncate -s 100M sparse; cat log log log log >> sparse", a)
+    assert stored_bytes() - before < 12 << 20
+    assert admin.files.cat(f"{root}/sparse") == bytes(100 << 20) + (a / "log").read_bytes() * 4
+
+
+def test_growing_file_is_stored_and_followed_only_with_the_option(cluster, admin, root, a, tmp_path):
+    with mounted(cluster, root, synced := tmp_path / "synced", "--sync-appends", "0.2s"):
+        with (
+            (a / "hidden").open("wb", buffering=0) as hidden,
+            (synced / "log").open("wb", buffering=0) as log,
+        ):
+            hidden.write(b"half")
+            log.write(b"one")
+            wait_until("it is stored", (a / "log").exists)
+            assert not (synced / "hidden").exists()
+        with (synced / "log").open("rb", buffering=0) as reader:
+            assert reader.read() == b"one"
+            shell("printf two >> log", a)
+            wait_until("the reader follows", lambda: reader.read() == b"two")
+            admin.files.put(f"{root}/log", b"other contents")
+            assert (synced / "log").read_bytes() == b"other contents"
+            assert shell(f"stat -L --cached=never -c %s /proc/{os.getpid()}/fd/{reader.fileno()}", a) == "6\n"
+
+
+def test_damaged_cache_costs_nothing_and_is_private(cluster, a):
+    (a / "f").write_bytes(content := random.Random(3).randbytes(400_000))
+    cached = list(cluster.directory.glob("home/mount-*/*.cached"))
+    assert {each.parent.stat().st_mode & 0o777 for each in cached} == {0o700}
+    for each in cached:
+        each.write_bytes(b"x" * each.stat().st_size)
+    with (a / "f").open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        assert file.read() == content
+
+
+def test_other_users_are_bound_by_modes(cluster, root):
+    def runs(uid, script):
+        done = subprocess.run(["sh", "-ec", script], cwd=shared, user=uid, group=uid, check=False)
+        return not done.returncode
+
+    (folder := Path(tempfile.mkdtemp())).chmod(0o755)
+    with mounted(cluster, root, shared := folder / "mount", "--allow-other"):
+        assert not runs(1001, "touch f")
+        shared.chmod(0o1777)
+        assert runs(1001, "mkdir d; echo a > d/public; echo b >> d/public; umask 077; echo c > secret")
+    with mounted(cluster, root, shared, "--allow-other"):
+        assert runs(1001, "cat secret; touch d/more")
+        assert runs(1002, "cat d/public")
+        assert not any(
+            runs(1002, each) for each in ("cat secret", "rm -f secret", "echo >> d/public", "chmod 777 d")
+        )
+    shutil.rmtree(folder)
