@@ -36,7 +36,7 @@ from raftos_cli.fs.paths import remote, remote_paths
 @click.option("--cache-missing", is_flag=True, help="Cache missing names. Others' new files appear later.")
 @click.option("--cache", is_flag=True, help="Exit 1 if any write failed. Appends and edits work without it.")
 @pass_invocation
-def mount(run: Invocation, path: str, directory: Path, cache: bool, **options: Any) -> None:
+def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options: Any) -> None:
     """Mount a folder on an empty local directory.
 
     Needs Linux and FUSE 3, and runs until Ctrl-C or SIGTERM. Writes are buffered in RAFTOS_HOME, and are

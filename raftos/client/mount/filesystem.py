@@ -289,7 +289,7 @@ class FileSystem:
 
     def _discard(self, path: str, number: int) -> None:
         unstored = self._nodes.unstored.get(path)
-        for file in filter(None, (*self._nodes.files_of(number), unstored and unstored.file)):
+        for file in filter(None, (*self._nodes.files_of(number), unstored.file if unstored else None)):
             file.discard()
 
     def _owner(self, call: Call) -> tuple[int | None, int | None]:

@@ -187,7 +187,7 @@ class Locks:
             if blocker := entry.blocker(lock):
                 return blocker
             remote = (await self._request(entry, (lock.span,), test=True)).blocker
-            return remote and self._remote(entry, remote)
+            return self._remote(entry, remote) if remote else None
 
     async def _try(self, file: OpenFile, lock: Held) -> Held | None:
         async with self._using(file.node.shown_number, file) as entry:

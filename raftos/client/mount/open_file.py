@@ -242,7 +242,7 @@ class OpenFile:
 
     async def commit(self) -> None:
         """Store the changes, if any. After a conflict they go to a copy, and this raises ESTALE."""
-        if not self.is_dirty:
+        if not (self._buffer and self._buffer.is_unsent):
             return
         self.has_failed = True
         await self._confirm()

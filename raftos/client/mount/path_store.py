@@ -9,7 +9,6 @@ import asyncio
 import random
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 from hashlib import blake2b
 from io import FileIO
 from posixpath import dirname, join, split
@@ -146,4 +145,4 @@ class PathStore(Store):
                 if is_retry or isinstance(error, Conflict):
                     raise
         number = self._numbers[self._implied(save.path)] = save.number or self._number(save.path)
-        return Staged(partial(asyncio.sleep, 0, InodeResult(stored and replace(stored, number=number))))
+        return Staged(lambda: asyncio.sleep(0, InodeResult(stored and replace(stored, number=number))))

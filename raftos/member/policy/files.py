@@ -17,8 +17,8 @@ from raftos.state.domains.access.policies import owns_path
 from raftos.state.domains.files import queries
 from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.walk import walk_visible
-from raftos.state.tally import enabled_level
 from raftos.state.domains.inodes import queries as inode_queries
+from raftos.state.tally import enabled_level
 
 
 def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:

@@ -6,10 +6,10 @@ from hashlib import sha256
 import pytest
 
 from raftos.errors import NotFound
-from raftos.levels import LEVEL
 from raftos.state.command import Ok
-from raftos.state.domains import cluster, files, inodes
+from raftos.state.domains import files, inodes
 from raftos.state.domains.inodes import InodeAttributes, LockedRange
+from tests.unit.enabling import enabled
 from tests.unit.state.files import chunks_known, claim, put, settle, size_of
 
 WHOLE, SHARED = (LockedRange(0, 99, True),), (LockedRange(0, 99, False),)
@@ -17,7 +17,7 @@ WHOLE, SHARED = (LockedRange(0, 99, True),), (LockedRange(0, 99, False),)
 
 @pytest.fixture(autouse=True)
 def _newest_level(feeder):
-    feeder.ok(cluster.Enable(LEVEL))
+    enabled(feeder.machine)
 
 
 def inode(feeder, path):
