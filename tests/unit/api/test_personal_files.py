@@ -46,6 +46,19 @@ def test_sync_batches_small_files(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_member_commits_a_batch_as_one_bundle(tmp_path):
+    async def scenario(api, _admin):
+        items = [
+            {"path": f"/d/{number}", "content": "x", "sha256": sha256(b"x").hexdigest()}
+            for number in range(50)
+        ]
+        response = await api.post("/v1/files/put_many", {"files": items})
+        assert response.json["items"] == [{"version": 1}] * 50
+        assert b"".join(api.cluster.entries).count(b"files.commit_many") == 1
+
+    run(tmp_path, scenario)
+
+
 def test_each_file_of_a_batch_has_its_own_result(tmp_path):
     async def scenario(api, admin):
         async with client_of(api, await personal(admin)) as ann:
