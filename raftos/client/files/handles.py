@@ -294,6 +294,10 @@ class Reading(io.RawIOBase):
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
         return self._background.run(self._reading.seek(offset, whence))
 
+    def tell(self) -> int:
+        """Return the position; the default implementation calls `seek`, which waits for another thread."""
+        return self._reading._at  # noqa: SLF001 - the same reader
+
     def readall(self) -> bytes:
         """Read the rest in one request; the default implementation reads 8 KiB at a time."""
         return self._background.run(self._reading.read())

@@ -6,10 +6,12 @@ import io
 import tarfile
 import zipfile
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from raftos.client import AsyncClient, Client
+from raftos.client.blocking import Background
 from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.files import CHUNK_BYTES
 from tests.unit.client.test_sync import run
@@ -144,3 +146,13 @@ def test_archives_can_be_written(files):
             archive.writestr(mode, mode)
     with files.open("/z") as file, zipfile.ZipFile(file) as archive:
         assert [archive.read(name) for name in archive.namelist()] == [b"wb", b"r+b"]
+
+
+def test_tell_does_not_wait_for_the_event_loop(files):
+    """`tarfile` calls it several times for each member."""
+    with files.open("/a") as file:
+        file.seek(2)
+        file.read(3)
+        with patch.object(Background, "run", autospec=True, side_effect=Background.run) as calls:
+            assert file.tell() == 5
+        assert not calls.called
