@@ -9,7 +9,7 @@ import pytest
 from raftos.agent.attempts import Attempts
 from raftos.rpc.agents import Assigned, Stop, Sync, Told
 from raftos.state.adoption import adopt
-from raftos.state.domains import agents, services, tasks
+from raftos.state.domains import agents, files, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services.steps import Launch
 from raftos.state.domains.transfers import AdvanceTransfer, ListTransfers, StartTransfer
@@ -234,3 +234,11 @@ def test_bare_name_replaces_neither_another_owners_volume_nor_one_of_two(databas
         == "conflict"
     )
     assert state.ok(RemoveVolume("data.0", other))["name"] == "data"
+
+
+def test_export_to_a_folder_is_rejected_before_the_service_stops(database):
+    database.state.ok(files.Mkdir("/exports"))
+    assert (
+        rejection_code(database.state, StartTransfer("export", "data", "/exports", stop=True)) == "conflict"
+    )
+    database.state.ok(StartTransfer("export", "data", "/exports/data.tar", stop=True))

@@ -14,6 +14,8 @@ from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import found
+from raftos.state.domains.files.apply import check_target
+from raftos.state.domains.files.tree import find
 from raftos.state.domains.transfers import records, steps
 from raftos.state.domains.transfers.types import (
     ANSWERS,
@@ -48,6 +50,8 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
         return rejected
     if reason := principals.launch_refusal(db, caller):
         return Rejected("denied", f"the transfer cannot run: {reason}")
+    if command.kind == "export" and (rejected := check_target(db, find(db, command.path), None, 0)):
+        return rejected
     origin, suffix = principals.bind(db, caller, context), f"-{context.revision}-{context.time_ms}"
     if command.volume and not chosen:
         created = volumes.attach(db, command.volume, "", command.owner, origin, context)
