@@ -22,12 +22,13 @@ from pathlib import Path
 import psutil
 
 from bench.files.contents import make_random_file
+from bench.files.sync import client_requests
 from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos.client import Client
 
 ROUNDS = 3
-FILES = 5_000
+FILES, SMALL_FILES = 5_000, 400
 CACHES_EXPIRE_S = 2.5
 RAFTOS = str(Path(sys.executable).with_name("raftos"))
 GIT = ("git", "-c", "user.name=bench", "-c", "user.email=bench@example.com", "-c", "core.fileMode=false")
@@ -106,6 +107,44 @@ def git_status(client: Client, folder: Path) -> Row:
     return Row(f"git status of {FILES:,} files", rates["ours"], "per s", rates["cached"], 1.0)
 
 
+def requests(endpoints: list[str], token: str, folder: Path, name: str) -> Iterator[Row]:
+    (source := folder / f"small-{name}").mkdir()
+    for number in range(SMALL_FILES):
+        (source / str(number)).write_bytes(os.urandom(2_000))
+    copy = folder / name / source.name
+    for what, wanted, command in (
+        ("cp -a", 3, ("cp", "-a", source, copy)),
+        ("rsync -a", 6, ("rsync", "-a", f"{source}/", f"{copy}-2")),
+        ("reading it again", 1, ("cat", *(copy / each.name for each in source.iterdir()))),
+    ):
+        before = client_requests(endpoints, token)
+        run(*command)
+        count = round((client_requests(endpoints, token) - before) / SMALL_FILES, 1)
+        yield Row(f"requests per small file, {name}: {what}", count, "", wanted=wanted, at_most=True)
+
+
+def venv(folder: Path, name: str) -> Row:
+    def create(parent: Path, number: int) -> float:
+        return seconds(partial(run, sys.executable, "-m", "venv", parent / f"venv-{name}-{number}"))
+
+    ours, local = zip(*[(create(folder / name, n), create(folder, n)) for n in range(ROUNDS)], strict=True)
+    return Row(
+        f"python -m venv against a local disk, {name}", median(ours), "s", median(local), 4.0, at_most=True
+    )
+
+
+def appended(client: Client, folder: Path) -> Row:
+    def stored_mib() -> float:
+        wait(lambda: client.files.fsck().clean)
+        files = (each for each in folder.glob("home/**/files/**/*") if "-wal" not in each.name)
+        return sum(each.stat().st_size for each in files if each.is_file()) / 3 / 2**20
+
+    before = stored_mib()
+    client.files.put("/data/log", os.urandom(10**6))
+    run("sh", "-c", f"for n in $(seq 100); do echo line $n >> {folder}/ours/log; done")
+    return Row("stored for 1 MB and 100 appended lines", stored_mib() - before, "MiB", wanted=3, at_most=True)
+
+
 def peak_memory(folder: Path, pid: int, gigabytes: int) -> Row:
     """The blocks repeat, so that three replicas fit on a small disk."""
     block = make_random_file(folder / "local", 10**8).read_bytes()
@@ -149,15 +188,21 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name, closing(Raftos(home := Path(name) / "home")) as cluster:
         cluster.start()
         cluster.cli("fs", "mkdir", "/data")
+        cluster.cli("fs", "mkdir", "/other")
         folder, os.environ["RAFTOS_HOME"] = Path(name), str(home)
         with (
             Client(timeout_s=60) as client,
             mounted(folder / "ours", RAFTOS, "fs", "mount", "/data") as pid,
+            mounted(folder / "cache-missing", RAFTOS, "fs", "mount", "/other", "--cache-missing"),
             rclone(client, folder / "peer", "off"),
             rclone(client, folder / "cached", "writes"),
         ):
             print(HEAD)
+            token = client.access.create_token("viewer").token
+            count = partial(requests, [each.endpoint for each in cluster.nodes()], token, folder)
             for measure in (
+                lambda: [appended(client, folder), *count("ours"), *count("cache-missing")],
+                lambda: [venv(folder, "ours"), venv(folder, "cache-missing")],
                 lambda: transfers(client, folder, sizes.megabytes * 10**6),
                 lambda: [git_status(client, folder)],
                 lambda: [peak_memory(folder, pid, sizes.copy_gigabytes)],

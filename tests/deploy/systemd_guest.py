@@ -259,8 +259,26 @@ def check_agent_restarts(client, _unit):
     assert node.capacity == {"cpu": 900, "memory": 500 * MIB, "gpu": 1}, node
 
 
+def check_mount(client, _unit):
+    """Follow the mount's how-to. A task writes there, also after the mount was killed."""
+    client.files.mkdir("/team")
+    (CONFIG / "mount-team").write_text("RAFTOS_ENDPOINTS=https://vm:4001\nOPTIONS=--timeout 60s\n")
+    (CONFIG / "mount-team-token").write_text(client.access.create_token("user").token)
+    (CONFIG / "mount-team-token").chmod(0o600)
+    run("systemctl", "start", "raftos-mount@team")
+    Path("/mnt/team").chmod(0o1777)
+    run("systemctl", "kill", "--signal=KILL", "raftos-mount@team")
+    wait_for("the new mount", lambda: os.statvfs("/mnt/team") and Path("/mnt/team").is_mount())
+    needs = {"cpu": 100, "memory": 32 * MIB}
+    client.tasks.submit(["sh", "-c", "id -u > /mnt/team/uid"], needs=needs)
+    wait_for("the task's file", lambda: client.files.status("/team").files)
+    assert Path("/mnt/team/uid").stat().st_uid == int(client.files.cat("/team/uid")) != 0
+    run("systemctl", "stop", "raftos-mount@team")
+    assert not any(Path("/mnt/team").iterdir())
+
+
 SETUPS = {
-    "agent": (install_agent, AGENT, [check_agent_restarts]),
+    "agent": (install_agent, AGENT, [check_mount, check_agent_restarts]),
     "member": (install_member, "raftos", [check_restart, check_without_delegation]),
 }
 

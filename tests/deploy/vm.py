@@ -21,7 +21,7 @@ from tests.deploy.tools import output, program
 
 ROOT = Path(__file__).parents[2]
 CACHE = ROOT / ".tox" / "qemu"
-MODULES = ("drivers/virtio", "net/9p", "fs/9p", "fs/netfs", "fs/fscache", "fs/overlayfs")
+MODULES = ("drivers/virtio", "net/9p", "fs/9p", "fs/netfs", "fs/fscache", "fs/overlayfs", "fs/fuse")
 DISK_MODULES = ("virtio_blk", "crc32c_generic", "crc16", "mbcache", "jbd2", "ext4")
 IMAGE_PACKAGES = ("base-files", "coreutils", "dash", "libc6", "passwd")
 """A part of Debian that is small enough to unpack in an emulator. `passwd` has setuid programs."""
@@ -31,7 +31,7 @@ INIT = f"""#!/bin/busybox sh
 set -e
 /bin/busybox --install -s /bin
 depmod
-modprobe -a virtio_pci 9pnet_virtio 9p overlay {" ".join(DISK_MODULES)}
+modprobe -a virtio_pci 9pnet_virtio 9p overlay fuse {" ".join(DISK_MODULES)}
 mkdir /new
 mount -t tmpfs -o mode=755 root /new
 cd /new

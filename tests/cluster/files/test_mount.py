@@ -11,12 +11,13 @@ import subprocess
 import threading
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import pytest
 
 import raftos.gateways
+from raftos.levels import INODES_SINCE
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse
 
@@ -25,9 +26,16 @@ ROOT = "/My Docs/sub"
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 
 
+@pytest.fixture(scope="module", params=[INODES_SINCE, INODES_SINCE - 1])
+def level(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
+def cluster(tmp_path_factory, level):
     with running_cluster(tmp_path_factory.mktemp("mount"), 1) as found:
+        if level < INODES_SINCE:
+            found.configure(found.members[0], hold_level=level)
         found.start()
         yield found
 
@@ -175,14 +183,17 @@ def test_later_writer_fails_and_its_contents_are_kept(cluster, mount, files, tmp
             (tmp_path / "other/lock").touch(exist_ok=False)
 
 
-def test_writer_does_not_replace_another_file_with_its_version_number(mount, files):
+def test_writer_does_not_replace_another_file_with_its_version_number(mount, files, level):
     path = f"{ROOT}/rotated"
     files.put(path, b"old")
     with (mount / "rotated").open("ab", buffering=0) as log:
         log.write(b" mine")
         files.mv(path, f"{path}.1")
         assert files.put(path, b"theirs").version == 1
-    assert (files.cat(path), files.cat(f"{path}.1")) == (b"theirs", b"old mine")
+        with fails_with(errno.ESTALE) if level < INODES_SINCE else nullcontext():
+            log.close()
+    [kept] = mount.glob("rotated.conflict-*") if level < INODES_SINCE else [mount / "rotated.1"]
+    assert (files.cat(path), kept.read_bytes()) == (b"theirs", b"old mine")
 
 
 def test_open_file_is_written_after_it_replaced_another(mount, files):

@@ -1,0 +1,51 @@
+"""Inode numbers, content ids and hashes give a restricted user no access to other files."""
+
+from hashlib import sha256
+
+import pytest
+from blake3 import blake3
+
+from raftos.client.mount.store import Store
+from raftos.errors import Conflict, NotFound
+from raftos.rpc.inodes import WRITE, WriteInode
+from raftos.state.domains.inodes import SaveInode
+from tests.unit.api.restricted import client_of, run
+from tests.unit.api.test_personal_files import personal
+
+OWN = "/home/ann/f"
+
+
+async def write_of(store, content, contents, base=0):
+    upload = await store.core.new_request_id()
+    digest = sha256(content).hexdigest()
+    save = SaveInode(path=OWN, upload=upload, base=base, size_bytes=len(content), sha256=digest)
+    return WriteInode(save, 0, [blake3(content).digest()], 0, contents, upload)
+
+
+def test_other_files_stay_hidden(tmp_path):
+    async def scenario(api, admin):
+        await admin.files.put("/home/bob/f", b"secret")
+        await admin.files.put(OWN, b"own")
+        hidden = (await Store(admin._core).lookup("/home/bob/f")).inode
+        async with client_of(api, await personal(admin)) as ann:
+            store = Store(ann._core)
+            own = await store.lookup(OWN, hidden.number)
+            assert own.path == OWN
+            for request in (store.read(OWN, hidden, 0, 6), store.layout(OWN, hidden)):
+                with pytest.raises(NotFound):
+                    await request
+            for base in (own.inode.content, hidden.content):
+                with pytest.raises(Conflict):
+                    await store.core.ask(WRITE, await write_of(store, b"secret", [], base))
+
+    run(tmp_path, scenario)
+
+
+def test_repeated_write_is_applied_once(tmp_path):
+    async def scenario(_api, admin):
+        store = Store(admin._core)
+        request = await write_of(store, b"text", [b"text"])
+        assert await store.core.ask(WRITE, request) == await store.core.ask(WRITE, request)
+        assert len(await admin.files.log(OWN)) == 1
+
+    run(tmp_path, scenario)
