@@ -54,6 +54,7 @@ cp usr/share/base-passwd/group.master etc/group
 echo 127.0.0.1 localhost vm >etc/hosts
 echo vm >etc/hostname
 touch etc/machine-id
+ln -s ../proc/self/mounts etc/mtab
 cp /test.service etc/systemd/system/
 chroot . {PYTHON} -m venv --without-pip /opt/raftos
 cp /raftos opt/raftos/bin/

@@ -110,11 +110,10 @@ class Locks:
             file.fence()
 
     @asynccontextmanager
-    async def _using(self, key: int, file: OpenFile | None = None) -> AsyncIterator[_File]:
-        """`key` is the inode number that programs see."""
+    async def _using(self, number: int, file: OpenFile | None = None) -> AsyncIterator[_File]:
         if file is not None:
-            self._files.setdefault(key, _File(file.node.inode.number, file.path))
-        entry = self._files[key]
+            self._files.setdefault(number, _File(number, file.path))
+        entry = self._files[number]
         entry.users += 1
         try:
             async with entry.mutex:
@@ -122,7 +121,7 @@ class Locks:
         finally:
             entry.users -= 1
             if not (entry.users or entry.held) and entry.sent == ():
-                del self._files[key]
+                del self._files[number]
             if not self._files or (self._are_lost and not any(each.held for each in self._files.values())):
                 self._store.token, self._are_lost = 0, False
 
@@ -183,14 +182,14 @@ class Locks:
     async def test(self, file: OpenFile, lock: Held) -> Held | None:
         """A lock that conflicts."""
         await self._store_new(file)
-        async with self._using(file.node.shown_number, file) as entry:
+        async with self._using(file.node.number, file) as entry:
             if blocker := entry.blocker(lock):
                 return blocker
             remote = (await self._request(entry, (lock.span,), test=True)).blocker
             return self._remote(entry, remote) if remote else None
 
     async def _try(self, file: OpenFile, lock: Held) -> Held | None:
-        async with self._using(file.node.shown_number, file) as entry:
+        async with self._using(file.node.number, file) as entry:
             self.require_held()
             if blocker := entry.blocker(lock):
                 return blocker
@@ -227,7 +226,7 @@ class Locks:
             async with file.locked():
                 await file.commit()
             for other in self._mount.nodes.files_of(file.base.number):
-                if other is not file and not other.is_dirty and other.node.shown_number in self._files:
+                if other is not file and not other.is_dirty and other.node.number in self._files:
                     async with other.locked():
                         await other.refresh()
 
@@ -258,9 +257,9 @@ class Locks:
 
     async def release(self, file: OpenFile, remaining: Callable[[list[Held]], list[Held]]) -> None:
         """Release locks, even if the commit or the request fails."""
-        if (entry := self._files.get(file.node.shown_number)) is None or remaining(entry.held) == entry.held:
+        if (entry := self._files.get(file.node.number)) is None or remaining(entry.held) == entry.held:
             return
-        async with self._using(file.node.shown_number):
+        async with self._using(file.node.number):
             try:
                 await self._commit(entry, remaining(entry.held))
             finally:
@@ -281,9 +280,9 @@ class Locks:
                 await self._synchronize()
 
     async def _synchronize(self) -> None:
-        for key in list(self._files):
-            if key in self._files and not self._files[key].users:
-                async with self._using(key) as entry:
+        for number in list(self._files):
+            if number in self._files and not self._files[number].users:
+                async with self._using(number) as entry:
                     await self._send(entry, entry.held)
 
     async def close(self) -> None:

@@ -29,7 +29,10 @@ class Node:
     """Where the kernel has it."""
     inode: Inode
     """With the changes that are not stored yet. The version is 0 until a new file is stored."""
+    number: int
+    """The number by which it is found and locked. Appends can move on to a file that replaced it."""
     shown_number: int
+    """The number that programs see. It differs if another mount created the file first."""
     lookups: int = 0
     moved_s: float = 0.0
     """When it was last found under another name. The kernel may still have the former one."""
@@ -45,7 +48,7 @@ class Node:
 class Nodes:
     def __init__(self, root: str) -> None:
         self._ids = count(ROOT + 1)
-        self._nodes = {ROOT: Node(ROOT, root, Inode(0, "folder", 0), ROOT)}
+        self._nodes = {ROOT: Node(ROOT, root, Inode(0, "folder", 0), 0, ROOT)}
         self._by_number: dict[int, list[Node]] = {}
         self._limit = MAX_CLOSED_FILES
         self.open: set[OpenFile] = set()
@@ -73,7 +76,9 @@ class Nodes:
         if (node := self.matching(inode)) is None:
             self._evict()
             others = self._by_number.setdefault(inode.number, [])
-            node = Node(next(self._ids), path, inode, others[0].shown_number if others else inode.number)
+            node = Node(
+                next(self._ids), path, inode, inode.number, others[0].shown_number if others else inode.number
+            )
             others.append(node)
         elif not (node.file and node.file.is_dirty):
             node.inode = inode
@@ -103,6 +108,8 @@ class Nodes:
         """Give a node the inode that the cluster has, which can have another number."""
         if inode.number != node.inode.number or not node.inode.version:
             self.retire(node)
+        if not node.inode.version:
+            node.number = inode.number
             self._by_number.setdefault(inode.number, []).append(node)
         node.inode = inode
 
@@ -110,8 +117,8 @@ class Nodes:
         """Stop returning a node from lookups."""
         if self.unstored.get(node.path) is node:
             del self.unstored[node.path]
-        if others := [each for each in self._by_number.pop(node.inode.number, ()) if each is not node]:
-            self._by_number[node.inode.number] = others
+        if others := [each for each in self._by_number.pop(node.number, ()) if each is not node]:
+            self._by_number[node.number] = others
 
     def forget(self, node_id: int, lookups: int) -> None:
         if node_id != ROOT and (node := self._nodes.get(node_id)):

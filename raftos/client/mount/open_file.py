@@ -161,6 +161,12 @@ class OpenFile:
 
     async def write(self, data: bytes | memoryview, at: int | None) -> int:
         """Without `at`, append."""
+        if at is None and self._buffer is None:
+            try:
+                await self.copy_locally()
+            except OSError:  # The base may have expired.
+                await self.refresh()
+                self._has_stale_pages = False  # A write cannot wait for pages; the new time invalidates them.
         buffer = await self.change(mtime_ns=time.time_ns())
         end = self.node.inode.size_bytes
         self._is_append &= at is None
@@ -337,7 +343,11 @@ class OpenFile:
         elif newest.content == base.content or newest.sha256 == (base.sha256 or None):
             self._rebase(newest)
         elif self._is_append and self.conflict is None:
-            self._switch(newest, await self._copy_of(newest, self._buffer))
+            try:
+                self._switch(newest, await self._copy_of(newest, self._buffer))
+            except OSError as error:
+                if error.errno != errno.ESTALE:  # Otherwise that version has already expired.
+                    raise
         else:
             return False
         return True

@@ -1,4 +1,4 @@
-"""The guarantees of `raftos fs mount`, with real FUSE."""
+"""The guarantees of `raftos fs mount`, with real FUSE, on this version's member and on one of 0.4.0."""
 
 import ctypes
 import errno
@@ -13,6 +13,7 @@ import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -20,6 +21,7 @@ import raftos.gateways
 from raftos.levels import INODES_SINCE
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse
+from tests.compat.releases import CURRENT, build
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), *needs_fuse]
 ROOT = "/My Docs/sub"
@@ -34,9 +36,9 @@ def level(request):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, level):
     with running_cluster(tmp_path_factory.mktemp("mount"), 1) as found:
-        if level < INODES_SINCE:
-            found.configure(found.members[0], hold_level=level)
-        found.start()
+        release = build("d40797c", tmp_path_factory.mktemp("release")) if level < INODES_SINCE else CURRENT
+        with patch("sys.executable", str(release.bin / "python")):
+            found.start()
         yield found
 
 

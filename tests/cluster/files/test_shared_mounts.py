@@ -138,6 +138,16 @@ def test_mkdir_has_one_winner(a, b):
         assert on_both(wins, a / name, b / name).count(True) == 1
 
 
+def test_append_lands_after_its_version_was_purged_or_replaced(admin, root, a, b):
+    admin.files.put(f"{root}/log", b"0\n")
+    with (a / "log").open("ab", buffering=0) as log:
+        shell("echo 1 >> log", b)
+        admin.files.purge(root)
+        log.write(b"2\n")
+        shell("sed -i s/0/zero/ log", b)
+    assert shell("cat *", a) == "zero\n1\n2\n"
+
+
 def test_counter_under_a_lock_file(a, b):
     (a / "count").write_text("0")
     loop = "for n in $(seq 15); do (flock 9; n=$(cat count); echo $((n + 1)) > count) 9> lock; done"
