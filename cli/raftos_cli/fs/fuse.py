@@ -24,7 +24,7 @@ from raftos.client.mount.filesystem import FileSystem
 from raftos.client.mount.kernel import Session
 from raftos.client.mount.metadata import Metadata
 from raftos.client.mount.nodes import Nodes
-from raftos.client.mount.open_file import Mount
+from raftos.client.mount.open_file import Mount, OpenFile
 from raftos.client.mount.path_store import PathStore
 from raftos.client.mount.store import Store
 from raftos.errors import InvalidInput, NotEnabled, NotFound, RaftosError
@@ -134,7 +134,7 @@ async def serve(
             if signal.getsignal(number) != signal.SIG_IGN:
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         stack.callback(os.close, device := _mount(directory, options))
-        session, nodes = Session(device, on_mounted, stopped.set, warn), Nodes(path)
+        session, nodes = Session(device, on_mounted, stopped.set, warn), Nodes[OpenFile](path)
         metadata = Metadata(store, path, caches_missing=options.cache_missing)
         mount = Mount(
             store, metadata, Blocks(store, cache), buffers, nodes, session, warn, options.allow_other

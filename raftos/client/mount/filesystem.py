@@ -25,11 +25,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftos.client.mount import kernel
+from raftos.client.mount import kernel, nodes
 from raftos.client.mount.kernel import Call, Stat, failure
 from raftos.client.mount.locks import FLOCK, LAST_BYTE, Held, Locks, without
 from raftos.client.mount.metadata import is_under
-from raftos.client.mount.nodes import Node
 from raftos.client.mount.open_file import Mount, OpenFile
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.state.domains import inodes
@@ -44,6 +43,8 @@ RENAME_NOREPLACE = WRITE_CACHE = 1
 MAX_KEPT_BYTES = 64 << 20
 """An open file up to this size is copied locally before it is deleted. A larger one relies on retention."""
 RETRY_S = 10.0
+
+Node = nodes.Node[OpenFile]
 
 
 class _Descriptor(NamedTuple):

@@ -10,20 +10,25 @@ import errno
 import time
 from dataclasses import dataclass
 from itertools import count, islice
-from typing import TYPE_CHECKING
+from typing import Generic, Protocol, TypeVar
 
 from raftos.client.mount.kernel import ROOT, failure
 from raftos.client.mount.metadata import is_under
 from raftos.state.domains.inodes import Inode
 
-if TYPE_CHECKING:
-    from raftos.client.mount.open_file import OpenFile
-
 MAX_CLOSED_FILES = 40_000
 
 
+class _Open(Protocol):
+    @property
+    def is_dirty(self) -> bool: ...
+
+
+File = TypeVar("File", bound=_Open)
+
+
 @dataclass(slots=True, eq=False)
-class Node:
+class Node(Generic[File]):
     id: int
     path: str
     """Where the kernel has it."""
@@ -36,7 +41,7 @@ class Node:
     lookups: int = 0
     moved_s: float = 0.0
     """When it was last found under another name. The kernel may still have the former one."""
-    file: OpenFile | None = None
+    file: File | None = None
     is_deleted: bool = False
 
     @property
@@ -45,25 +50,25 @@ class Node:
         return 0 if self.id == ROOT else self.inode.number
 
 
-class Nodes:
+class Nodes(Generic[File]):
     def __init__(self, root: str) -> None:
         self._ids = count(ROOT + 1)
-        self._nodes = {ROOT: Node(ROOT, root, Inode(0, "folder", 0), 0, ROOT)}
-        self._by_number: dict[int, list[Node]] = {}
+        self._nodes: dict[int, Node[File]] = {ROOT: Node(ROOT, root, Inode(0, "folder", 0), 0, ROOT)}
+        self._by_number: dict[int, list[Node[File]]] = {}
         self._limit = MAX_CLOSED_FILES
-        self.open: set[OpenFile] = set()
-        self.unstored: dict[str, Node] = {}
+        self.open: set[File] = set()
+        self.unstored: dict[str, Node[File]] = {}
         """The new files that only this mount knows, by path."""
 
-    def __getitem__(self, node_id: int) -> Node:
+    def __getitem__(self, node_id: int) -> Node[File]:
         if node_id not in self._nodes:
             raise failure(errno.ESTALE)  # It was evicted, and the kernel looks its name up again.
         return self._nodes[node_id]
 
-    def files_of(self, number: int) -> list[OpenFile]:
+    def files_of(self, number: int) -> list[File]:
         return [each.file for each in self._by_number.get(number, ()) if each.file]
 
-    def matching(self, inode: Inode) -> Node | None:
+    def matching(self, inode: Inode) -> Node[File] | None:
         """The node that stands for an inode: the one being written, or else one with its contents."""
         nodes = [each for each in self._by_number.get(inode.number, ()) if each.inode.kind == inode.kind]
         for node in nodes:
@@ -71,7 +76,7 @@ class Nodes:
                 return node
         return next((each for each in nodes if each.inode.content == inode.content), None)
 
-    def found(self, path: str, inode: Inode) -> Node:
+    def found(self, path: str, inode: Inode) -> Node[File]:
         """The node for the inode at a path, which is created if necessary."""
         if (node := self.matching(inode)) is None:
             self._evict()
@@ -89,7 +94,7 @@ class Nodes:
         self._nodes[node.id] = node
         return node
 
-    def moved(self, node: Node, path: str) -> None:
+    def moved(self, node: Node[File], path: str) -> None:
         if node.inode.kind == "folder":
             self.rename_folder(node.path, path)
         node.path = path
@@ -104,7 +109,7 @@ class Nodes:
         for node in self._by_number.get(number, ()):
             node.path = to
 
-    def update(self, node: Node, inode: Inode) -> None:
+    def update(self, node: Node[File], inode: Inode) -> None:
         """Give a node the inode that the cluster has, which can have another number."""
         if inode.number != node.inode.number or not node.inode.version:
             self.retire(node)
@@ -113,7 +118,7 @@ class Nodes:
             self._by_number.setdefault(inode.number, []).append(node)
         node.inode = inode
 
-    def retire(self, node: Node) -> None:
+    def retire(self, node: Node[File]) -> None:
         """Stop returning a node from lookups."""
         if self.unstored.get(node.path) is node:
             del self.unstored[node.path]

@@ -45,7 +45,7 @@ class Mount:
     metadata: Metadata
     blocks: Blocks
     buffers: BufferDirectory
-    nodes: Nodes
+    nodes: Nodes[OpenFile]
     session: Session
     warn: Callable[[str], None]
     is_shared: bool
@@ -61,7 +61,7 @@ class Mount:
 class OpenFile:
     """Callers are inside `locked`, except to read. Methods raise OSError and RaftosError."""
 
-    def __init__(self, mount: Mount, node: Node, parent: int = 0) -> None:
+    def __init__(self, mount: Mount, node: Node[OpenFile], parent: int = 0) -> None:
         self._mount, self.node, self._parent = mount, node, parent
         self.path = self._opened_at = node.path
         self.base = node.inode
