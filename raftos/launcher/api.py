@@ -38,7 +38,7 @@ Producer = Callable[[], Iterator[bytes]]
 
 
 class JobError(Exception):
-    """A failure to show to the user; `code` is the API's error code, if there is one."""
+    """A failure to show to the user; `code` is the API's error code, `uv_failed` or empty."""
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)

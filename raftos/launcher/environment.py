@@ -134,7 +134,7 @@ def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> None:
         check=False,
     )
     if done.returncode:
-        raise JobError(f"cannot install the dependencies: {' '.join(done.stderr.split())}")
+        raise JobError(f"cannot install the dependencies: {' '.join(done.stderr.split())}", "uv_failed")
 
 
 def evict_unused(cache: Path) -> None:

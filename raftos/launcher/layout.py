@@ -21,7 +21,7 @@ LAUNCHER_LABEL = "launcher"
 V2_LABEL = "launcher_v2"
 """The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
 V3_LABEL = "launcher_v3"
-"""The launcher knows a manifest's `directory`, and UV_OPTIONS_FILE."""
+"""The launcher knows a manifest's `directory`, `is_install_optional` and UV_OPTIONS_FILE."""
 UV_LABEL = "uv"
 UV_OPTIONS_FILE = "options.json"
 """Among an environment's files: more arguments for the uv command that creates it."""
@@ -74,6 +74,8 @@ class Project(TypedDict):
     """Arguments with which `uv pip install` installs the packages in the tree."""
     versions: NotRequired[dict[str, str]]
     """For those of `packages` whose version comes from git."""
+    is_install_optional: NotRequired[bool]
+    """If uv fails, the job runs with the node's libraries, as a Poetry project did in version 0.4."""
 
 
 class Manifest(TypedDict):

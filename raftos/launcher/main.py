@@ -96,19 +96,27 @@ def launch(manifest_path: str, argv: list[str]) -> int:
 def _prepare_environment(
     stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, tree: Path, work: Path
 ) -> None:
-    env, packages = os.environ, []
+    env, packages, is_optional = os.environ, [], False
     if "project" in manifest:
         project: layout.Project = staged.read_json(manifest["project"])
         extract_project(staged, project, tree)
-        packages = project["packages"]
+        packages, is_optional = project["packages"], project.get("is_install_optional", False)
     if manifest["python"]:
         env.setdefault("PYTHONUNBUFFERED", "1")
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
     if manifest["environment"] and not is_met_by_node(staged, manifest["environment"], tree.parent):
-        venv = stack.enter_context(virtual_environment(staged, manifest["environment"], work))
-        env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
-        if packages:
-            install_packages(venv, project, tree)
+        path = env["PATH"]
+        try:
+            venv = stack.enter_context(virtual_environment(staged, manifest["environment"], work))
+            env["PATH"] = f"{venv}/bin:{path}"
+            if packages:
+                install_packages(venv, project, tree)
+            env["VIRTUAL_ENV"] = str(venv)
+        except JobError as error:
+            if error.code != "uv_failed" or not is_optional:
+                raise
+            env["PATH"] = path
+            sys.stderr.write(f"{layout.PROGRAM}: warning: the job's libraries come from the node: {error}\n")
 
 
 def _group_of_one() -> dict[str, str]:

@@ -262,6 +262,37 @@ def test_poetry_project_without_a_lock_is_locked_for_the_job(printed):
     assert (printed(". a.py"), Path("poetry.lock").exists()) == ("six", False)
 
 
+def write_empty_poetry_lock():
+    """`poetry lock` would need the project's Python."""
+    load = "import poetry.factory as f; p = f.Factory().create_poetry()"
+    shell(f"uv tool run -q --from poetry python -c '{load}; p.locker.set_lock_data(p.package, [])'")
+
+
+@pytest.mark.parametrize(("python", "files"), [("^3.99", {}), ("*", {".python-version": "3.99"})])
+def test_poetry_project_runs_without_its_python(cluster, python, files):
+    text = f'[tool.poetry]\npackage-mode = false\ndependencies.python = "{python}"'
+    write({"pyproject.toml": text, "a.py": "import msgspec", **files})
+    write_empty_poetry_lock()
+    ran = cluster.cli("run", "--project", ".", "a.py")
+    assert (ran.exit_code, "from the node: cannot install" in ran.stderr) == (0, True), ran.stderr
+    ran = cluster.cli("run", "--project", ".", "a.py", "--group", "main")
+    assert (bool(ran.exit_code), "3.99" in ran.stderr) == (True, True), ran.stderr
+
+
+def test_poetry_constraint_does_not_override_requires_python(cluster):
+    text = HEAD.format("app") + '[tool.poetry]\npackage-mode = false\ndependencies.python = "^3.99"'
+    write({"pyproject.toml": text, "a.py": LIST})
+    write_empty_poetry_lock()
+    ran = cluster.cli("run", "--project", ".", "a.py")
+    assert (ran.exit_code, ran.stdout.strip(), "3.99" in ran.stderr) == (0, "", True), ran.stderr
+
+
+def test_poetry_is_ignored_if_an_older_node_could_fail_to_install(caplog):
+    write({"pyproject.toml": "[tool.poetry]\npackage-mode = false"})
+    assert "uv" not in labels_of(".", nodes=[{"launcher_v2": "yes", "uv": "yes"}])
+    assert "--label launcher_v3=yes" in caplog.text
+
+
 def test_built_project_restarts_without_its_index(printed, tmp_path):
     with zipfile.ZipFile(tmp_path / "raftos_test_tool-1-py3-none-any.whl", "w") as wheel:
         wheel.writestr(

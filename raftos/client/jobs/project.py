@@ -103,10 +103,12 @@ class Project:
         try:
             if source != LOCK and (source != REQUIREMENTS or self._flags):
                 if self._has(POETRY_LOCK) or (self._is_poetry() and "project" not in self._document):
-                    self._check_nodes("Poetry")
-                    return self._lock(POETRY_LOCK)
+                    self._check_nodes("Poetry", [] if source else [layout.UV_LABEL, layout.V3_LABEL])
+                    self._lock(POETRY_LOCK).table["is_install_optional"] = not (source or self._flags)
+                    return self
                 if workspace := self._workspace():
-                    self._check_nodes("the workspace", is_member=workspace is not self)
+                    needed = [layout.UV_LABEL] * (not source) if workspace is self else [layout.V3_LABEL]
+                    self._check_nodes("the workspace", needed)
                     return workspace.lock_workspace()
         except (InvalidInput, OSError) as error:
             if self._flags:
@@ -114,10 +116,9 @@ class Project:
             warn(str(error))  # Version 0.4 ran such a project without that lock.
         return self._lock(source)
 
-    def _check_nodes(self, subject: str, *, is_member: bool = False) -> None:
+    def _check_nodes(self, subject: str, labels: Sequence[str]) -> None:
         """Raises InvalidInput if the job would lose a node on which version 0.4 ran it."""
-        label = layout.V3_LABEL if is_member else None if self.source() else layout.UV_LABEL
-        if label in self._missing and not self._flags:
+        if not self._flags and (label := next((each for each in labels if each in self._missing), None)):
             raise InvalidInput(f"{subject} is ignored: a node has no {label}; add --label {label}=yes")
 
     def lock_workspace(self) -> Project:
@@ -285,6 +286,8 @@ class Project:
             raise InvalidInput(f"--package needs a uv workspace, and {self.root} is not in one")
         if source == POETRY_LOCK:
             requirements, python = export_poetry(uv, copy, self._flags)
+            if python and self.source() and not self._flags:  # `requires-python` may allow more versions.
+                uv("python", "find", python, quiet=False)
             return "", requirements, "" if self._has(PYTHON) else python
         if source == REQUIREMENTS:
             # This also checks `requires-python`.
