@@ -13,6 +13,7 @@ from raftos.rpc.chunks import check_contents, check_hashes, check_room
 from raftos.rpc.inodes import WriteInode
 from raftos.state.command import REQUEST_ID_BYTES
 from raftos.state.domains import files, inodes
+from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.queries import claimed_sizes
 from raftos.state.limits import check_number
 
@@ -42,7 +43,10 @@ class InodeWrites:
             return await self._uploads.submit(who, save, inodes.InodeResult, request.request_id)
         except RaftosError as error:
             if save.upload and not isinstance(error, Unavailable):
-                self._uploads.abandon(save.upload)
+                await self._member.consensus.read_barrier(deadline)
+                # The id of a multipart upload is no secret, so it may be another user's.
+                if not self._member.read_now(lambda db: begun(db, save.upload)):
+                    self._uploads.abandon(save.upload)
             raise
 
     async def _stage(self, request: WriteInode, who: Identity, deadline: float) -> None:

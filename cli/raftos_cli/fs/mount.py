@@ -81,4 +81,6 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
 
 def _report_unsent(unsent: dict[Path, str], warn: Callable[[str], None]) -> None:
     for file, path in unsent.items():
-        warn(f"unsent data; store or delete it: {shlex.join(('raftos', 'fs', 'put', str(file), path))}")
+        warn(
+            f"unsent data; to compare it: {shlex.join(('raftos', 'fs', 'put', str(file), path + '.unsent'))}"
+        )

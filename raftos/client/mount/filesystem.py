@@ -90,7 +90,7 @@ class FileSystem:
         inode, is_shared = node.inode, self._mount.is_shared
         uid = inode.uid if is_shared and inode.uid is not None else self._uid
         gid = inode.gid if is_shared and inode.gid is not None else self._gid
-        links = int(not node.is_deleted)
+        links = int(not (node.is_deleted or node.is_gone))
         return Stat(node.shown_number, inode.size_bytes, inode.mtime_ns, _mode_of(inode), links, uid, gid)
 
     def _entry(self, node: Node) -> bytes:
@@ -127,8 +127,8 @@ class FileSystem:
         except InvalidInput:
             is_long = len(name.encode(errors="surrogateescape")) > MAX_PART_BYTES
             raise failure(errno.ENAMETOOLONG if is_long else errno.ENOENT) from None
-        if path in self._nodes.unstored:
-            return self._entry(self._nodes.unstored[path])
+        if unstored := self._nodes.unstored.get((folder.id, name)):
+            return self._entry(unstored)
         found = await self._metadata.find(path, folder.expected)
         if folder.expected not in {0, found.parent}:
             await self._relocate(folder)
@@ -136,10 +136,20 @@ class FileSystem:
         if found.inode is None:
             self._retries.pop((call.pid, name), None)
             raise failure(errno.ENOENT)
-        return self._entry(self._nodes.found(path, found.inode))
+        return self._entry(self._nodes.found(folder, path, found.inode))
+
+    async def _refresh_owner(self, node: Node) -> None:
+        """Give the node of an older version the present mode and owner, which the kernel enforces."""
+        if self._mount.is_shared and not node.is_deleted and self._nodes.unstored.get(node.place) is not node:
+            inode = (await self._metadata.find(node.path)).inode
+            if not inode or node.expected not in {0, inode.number}:
+                inode = (await self._store.lookup(node.path, node.expected)).inode
+            if inode and node.expected in {0, inode.number}:
+                present = {"mode": inode.mode, "uid": inode.uid, "gid": inode.gid}
+                node.inode = replace(node.inode, **present | (node.file.changes if node.file else {}))
 
     async def getattr(self, call: Call) -> bytes:
-        node = self._nodes[call.node]
+        await self._refresh_owner(node := self._nodes[call.node])
         if node.inode.kind == "folder":
             inode = (await self._metadata.find(node.path)).inode
             if inode and inode.kind == "folder" and node.expected in {0, inode.number}:
@@ -169,6 +179,10 @@ class FileSystem:
         if self._mount.is_shared:
             fields |= {kernel.SET_UID: ("uid", uid), kernel.SET_GID: ("gid", gid)}
         given = dict(pair for flag, pair in fields.items() if valid & flag)
+        if self._mount.is_shared and given.keys() - {"mtime_ns"}:
+            await self._refresh_owner(node)  # The kernel checks this call against an owner of any age.
+            if call.uid not in {0, self._stat(node).uid}:
+                raise failure(errno.EPERM)
         if valid & kernel.SET_SIZE:
             self._locks.require_held()
             by_path = not valid & kernel.SET_HANDLE
@@ -234,9 +248,7 @@ class FileSystem:
         if not after:
             unstored = self._nodes.unstored.items()
             directory.local = dict.fromkeys((".", ".."), replace(folder.inode, number=folder.shown_number))
-            directory.local |= {
-                basename(at): each.inode for at, each in unstored if dirname(at) == folder.path
-            }
+            directory.local |= {name: each.inode for (at, name), each in unstored if at == folder.id}
         page = None
         with suppress(NotFound):
             page = await self._metadata.page(folder.path, after)
@@ -273,7 +285,7 @@ class FileSystem:
     @asynccontextmanager
     async def _holding(self, removed: str, moved: str | None = None) -> AsyncIterator[list[OpenFile]]:
         """Lock the open files at or under paths, and keep those at `removed` readable."""
-        if any(path != removed and is_under(path, removed) for path in self._nodes.unstored):
+        if any(is_under(dirname(each.path), removed) for each in self._nodes.unstored.values()):
             raise failure(errno.ENOTEMPTY)
         files = [
             each for each in self._nodes.open
@@ -288,8 +300,8 @@ class FileSystem:
                         await file.copy_locally()
             yield files
 
-    def _discard(self, path: str, number: int) -> None:
-        unstored = self._nodes.unstored.get(path)
+    def _discard(self, folder: Node, name: str, number: int) -> None:
+        unstored = self._nodes.unstored.get((folder.id, name))
         for file in filter(None, (*self._nodes.files_of(number), unstored.file if unstored else None)):
             file.discard()
 
@@ -304,16 +316,16 @@ class FileSystem:
                 inodes.CreateFolder(path=path, parent=folder.expected, attributes=attributes)
             )
         self._metadata.update(path, result, is_new_folder=True)
-        return self._entry(self._nodes.found(path, result.inode))
+        return self._entry(self._nodes.found(folder, path, result.inode))
 
     async def unlink(self, call: Call, name: str, *, is_folder: bool = False) -> None:
         folder, path = entry = self._child(call.node, name)
         command = inodes.UnlinkInode(path=path, parent=folder.expected, is_folder=is_folder)
         async with self._holding(path), self._changing(errno.ENOTEMPTY if is_folder else errno.ESTALE, entry):
             result = InodeResult()
-            if path not in self._nodes.unstored:
+            if (folder.id, name) not in self._nodes.unstored:
                 self._metadata.update(path, result := await self._store.submit(command))
-            self._discard(path, result.removed)
+            self._discard(folder, name, result.removed)
 
     async def rmdir(self, call: Call, name: str) -> None:
         await self.unlink(call, name, is_folder=True)
@@ -330,18 +342,17 @@ class FileSystem:
         )
         async with self._holding(to, path) as files:
             for file in files:
-                if file.path == path:
+                if file.node.path == path and not file.conflict:
                     await file.commit()
             async with self._changing(errno.EEXIST if flags else errno.ENOTEMPTY, *entries):
                 result = await self._store.submit(command)
-            self._discard(to, result.removed)
+            self._discard(target, to_name, result.removed)
             self._metadata.update(path, replace(result, inode=None))
             self._metadata.update(to, result)
             if result.inode.kind == "folder":
                 self._metadata.forget(path)
                 self._metadata.forget(to)
-                self._nodes.rename_folder(path, to)
-            self._nodes.rename_file(result.inode.number, to)
+            self._nodes.renamed(result.inode.number, target, to)
             for file in files:
                 if is_under(file.node.path, to) and is_under(file.path, path):
                     file.follow(to + file.path.removeprefix(path), result.inode)
@@ -369,7 +380,7 @@ class FileSystem:
                 file.is_placeholder = True
             else:
                 await (file.truncate(0) if flags & os.O_TRUNC else file.change())
-                self._nodes.unstored[file.node.path] = file.node
+                self._nodes.unstored[file.node.place] = file.node
                 self._metadata.touch(dirname(file.path), time.time_ns())
             return self._entry(file.node) + self._describe(file, flags, is_writable=True)
 
@@ -382,7 +393,7 @@ class FileSystem:
             random.SystemRandom().choice(inodes.NEW_NUMBERS), "link" if mode is None else "file",
             time.time_ns(), mode, *self._owner(call), sha256=inodes.EMPTY_SHA256,
         )  # fmt: skip
-        file = self._file_of(self._nodes.found(path, inode), folder.expected)
+        file = self._file_of(self._nodes.found(folder, path, inode), folder.expected)
         async with self._changing(errno.EEXIST, entry), file.locked():
             try:
                 yield file
@@ -402,10 +413,13 @@ class FileSystem:
         """The call's node, if it is the newest version at its path. On a retry, it was during this call."""
         node, now_s = self._nodes[call.node], time.monotonic()
         key = (call.pid, basename(node.path))
-        if self._retries.pop(key, -RETRY_S) > now_s - RETRY_S or self._nodes.unstored.get(node.path) is node:
+        if self._retries.pop(key, -RETRY_S) > now_s - RETRY_S or self._nodes.unstored.get(node.place) is node:
             return node
         inode = (await self._metadata.refresh(node.path)).inode
         if inode and self._nodes.matching(inode) is node and node.moved_s < now_s - 2 * kernel.CACHE_S:
+            if (file := node.file) and file.base.content != inode.content:
+                async with file.locked():
+                    await file.catch_up()
             return node
         if not inode or inode.number != node.inode.number:
             self._metadata.doubt(dirname(node.path))

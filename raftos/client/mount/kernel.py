@@ -27,7 +27,7 @@ DIRECT_IO, KEEP_CACHE = 1, 2
 SET_MODE, SET_UID, SET_GID, SET_SIZE, _, SET_MTIME, SET_HANDLE, _, SET_MTIME_NOW = (1 << n for n in range(9))
 
 _FORGET, _WRITE, _INIT, _INTERRUPT, _BATCH_FORGET = 2, 16, 26, 36, 42
-_NOTIFY_INVAL_INODE = 2
+_NOTIFY_INVAL_INODE, _NOTIFY_INVAL_ENTRY = 2, 3
 _FEATURES = 1 << 0 | 1 << 3 | 1 << 5 | 1 << 12 | 1 << 18 | 1 << 22
 """ASYNC_READ, ATOMIC_O_TRUNC, BIG_WRITES, AUTO_INVAL_DATA, PARALLEL_DIROPS and MAX_PAGES."""
 _LOCK_FEATURES = 1 << 1 | 1 << 10
@@ -137,10 +137,13 @@ class Session:
                 late.cancel()
             await asyncio.wait(tasks)
 
-    async def invalidate(self, node: int) -> None:
-        """Drop a node's cached attributes and pages. That waits for the requests on these pages."""
-        sending = asyncio.to_thread(self._send, 0, _NOTIFY_INVAL_INODE, pack("=Q16x", node))
-        await asyncio.wait_for(sending, WAIT_S)
+    async def invalidate(self, node: int, place: tuple[int, str] | None = None) -> None:
+        """Drop a node's attributes and pages, and its name in a folder. That waits for requests on them."""
+        async with asyncio.timeout(WAIT_S):
+            await asyncio.to_thread(self._send, 0, _NOTIFY_INVAL_INODE, pack("=Q16x", node))
+            if place:
+                entry = pack("=QI4x", place[0], len(name := place[1].encode())) + name + b"\0"
+                await asyncio.to_thread(self._send, 0, _NOTIFY_INVAL_ENTRY, entry)
 
     def _send(self, unique: int, status: int, body: bytes = b"") -> None:
         with suppress(OSError):  # The request, the node or the mount is gone.

@@ -122,8 +122,11 @@ class Locks:
             entry.users -= 1
             if not (entry.users or entry.held) and entry.sent == ():
                 del self._files[number]
-            if not self._files or (self._are_lost and not any(each.held for each in self._files.values())):
+            if not self._files or (
+                self._are_lost and not any(each.held or each.users for each in self._files.values())
+            ):
                 self._store.token, self._are_lost = 0, False
+                self._files.clear()
 
     async def _request(self, entry: _File, ranges: Ranges, *, test: bool = False) -> InodeLock:
         for _ in range(ATTEMPTS):
@@ -149,10 +152,20 @@ class Locks:
             if result.inode or not ranges:
                 return result
             found = await self._store.lookup(entry.path, entry.number)
-            if found.inode is None or found.inode.number != entry.number:
+            is_gone = found.inode is None or found.inode.number != entry.number
+            if not (test or result.blocker) or not is_gone:
+                await self._drop_name(entry, is_gone=is_gone)
+            if is_gone:
                 return result
             entry.path = found.path
         raise failure(errno.ENOLCK)
+
+    async def _drop_name(self, entry: _File, *, is_gone: bool) -> None:
+        """Programs check that a lock file still has its name once they hold its lock."""
+        for node in [each.node for each in self._mount.nodes.files_of(entry.number)]:
+            node.is_gone = is_gone
+            self._mount.metadata.doubt(node.path)
+            await self._mount.session.invalidate(node.id, node.place)
 
     async def _send(self, entry: _File, locks: list[Held]) -> InodeLock | None:
         """Give the cluster the ranges of these locks, unless it has them."""
@@ -174,6 +187,8 @@ class Locks:
     async def _store_new(self, file: OpenFile) -> None:
         """A new file must be in the cluster before other mounts can see its locks."""
         self.require_held()
+        if file.conflict is not None:
+            raise failure(errno.ESTALE)
         if not file.base.version:
             async with file.locked():
                 await file.commit()
@@ -199,7 +214,9 @@ class Locks:
             if result := await self._send(entry, locks):
                 if result.blocker:
                     return self._remote(entry, result.blocker)
+                sent, entry.sent = entry.sent, None  # After a failure, the next attempt refreshes too.
                 await self._refresh(entry, result)
+                entry.sent = sent
             self.require_held()
             entry.held = locks
             return None

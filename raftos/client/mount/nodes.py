@@ -10,6 +10,7 @@ import errno
 import time
 from dataclasses import dataclass
 from itertools import count, islice
+from posixpath import basename
 from typing import Generic, Protocol, TypeVar
 
 from raftos.client.mount.kernel import ROOT, failure
@@ -38,11 +39,19 @@ class Node(Generic[File]):
     """The number by which it is found and locked. Appends can move on to a file that replaced it."""
     shown_number: int
     """The number that programs see. It differs if another mount created the file first."""
+    parent: Node[File] | None = None
     lookups: int = 0
     moved_s: float = 0.0
     """When it was last found under another name. The kernel may still have the former one."""
     file: File | None = None
     is_deleted: bool = False
+    is_gone: bool = False
+    """Whether another client is known to have deleted it."""
+
+    @property
+    def place(self) -> tuple[int, str]:
+        """Its folder's node and its name. After another client's rename, two nodes can have one path."""
+        return self.parent.id if self.parent else 0, basename(self.path)
 
     @property
     def expected(self) -> int:
@@ -57,8 +66,8 @@ class Nodes(Generic[File]):
         self._by_number: dict[int, list[Node[File]]] = {}
         self._limit = MAX_CLOSED_FILES
         self.open: set[File] = set()
-        self.unstored: dict[str, Node[File]] = {}
-        """The new files that only this mount knows, by path."""
+        self.unstored: dict[tuple[int, str], Node[File]] = {}
+        """The new files that only this mount knows, by place."""
 
     def __getitem__(self, node_id: int) -> Node[File]:
         if node_id not in self._nodes:
@@ -76,7 +85,7 @@ class Nodes(Generic[File]):
                 return node
         return next((each for each in nodes if each.inode.content == inode.content), None)
 
-    def found(self, path: str, inode: Inode) -> Node[File]:
+    def found(self, parent: Node[File], path: str, inode: Inode) -> Node[File]:
         """The node for the inode at a path, which is created if necessary."""
         if (node := self.matching(inode)) is None:
             self._evict()
@@ -90,24 +99,25 @@ class Nodes(Generic[File]):
         if node.path != path:
             node.moved_s = time.monotonic()
             self.moved(node, path)
+        node.parent = parent
         self._nodes.pop(node.id, None)
         self._nodes[node.id] = node
         return node
 
-    def moved(self, node: Node[File], path: str) -> None:
-        if node.inode.kind == "folder":
-            self.rename_folder(node.path, path)
-        node.path = path
+    def moved(self, node: Node[File], to: str) -> None:
+        path = node.path
+        for each in self._nodes.values() if node.inode.kind == "folder" else (node,):
+            if is_under(each.path, path):
+                rest, above = each.path.removeprefix(path), each
+                for _ in range(rest.count("/")):
+                    above = above.parent or above
+                if above is node:
+                    each.path = to + rest
 
-    def rename_folder(self, path: str, to: str) -> None:
-        for node in self._nodes.values():
-            if is_under(node.path, path):
-                node.path = to + node.path.removeprefix(path)
-        self.unstored = {each.path: each for each in self.unstored.values()}
-
-    def rename_file(self, number: int, to: str) -> None:
+    def renamed(self, number: int, parent: Node[File], to: str) -> None:
         for node in self._by_number.get(number, ()):
-            node.path = to
+            self.moved(node, to)
+            node.parent = parent
 
     def update(self, node: Node[File], inode: Inode) -> None:
         """Give a node the inode that the cluster has, which can have another number."""
@@ -120,8 +130,8 @@ class Nodes(Generic[File]):
 
     def retire(self, node: Node[File]) -> None:
         """Stop returning a node from lookups."""
-        if self.unstored.get(node.path) is node:
-            del self.unstored[node.path]
+        if self.unstored.get(node.place) is node:
+            del self.unstored[node.place]
         if others := [each for each in self._by_number.pop(node.number, ()) if each is not node]:
             self._by_number[node.number] = others
 

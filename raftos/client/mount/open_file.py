@@ -25,7 +25,7 @@ from raftos.client.mount.kernel import Session, failure
 from raftos.client.mount.metadata import Metadata
 from raftos.client.mount.nodes import Node, Nodes
 from raftos.client.mount.store import Staged, Store
-from raftos.errors import Conflict, Expired, NotFound, RaftosError, Unavailable
+from raftos.errors import Conflict, NotFound, RaftosError, Unavailable
 from raftos.state.domains.inodes import ChangeInode, Inode, InodeAttributes, InodeResult, SaveInode
 
 assert sys.platform == "linux"
@@ -67,8 +67,10 @@ class OpenFile:
         self.base = node.inode
         self._lock = asyncio.Lock()
         self._buffer: Buffer | None = None
-        self._changes: dict[str, int] = {}
+        self.changes: dict[str, int] = {}
         self._unconfirmed: Staged | None = None
+        self._doubtful_bytes = 0
+        """The file's size at its first commit that failed without a verdict."""
         self._next_read = -1
         self._has_stale_pages = self._is_rewritten = self._is_fenced = False
         self._is_append = mount.store.has_inodes
@@ -155,7 +157,7 @@ class OpenFile:
         if not self.node.is_deleted:
             buffer.mark_unsent(self.path)
         self.has_failed = False
-        self._changes |= attributes
+        self.changes |= attributes
         self.node.inode = replace(self.node.inode, **attributes)
         return buffer
 
@@ -217,13 +219,20 @@ class OpenFile:
 
     async def refresh(self, *, only_if_grown: bool = False) -> None:
         """Switch to the newest version. Local changes are committed."""
-        if self.is_dirty and not (self._is_rewritten and self.base.version):
+        if self.is_dirty and not (
+            self._is_rewritten and self.base.version and not self.node.inode.size_bytes
+        ):
             await self.commit()
         elif (newest := await self.locate()) and newest.content != self.base.content:
             if self.is_dirty:
-                self.base = newest  # The contents do not depend on the base.
+                self.base = newest  # It was only truncated.
             elif not only_if_grown or await self._is_extended_by(newest):
                 self._switch(newest, None)
+
+    async def catch_up(self) -> None:
+        """Put other mounts' appends before the local ones, without a commit."""
+        if self.is_dirty and self._is_append and self._unconfirmed is None:
+            await self._resolve()
 
     async def _is_extended_by(self, inode: Inode) -> bool:
         old, new = [await self._mount.blocks.layout(self.path, each) for each in (self.base, inode)]
@@ -240,6 +249,9 @@ class OpenFile:
         size_bytes = base.size_bytes + self.node.inode.size_bytes - self.base.size_bytes
         self._mark_sent()
         self.close()
+        self._doubtful_bytes = 0
+        if buffer is None:
+            self.changes, self._is_rewritten, self._is_append = {}, False, self._mount.store.has_inodes
         self._mount.nodes.update(self.node, replace(base, size_bytes=size_bytes))
         self.base, self._buffer, self._has_stale_pages, self.is_placeholder = base, buffer, True, False
         self._mount.metadata.doubt(self.path)
@@ -279,13 +291,13 @@ class OpenFile:
         command = SaveInode(
             path=path, parent=0 if base.version else self._parent, token=mount.store.token,
             number=base.number,
-            attributes=InodeAttributes(**self._changes) if base.version else everything, base=base.content,
+            attributes=InodeAttributes(**self.changes) if base.version else everything, base=base.content,
             size_bytes=inode.size_bytes, is_link=inode.kind == "link", drop_empty=self.is_placeholder,
         )  # fmt: skip
         chunks = () if self._is_rewritten else await mount.blocks.layout(path, base)
         staged = await mount.store.stage(command, file, chunks)
         self._stored(path, await self._send(staged))
-        self._changes, self._is_append = {}, mount.store.has_inodes
+        self.changes, self._is_append = {}, mount.store.has_inodes
         self._is_rewritten, self._is_fenced, self.has_only_grown = False, False, True
         if self.conflict is None:
             self.node.inode = self.base
@@ -293,15 +305,16 @@ class OpenFile:
         await mount.blocks.add(self.base, staged.layout, file.fileno())
 
     async def _send(self, staged: Staged) -> InodeResult:
-        self._unconfirmed = None
+        is_retry, self._unconfirmed = staged is self._unconfirmed, None
         try:
             return await staged.commit()
-        except Expired:  # Its outcome can no longer be learned, so redoing it could append twice.
-            self._is_append = False
-            raise
-        except Unavailable:
-            self._unconfirmed = staged
-            self._mount.metadata.doubt(self.path)
+        except RaftosError as error:
+            if error.code in {Conflict.code, NotFound.code}:
+                self._doubtful_bytes = 0 if is_retry else self._doubtful_bytes
+            else:
+                self._doubtful_bytes = self._doubtful_bytes or self.node.inode.size_bytes
+                self._unconfirmed = staged if isinstance(error, Unavailable) else None
+                self._mount.metadata.doubt(self.path)
             raise
 
     async def _confirm(self) -> None:
@@ -319,7 +332,7 @@ class OpenFile:
         self._rebase(result.inode)
 
     def _rebase(self, base: Inode) -> None:
-        self.base, self.is_placeholder = base, False
+        self.base, self.is_placeholder, self._doubtful_bytes = base, False, 0
         if self.conflict is None:
             self._mount.nodes.update(
                 self.node, replace(self.node.inode, number=base.number, version=base.version)
@@ -338,11 +351,13 @@ class OpenFile:
         if (newest := found.inode) is None or not self._mount.may_substitute(self.node.inode, newest):
             return newest is None and not base.version
         self.path, appended = found.path, self.node.inode.size_bytes - base.size_bytes
-        if self._is_append and not (appended or base.version):
+        if not (appended or base.version) and self.conflict is None:
             self._switch(newest, None)  # Another mount has created the file as well.
         elif newest.content == base.content or newest.sha256 == (base.sha256 or None):
             self._rebase(newest)
-        elif self._is_append and self.conflict is None:
+        elif self._is_rewritten and not newest.size_bytes and newest.number == base.number:
+            self._rebase(newest)  # Both have truncated it, as the users of a pid file do.
+        elif self._is_append and self.conflict is None and not await self._may_have_appended(newest):
             try:
                 self._switch(newest, await self._copy_of(newest, self._buffer))
             except OSError as error:
@@ -351,6 +366,12 @@ class OpenFile:
         else:
             return False
         return True
+
+    async def _may_have_appended(self, newest: Inode) -> bool:
+        """Whether a commit that failed may have been applied nevertheless."""
+        at = self.base.size_bytes
+        count = min(self._doubtful_bytes - at, COPY_BYTES)
+        return count > 0 and await self._read(newest, at, count) == await self.read(at, count)
 
     def divert(self) -> None:
         """From now on, store the contents as a new file beside this one."""
@@ -365,7 +386,7 @@ class OpenFile:
 
     def fence(self) -> None:
         """Note that the mount has lost its locks: changes made under them must overwrite nothing."""
-        self._is_fenced = self.is_dirty and not self._is_append
+        self._is_fenced = self.is_dirty
 
     def follow(self, path: str, moved: Inode | None = None) -> None:
         """Note that the file, or a folder above it, was renamed. That can renumber its version."""

@@ -148,6 +148,43 @@ def test_append_lands_after_its_version_was_purged_or_replaced(admin, root, a, b
     assert shell("cat *", a) == "zero\n1\n2\n"
 
 
+def test_new_file_stays_in_the_folder_that_replaced_a_moved_one(a, b):
+    (a / "d").mkdir()
+    with (a / "d/f").open("w") as old:
+        shell("mv d e; mkdir d; touch d/marker", b)
+        wait_until("the new folder is seen", lambda: any(a.glob("d/m*")))
+        with (a / "d/f").open("w") as new:
+            old.write("old")
+            new.write("new")
+            (a / "e/f").unlink()
+    assert shell("cat */f", b) == "new"
+
+
+def test_reader_sees_both_mounts_appends(a, b):
+    (a / "log").write_text("0")
+    with (a / "log").open("ab", buffering=0) as log:
+        log.write(b"a")
+        with (b / "log").open("a") as other:
+            other.write("b")
+        assert (a / "log").read_text() == "0ba"
+
+
+def test_pid_file_that_both_create_and_one_deletes(a, b):
+    with (a / "pid").open("wb", buffering=0) as first, (b / "pid").open("wb") as second:
+        fcntl.flock(first, fcntl.LOCK_EX)
+        first.write(b"1")
+        os.fsync(first)
+        with fails_with(errno.EAGAIN):
+            fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        (a / "pid").unlink()
+        fcntl.flock(first, fcntl.LOCK_UN)
+        fcntl.flock(second, fcntl.LOCK_EX)
+        assert (os.fstat(second.fileno()).st_nlink, (b / "pid").exists()) == (0, False)
+        with fails_with(errno.EAGAIN):
+            fcntl.flock(first, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    assert not any(a.iterdir())
+
+
 def test_counter_under_a_lock_file(a, b):
     (a / "count").write_text("0")
     loop = "for n in $(seq 15); do (flock 9; n=$(cat count); echo $((n + 1)) > count) 9> lock; done"
@@ -176,10 +213,11 @@ def test_lock_follows_a_rename_and_a_signal_ends_the_wait(a, b):
     assert shell("flock -w 10 g echo taken", b) == "taken\n"
 
 
-def test_paused_mount_loses_its_lock_and_overwrites_nothing(cluster, root, b, tmp_path):
+@pytest.mark.parametrize(("mode", "kept"), [("r+b", "stale"), ("ab", "firststale")])
+def test_paused_mount_loses_its_lock_and_overwrites_nothing(cluster, root, b, tmp_path, mode, kept):
     (b / "data").write_text("first")
     with mounted(cluster, root, paused := tmp_path / "paused") as process:
-        with (paused / "lock").open("w") as lock, (paused / "data").open("r+b", buffering=0) as data:
+        with (paused / "lock").open("w") as lock, (paused / "data").open(mode, buffering=0) as data:
             fcntl.flock(lock, fcntl.LOCK_EX)
             data.write(b"stale")
             process.send_signal(signal.SIGSTOP)
@@ -195,7 +233,7 @@ def test_paused_mount_loses_its_lock_and_overwrites_nothing(cluster, root, b, tm
             with fails_with(errno.ESTALE):
                 data.close()
         assert (b / "data").read_text() == "first"
-        assert shell("flock lock sh -c 'echo again > data'; cat data data.*", paused) == "again\nstale"
+        assert shell("flock lock sh -c 'echo again > data'; cat data data.*", paused) == f"again\n{kept}"
 
 
 def test_wal_mode_fails_for_the_second_mount_only(a, b):
@@ -255,9 +293,9 @@ def test_damaged_cache_costs_nothing_and_is_private(cluster, a):
         assert file.read() == content
 
 
-def test_other_users_are_bound_by_modes(cluster, root):
-    def runs(uid, script):
-        done = subprocess.run(["sh", "-ec", script], cwd=shared, user=uid, group=uid, check=False)
+def test_other_users_are_bound_by_modes(cluster, admin, root):
+    def runs(uid, script, **options):
+        done = subprocess.run(["sh", "-ec", script], cwd=shared, user=uid, group=uid, check=False, **options)
         return not done.returncode
 
     (folder := Path(tempfile.mkdtemp())).chmod(0o755)
@@ -271,4 +309,8 @@ def test_other_users_are_bound_by_modes(cluster, root):
         assert not any(
             runs(1002, each) for each in ("cat secret", "rm -f secret", "echo >> d/public", "chmod 777 d")
         )
+        with (shared / "secret").open() as old:
+            admin.files.put(f"{root}/secret", b"now root's")
+            wait_until("it has another owner", lambda: (shared / "secret").stat().st_uid == 0)
+            assert not runs(1001, "chmod 666 /dev/stdin", stdin=old)
     shutil.rmtree(folder)

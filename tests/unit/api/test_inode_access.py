@@ -8,6 +8,7 @@ from blake3 import blake3
 from raftos.client.mount.store import Store
 from raftos.errors import Conflict, NotFound
 from raftos.rpc.inodes import WRITE, WriteInode
+from raftos.state.domains.files import Begin, Begun
 from raftos.state.domains.inodes import SaveInode
 from tests.unit.api.restricted import client_of, run
 from tests.unit.api.test_personal_files import personal
@@ -47,5 +48,20 @@ def test_repeated_write_is_applied_once(tmp_path):
         request = await write_of(store, b"text", [b"text"])
         assert await store.core.ask(WRITE, request) == await store.core.ask(WRITE, request)
         assert len(await admin.files.log(OWN)) == 1
+
+    run(tmp_path, scenario)
+
+
+def test_rejected_write_aborts_no_other_upload(tmp_path):
+    async def scenario(api, admin):
+        await admin._core.command(Begin(upload := b"u" * 16, "/home/bob/f"), bytes)
+        async with client_of(api, await personal(admin)) as ann:
+            request = WriteInode(
+                SaveInode(path=OWN, upload=upload), request_id=await ann._core.new_request_id()
+            )
+            with pytest.raises(Conflict):
+                await ann._core.ask(WRITE, request)
+            await ann.files.put(OWN, b"later")
+        assert (await Store(admin._core).ask(Begun(upload))).path == "/home/bob/f"
 
     run(tmp_path, scenario)

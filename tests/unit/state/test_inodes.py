@@ -138,6 +138,18 @@ def test_expired_lock_is_lost_only_to_another_mount_which_fences_it(feeder):
     assert code(feeder, inodes.LockInode(path="/f", holder="a", token=token)) == "denied"
 
 
+def test_locks_of_one_file_are_bounded(feeder):
+    put(feeder, "/f", "a")
+    many = tuple(LockedRange(byte, byte, False) for byte in range(inodes.MAX_LOCKS))
+    for holder in "ab":
+        lock(feeder, holder, many)
+    third = inodes.LockInode(path="/f", holder="c", number=inode(feeder, "/f").number, ranges=SHARED)
+    assert code(feeder, third) == "limit_reached"
+    feeder.now_ms += inodes.LOCK_TTL_MS + 1
+    settle(feeder)
+    assert "token" in feeder.ok(third)
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_random_commands_keep_the_invariants_and_leak_nothing(feeder, seed):
     rng = random.Random(seed)

@@ -8,20 +8,23 @@ returns before then has lost nothing.
 from __future__ import annotations
 
 import sqlite3
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
+from typing import Any
 
 import msgspec
 
 from raftos.errors import Denied, LimitReached
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.files.tree import find
+from raftos.state.domains.files.tree import ID_BITS, find
 from raftos.state.domains.inodes.rows import inode_at, path_to, subject_of
 from raftos.state.domains.inodes.types import (
     LOCK_TTL_MS,
     LOCKS_LOST,
     MAX_LOCKS,
+    NEW_NUMBERS,
     InodeLock,
     LockedRange,
     LockInode,
@@ -32,6 +35,8 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 IDLE_MS = 7 * 24 * 3_600_000
 """A holder that is unresponsive for this long is evicted without a conflict."""
+MAX_HOLDERS, MAX_RANGES_BYTES = 1_000, 512 << 10
+"""The limits of all other locks on a file, which bound the work of a command."""
 
 _LOCKS = """
 SELECT token, name, sequence, ranges FROM inode_locks JOIN inode_holders USING (token)
@@ -55,18 +60,21 @@ def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Contex
     inode = inode if inode and inode.number == command.number else None
     rows = db.execute(_LOCKS, (command.number,)).fetchall()
     own = next((row[2:] for row in rows if row[0] == token), None)
-    if rows and not (inode or own) and path_to(db, subject_of(db, command.number)):
+    if not (inode or own or _is_deleted(db, command.number, context)):
         return Ok(InodeLock(token))  # The caller is authorized only for the path that it named.
-    expired = []
+    expired, exclusive = [], [each for each in command.ranges if each.exclusive]
     for other, other_name, _, blob in rows:
-        if other != token and (blocker := _conflict(command.ranges, _decode(blob))):
+        if other != token and (blocker := _conflict(command.ranges, exclusive, _decode(blob))):
             if _lease(db, other_name):
                 return Ok(InodeLock(0, blocker, inode))
             expired.append(other)
-    if command.test or (own and own[0] > command.sequence):
+    if command.test or not (token or command.ranges) or (own and own[0] > command.sequence):
         return Ok(InodeLock(token, None, inode))
     if command.ranges and not own and _held(db, token)[0] >= MAX_LOCKS:
         raise LimitReached(f"a mount can lock at most {MAX_LOCKS} files; release some")
+    blob = msgspec.msgpack.encode(command.ranges)
+    if command.ranges and len(blob) > len(own[1] if own else b""):
+        expired += _make_room(db, [row for row in rows if row[0] != token])
     if isinstance(renewed := _renew(db, name, command.author, context), Rejected):
         return renewed
     if not token:
@@ -76,25 +84,47 @@ def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Contex
     for other in dict.fromkeys(expired):
         _evict(db, other, context)
     db.execute("REPLACE INTO inode_holders VALUES (?, ?, ?)", (token, name, context.time_ms))
-    if own:
+    _store(db, command, token, own[1] if own else b"", blob, context)
+    return Ok(InodeLock(token, None, inode))
+
+
+def _store(
+    db: sqlite3.Connection, command: LockInode, token: int, before: bytes, blob: bytes, context: Context
+) -> None:
+    if before:
         db.execute("DELETE FROM inode_locks WHERE number = ? AND token = ?", (command.number, token))
-        context.counts[STATE_BYTES] -= ROW_BYTES + len(own[1])
-    if command.ranges and (inode or own):
-        blob = msgspec.msgpack.encode(command.ranges)
+        context.counts[STATE_BYTES] -= ROW_BYTES + len(before)
+    if command.ranges:
         db.execute(
             "INSERT INTO inode_locks VALUES (?, ?, ?, ?)", (command.number, token, command.sequence, blob)
         )
         context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
-    return Ok(InodeLock(token, None, inode))
 
 
-def _conflict(wanted: Sequence[LockedRange], held: Sequence[LockedRange]) -> LockedRange | None:
-    """The first held range that conflicts. Both lists are sorted."""
-    ours = theirs = 0
-    while ours < len(wanted) and theirs < len(held):
-        if wanted[ours].conflicts_with(held[theirs]):
-            return held[theirs]
-        ours, theirs = (ours + 1, theirs) if wanted[ours].end < held[theirs].end else (ours, theirs + 1)
+def _is_deleted(db: sqlite3.Connection, number: int, context: Context) -> bool:
+    """Whether a number is of no present file, and cannot be predicted for a later one. 0 counts too."""
+    is_past = number < context.revision << ID_BITS or number in NEW_NUMBERS
+    return is_past and not path_to(db, subject_of(db, number))
+
+
+def _make_room(db: sqlite3.Connection, others: list[Any]) -> list[int]:
+    """The holders to evict if a file has too many locks."""
+    if len(others) < MAX_HOLDERS and sum(len(blob) for *_, blob in others) < MAX_RANGES_BYTES:
+        return []
+    if expired := [token for token, name, _, _ in others if not _lease(db, name)]:
+        return expired
+    raise LimitReached("this file has too many locks; release some")
+
+
+def _conflict(
+    wanted: Sequence[LockedRange], exclusive: Sequence[LockedRange], held: Sequence[LockedRange]
+) -> LockedRange | None:
+    """The first held range that conflicts. `exclusive` has the exclusive ones of the sorted `wanted`."""
+    for each in held:
+        rivals = wanted if each.exclusive else exclusive
+        index = bisect_left(rivals, each.start, key=lambda span: span.end)
+        if index < len(rivals) and rivals[index].start <= each.end:
+            return each
     return None
 
 
@@ -132,5 +162,5 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     pairs = """SELECT number, a.ranges, b.ranges FROM inode_locks AS a JOIN inode_locks AS b USING (number)
         WHERE a.token < b.token"""
     for number, first, second in db.execute(pairs):
-        if _conflict(_decode(first), _decode(second)):
+        if _conflict(ours := _decode(first), [each for each in ours if each.exclusive], _decode(second)):
             yield f"two mounts hold conflicting locks on inode {number}"

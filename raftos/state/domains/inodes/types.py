@@ -178,7 +178,7 @@ class InodeResult(msgspec.Struct, frozen=True, omit_defaults=True):
 class InodeLock(msgspec.Struct, frozen=True, omit_defaults=True):
     """The mount's fencing token, or else another mount's conflicting range.
 
-    Without `inode`, the file is not at the path, and only an earlier lock on it was changed.
+    Without `inode`, the file is not at the path, and a first lock is granted only if it was deleted.
     """
 
     token: int = 0

@@ -1,0 +1,43 @@
+"""A mount's commit whose response is lost, on a real member and without FUSE."""
+
+from contextlib import closing, suppress
+
+import pytest
+
+from raftos.client.core import Core
+from raftos.client.mount.blocks import Blocks, DiskCache
+from raftos.client.mount.buffers import BufferDirectory
+from raftos.client.mount.metadata import Metadata
+from raftos.client.mount.nodes import Nodes
+from raftos.client.mount.open_file import Mount, OpenFile
+from raftos.client.mount.store import Store
+from raftos.errors import NoSpace, OutcomeUnknown
+from tests.unit.api.restricted import run
+
+
+@pytest.mark.parametrize("errors", [[OutcomeUnknown], [OutcomeUnknown, NoSpace], [NoSpace]])
+def test_append_is_not_stored_twice(tmp_path, monkeypatch, errors):
+    ask, left = Core.ask, list(errors)
+
+    async def failing(*arguments):
+        result = await ask(*arguments)
+        if left:
+            raise left.pop(0)("after the commit")
+        return result
+
+    async def scenario(_api, admin):
+        await admin.files.put("/log", b"0")
+        store, nodes = Store(admin._core), Nodes("/")
+        caches = Metadata(store, "/", caches_missing=False), Blocks(store, DiskCache(buffers.path, 0))
+        mount = Mount(store, *caches, buffers, nodes, None, print, is_shared=False)
+        monkeypatch.setattr(Core, "ask", failing)
+        with closing(OpenFile(mount, nodes.found(None, "/log", (await store.lookup("/log")).inode))) as file:
+            await file.write(b"a", None)
+            with pytest.raises(errors[0]):
+                await file.commit()
+            with suppress(OSError):
+                await file.commit()
+        assert ((await admin.files.status("/log")).size_bytes, bool(file.conflict)) == (2, NoSpace in errors)
+
+    with closing(BufferDirectory(tmp_path / "buffers")) as buffers:
+        run(tmp_path, scenario)
