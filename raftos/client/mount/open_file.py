@@ -19,6 +19,7 @@ from posixpath import join, split
 
 from msgspec.structs import replace
 
+from raftos.client.files.chunker import MAX_STREAM_BYTES
 from raftos.client.mount.blocks import Blocks
 from raftos.client.mount.buffers import Buffer, BufferDirectory
 from raftos.client.mount.kernel import Session, failure
@@ -163,6 +164,8 @@ class OpenFile:
 
     async def write(self, data: bytes | memoryview, at: int | None) -> int:
         """Without `at`, append."""
+        if (at or 0) + len(data) > MAX_STREAM_BYTES:
+            raise failure(errno.EFBIG)
         if at is None and self._buffer is None:
             try:
                 await self.copy_locally()
@@ -179,6 +182,8 @@ class OpenFile:
         return count
 
     async def truncate(self, size_bytes: int) -> None:
+        if size_bytes > MAX_STREAM_BYTES:
+            raise failure(errno.EFBIG)
         is_new = self._buffer is None
         if is_new and not size_bytes:
             self._buffer = self._mount.buffers.create()

@@ -129,6 +129,13 @@ def test_events_invalidate_listings_and_attributes(admin, root, a, b):
     wait_until("it is gone", lambda: not any(a.iterdir()), 30)
 
 
+def test_oversized_file_is_rejected_before_it_changes(a):
+    (a / "f").write_text("text")
+    with fails_with(errno.EFBIG):
+        os.truncate(a / "f", 2**41)
+    assert (a / "f").read_text() == "text"
+
+
 def test_mkdir_has_one_winner(a, b):
     def wins(directory):
         with suppress(FileExistsError):
