@@ -231,7 +231,7 @@ CHECK_HOST_SINCE = 6
 """The feature level from which a service can choose the `Host` header of its HTTP check."""
 
 OWN_PURGE_SINCE = 6
-"""The feature level from which users can purge their own folders."""
+"""The feature level from which users can purge their own folders, and retained bytes can have a quota."""
 
 BUCKET_TAGS_SINCE = 6
 """The feature level from which an S3 bucket can have tags."""

@@ -25,6 +25,10 @@ ACTIONS = (
             CROSS JOIN file_entries AS e ON e.parent = p.id WHERE substr(p.path, -1) = '/'
     ) SELECT path, version, content FROM paths CROSS JOIN file_versions ON file = id
     WHERE substr(path, -1) <> '/'""",
+    "CREATE TABLE file_quotas (path TEXT PRIMARY KEY, quota INTEGER, charged INTEGER) STRICT, WITHOUT ROWID",
+    """CREATE TABLE file_charges (
+        subject INTEGER, version INTEGER, path TEXT, bytes INTEGER, PRIMARY KEY (subject, version, path)
+    ) STRICT, WITHOUT ROWID""",
     # `ended` is the revision at which a transfer ended.
     "CREATE TABLE transfers (id INTEGER PRIMARY KEY, ended INTEGER, record BLOB NOT NULL) STRICT",
     # Inodes: the way from a number or a content to its path, folder times and owners, and file locks

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftos.errors import NotEnabled, RaftosError
+from raftos.levels import OWN_PURGE_SINCE
 from raftos_cli.common.base import (
     Group,
     Invocation,
@@ -312,16 +313,20 @@ def du(run: Invocation, path: str) -> None:
     with run.client() as client:
         usage = client.files.du(remote(path))
         try:
-            retained_bytes = client.files.retained_bytes(remote(path))
+            retained_bytes, quota, charged = msgspec.structs.astuple(client.files.retained(remote(path)))
         # The member is too old for this query, or the tree is too large for the timeout.
         except RaftosError as error:
-            retained_bytes = None
+            retained_bytes = quota = charged = None
             if not isinstance(error, NotEnabled):
                 run.output.warn(f"the retained size is unknown: {error.message}")
     text = f"{readable_size(usage.size_bytes)} in {counted(usage.files, 'file')}"
     if retained_bytes:
         text += f"\n{readable_size(retained_bytes)} retained in deleted files and old versions"
-    run.output.data(msgspec.structs.asdict(usage) | {"retained_bytes": retained_bytes}, lambda: text)
+    fields = msgspec.structs.asdict(usage) | {"retained_bytes": retained_bytes}
+    if quota is not None:
+        text += f"\n{readable_size(charged or 0)} of the retained quota of {readable_size(quota)} used"
+        fields |= {"retained_quota_bytes": quota, "charged_bytes": charged}
+    run.output.data(fields, lambda: text)
 
 
 @fs.command(
@@ -431,20 +436,30 @@ def _advice(found: Checked) -> str:
     help="Retention period for old versions and deleted files.",
 )
 @click.option("--quota", type=Size(), metavar="SIZE", help="Maximum total size, like 100GB.")
+@click.option("--retained-quota", type=Size(), metavar="SIZE", help="Maximum size of old and deleted data.")
 @click.option("--inherit", is_flag=True, help="Inherit unspecified settings from the parent folder.")
 @pass_invocation
 def set_policy(
-    run: Invocation, path: str, copies: int | None, keep: float | None, quota: int | None, inherit: bool
+    run: Invocation,
+    path: str,
+    copies: int | None,
+    keep: float | None,
+    quota: int | None,
+    retained_quota: int | None,
+    inherit: bool,
 ) -> None:
     """Set a folder's storage policy for future writes."""
-    if copies is keep is quota is None and not inherit:
-        raise click.UsageError("specify --copies, --keep, --quota or --inherit")
+    if copies is keep is quota is retained_quota is None and not inherit:
+        raise click.UsageError("specify --copies, --keep, --quota, --retained-quota or --inherit")
     unspecified = -1 if inherit else None
     with run.client() as client:
+        if inherit and retained_quota is None and client.status().level >= OWN_PURGE_SINCE:
+            retained_quota = -1
         known = client.files.set(
             remote(path),
             copies=unspecified if copies is None else copies,
             keep_s=unspecified if keep is None else keep,
             quota_bytes=unspecified if quota is None else quota,
+            retained_quota_bytes=retained_quota,
         )
     run.output.data(known, lambda: None)

@@ -381,11 +381,9 @@ class AsyncFiles:
     async def stat(self, path: str, *, stale: bool = False) -> FileStatus:
         """Return the metadata and replicas of a file or folder. Raises NotFound."""
         status = await self.status(path, stale=stale)
-        replicas = [] if status.kind == "folder" else await self._replicas(path)
+        is_file = status.kind == "file"
+        replicas = (await self._core.ask(REPLICAS, FindReplicas(path))).replicas if is_file else []
         return FileStatus(**msgspec.structs.asdict(status), replicas=replicas)
-
-    async def _replicas(self, path: str) -> list[str]:
-        return (await self._core.ask(REPLICAS, FindReplicas(path))).replicas
 
     async def version(self, path: str) -> int:
         """Return a file's current version, for `expect_version`; 0 if it does not exist."""
@@ -402,11 +400,9 @@ class AsyncFiles:
         """List the retained versions of a file, even a deleted one, newest first. Raises NotFound."""
         versions: list[Kept] = []
         before: int | None = None
-        while page := (await self._core.query(Log(path, before), _decode_versions)).items:
+        while before != 1 and (page := (await self._core.query(Log(path, before), _decode_versions)).items):
             versions += page
             before = page[-1].version
-            if before == 1:
-                break
         return versions
 
     async def du(self, path: str = "/") -> Usage:
@@ -416,7 +412,11 @@ class AsyncFiles:
 
     async def retained_bytes(self, path: str = "/") -> int:
         """Return the total size of the deleted files and old versions at or under a path."""
-        return (await self._core.query(Retained(path), _decode_retained)).size_bytes
+        return (await self.retained(path)).size_bytes
+
+    async def retained(self, path: str = "/") -> RetainedSize:
+        """Like `retained_bytes`, with the path's quota on retained bytes and how much of it is used."""
+        return await self._core.query(Retained(path), _decode_retained)
 
     async def warm(self, path: str) -> Warmed:
         """Move a file, or all files in a folder, to the hot tier of every live replica.
@@ -467,6 +467,7 @@ class AsyncFiles:
         copies: int | None = None,
         keep_s: float | None = None,
         quota_bytes: int | None = None,
+        retained_quota_bytes: int | None = None,
     ) -> Status:
         """Set a folder's policy for future writes; -1 inherits a setting from the parent.
 
@@ -474,7 +475,8 @@ class AsyncFiles:
         """
         keep_ms = None if keep_s is None else INHERITED if keep_s < 0 else round(keep_s * 1000)
         self._sender.forget_groups()
-        return await self._core.command(Set(path, copies, keep_ms, quota_bytes), _decode_status)
+        retained = msgspec.UNSET if retained_quota_bytes is None else retained_quota_bytes
+        return await self._core.command(Set(path, copies, keep_ms, quota_bytes, retained), _decode_status)
 
     async def sync(
         self,
@@ -534,6 +536,7 @@ class BlockingFiles(Blocking):
     log = blocking(AsyncFiles.log)
     du = blocking(AsyncFiles.du)
     purge = blocking(AsyncFiles.purge)
+    retained = blocking(AsyncFiles.retained)
     retained_bytes = blocking(AsyncFiles.retained_bytes)
     warm = blocking(AsyncFiles.warm)
     fsck = blocking(AsyncFiles.fsck)

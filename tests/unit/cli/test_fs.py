@@ -85,6 +85,18 @@ def test_quota_accepts_units_and_is_enforced(raftos: Raftos, folder: Path) -> No
     assert raftos("fs", "put", "big", "/q/").exit_code == 0
 
 
+def test_retained_quota_is_shown_and_enforced(raftos: Raftos, folder: Path) -> None:
+    (folder / "big").write_bytes(bytes(1_001))
+    raftos("fs", "put", "big", "/kept/big")
+    assert raftos("fs", "set", "/kept", "--retained-quota", "1KB").exit_code == 0
+    assert raftos("fs", "rm", "/kept/big").exit_code == 0
+    usage = json.loads(raftos("fs", "du", "/kept", "-o", "json").stdout)
+    assert (usage["retained_quota_bytes"], usage["charged_bytes"]) == (1_000, 1_001)
+    assert "fs purge" in raftos("fs", "put", "big", "/kept/").stderr
+    assert raftos("fs", "set", "/kept", "--inherit").exit_code == 0
+    assert raftos("fs", "put", "big", "/kept/").exit_code == 0
+
+
 def test_existing_path_is_not_a_pattern(raftos, folder):
     for path, source in {"/g/r1": "a.md", "/g/r[1]": "b.md", "/[g]/x": "b.md"}.items():
         raftos("fs", "put", source, path)

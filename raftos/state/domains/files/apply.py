@@ -16,6 +16,7 @@ from raftos.levels import FILE_HISTORY_SINCE, INODES_SINCE
 from raftos.state.command import Event, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
+from raftos.state.domains.files.charges import charge, charge_write, check_retained, release
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
 from raftos.state.domains.files.history import link_predecessor, owner_of
 from raftos.state.domains.files.multipart_types import Written
@@ -162,6 +163,8 @@ def add_to(
     else:
         file = spot.file
         version, before = supersede(db, file, rules_of(chain).keep_ms, context)
+    if version:
+        charge_write(db, spot.path, file, content.number, context)
     add_version(db, file, version + 1, content.number, author, context, content.headers)
     context.emit(event or FileWritten(spot.path, version + 1))
     return version + 1, content.size_bytes - before
@@ -232,7 +235,8 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
             ),
         )
     spot = find(db, command.path)
-    if rejected := check_target(db, spot, command.expect_version, size_bytes):
+    rejected = check_target(db, spot, command.expect_version, size_bytes)
+    if rejected := rejected or check_retained(db, spot.path, size_bytes, context):
         return rejected
     seal(db, number, segments, command.sha256, context)
     content = Content(number, size_bytes, command.sha256, encode_headers(command.headers))
@@ -249,7 +253,8 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
     if content is None:
         return _no_version(command.path, command.version)
     target = find(db, command.to)
-    if rejected := check_target(db, target, command.expect_version, content.size_bytes):
+    rejected = check_target(db, target, command.expect_version, content.size_bytes)
+    if rejected := rejected or check_retained(db, target.path, content.size_bytes, context):
         return rejected
     add_content_reference(db, content.number)
     replicate_content(db, content.number, target.chain, context)
@@ -313,6 +318,7 @@ def apply_loosen(db: sqlite3.Connection, command: Loosen, context: Context) -> R
 _LAST = "UPDATE file_folders SET lasting = 1 WHERE id = ?"
 _LOOSEN = "UPDATE file_folders SET lasting = 0 WHERE id = ?"
 _KEEP = "UPDATE file_folders SET keep_ms = ? WHERE id = ?"
+_RETAINED = "INSERT INTO file_quotas VALUES (?1, ?2, 0) ON CONFLICT (path) DO UPDATE SET quota = ?2"
 _POLICY = "UPDATE file_folders SET lasting = 1, copies = ?, keep_ms = ?, quota_bytes = ? WHERE id = ?"
 
 
@@ -330,6 +336,8 @@ def apply_set(db: sqlite3.Connection, command: Set, _context: Context) -> Result
     )
     policy = [before if to is None else None if to == INHERITED else to for before, to in pairs]
     db.execute(_POLICY, (*policy, now.number))
+    if command.retained_quota_bytes is not msgspec.UNSET:
+        db.execute(_RETAINED, (command.path, command.retained_quota_bytes))
     return Ok(status_of(db, command.path))
 
 
@@ -450,6 +458,7 @@ def trash_file(
     assert spot.file is not None
     keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
     version, size_bytes = supersede(db, spot.file, keep_ms, context)
+    charge(db, spot.path, (spot.file, version), size_bytes, context)
     add_version(db, spot.file, version + 1, 0, author, context)
     add_to_trash(db, spot.path, FILE, spot.file, keep_ms, context, removal or context.revision)
     unlink(db, spot.chain[-1].number, spot.name, context)
@@ -480,6 +489,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
             keep_ms = rules_of([*spot.chain, folder]).keep_ms
             add_to_trash(db, spot.path, FOLDER, folder.number, keep_ms, context, context.revision)
             context.counts[OLD_BYTES] += size_bytes
+            charge(db, spot.path, (folder.number, 0), size_bytes, context)
     tidy(db, spot.chain, context)
     context.emit(FileRemoved(command.path, _kind(spot)))
     return Ok(Removed(command.path, files, size_bytes))
@@ -566,6 +576,7 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
         return rejected
     if removal.is_within:
         _detach_folder(db, folder, removal.spot, context)
+        release(db, (removal.spot.chain[0].number, 0), context, folder.size_bytes)
     else:
         remove_from_trash(db, removal.number, removal.spot.path, context)
     context.counts[OLD_BYTES] -= folder.size_bytes

@@ -22,6 +22,7 @@ from raftos.state.domains.files.bundle_types import (
     WrittenMany,
     folders_above,
 )
+from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.contents import (
     BUNDLE,
     SEGMENT_BITS,
@@ -136,7 +137,8 @@ class _BundleWriter:
     def make(self, file: Bundled) -> Made:
         db, name, size_bytes = self._db, self._hashes[file.chunk], file.size_bytes
         spot = self._find(file.path)
-        if rejected := check_target(db, spot, file.expect_version, size_bytes):
+        rejected = check_target(db, spot, file.expect_version, size_bytes)
+        if rejected := rejected or check_retained(db, spot.path, size_bytes, self._context):
             return Made(0, rejected.code, released_text(rejected.message))
         if spot.missing:
             self._chain = make_folders(db, spot, self._ids, self._context)

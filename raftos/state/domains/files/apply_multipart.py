@@ -15,6 +15,7 @@ from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import Content, check_target, decode_headers, encode_headers, write
+from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.contents import drop_part, forget_join, seal
 from raftos.state.domains.files.multipart_types import Begin, BegunFile, FilePart, Join, Part
 from raftos.state.domains.files.spec import JOINING_MS
@@ -160,7 +161,8 @@ def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Resul
         )
     size_bytes = sum(row.size_bytes for row in joined)
     spot = find(db, whole.path)
-    if rejected := check_target(db, spot, command.expect_version, size_bytes):
+    rejected = check_target(db, spot, command.expect_version, size_bytes)
+    if rejected := rejected or check_retained(db, spot.path, size_bytes, context):
         return rejected
     for content, number, _, _, headers in rows:
         if content not in requested:

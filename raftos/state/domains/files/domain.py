@@ -31,6 +31,7 @@ from raftos.state.domains.files.buckets import (
     rules_bytes,
 )
 from raftos.state.domains.files.bundle_types import ClaimMany, CommitMany
+from raftos.state.domains.files.charges import check_charges
 from raftos.state.domains.files.chunk_sizes import sizes_bytes
 from raftos.state.domains.files.chunk_types import (
     Abandon,
@@ -266,6 +267,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
         yield f"{len(known)} chunk rows and {len(occurring)} chunks in segments differ in hashes or counts"
     for (name,) in db.execute(_TWICE):
         yield f"{name!r} is both a file and a folder"
+    yield from check_charges(db)
 
 
 DOMAIN = Domain(

@@ -10,8 +10,10 @@ import sqlite3
 from collections.abc import Iterator
 from itertools import chain
 
+from raftos.levels import OWN_PURGE_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
+from raftos.state.domains.files.charges import QUOTAS, release
 from raftos.state.domains.files.contents import CONTENT, PURGED_CONTENT, TREE, schedule_expiry
 from raftos.state.domains.files.purge_types import Purge, Purged, Retained, RetainedSize
 from raftos.state.domains.files.retention import (
@@ -24,6 +26,7 @@ from raftos.state.domains.files.retention import (
 )
 from raftos.state.domains.files.spec import OLD_BYTES, READERS_MS, parts_of
 from raftos.state.domains.files.tree import Spot, add_totals, find, folder_of, unlink
+from raftos.state.tally import enabled_level
 
 MAX_VERSIONS = 100
 VERSION_ROWS = 3
@@ -100,6 +103,7 @@ class _Step:
                 self._drop(FOLDER, spot.folder.number)
             unlink(self._db, spot.chain[-1].number, name, self._context)
             add_totals(self._db, spot.chain, -files, -size_bytes)
+            release(self._db, (spot.chain[0].number, 0), self._context, size_bytes)
             yield 2 + VERSION_ROWS + len(spot.chain)
 
     def old_versions(self) -> Iterator[int]:
@@ -172,8 +176,10 @@ def _entries(db: sqlite3.Connection, folder: int, after: str) -> Iterator[tuple[
 def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     """Reads every version under the path, except for `/`. Needs a transaction."""
     [(total_bytes,)] = db.execute("SELECT ifnull(sum(value), 0) FROM tallies WHERE name = ?", (OLD_BYTES,))
+    row = enabled_level(db) >= OWN_PURGE_SINCE and db.execute(f"{QUOTAS} (?)", (query.path,)).fetchone()
+    quota = row[1:] if row else ()
     if query.path == "/" or not total_bytes:
-        return RetainedSize(total_bytes)
+        return RetainedSize(total_bytes, *quota)
     live = find(db, query.path)
     spots = [live, *_inside_deleted_folders(db, query.path)]
     roots = [spot.folder.number if spot.folder else spot.file for spot in spots]
@@ -181,4 +187,4 @@ def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     size_bytes = sum(db.execute(_BYTES, (root,)).fetchone()[0] for root in roots)
     if live.file is not None:
         size_bytes -= current(db, live.file).size_bytes
-    return RetainedSize(size_bytes - (live.folder.size_bytes if live.folder else 0))
+    return RetainedSize(size_bytes - (live.folder.size_bytes if live.folder else 0), *quota)

@@ -50,10 +50,12 @@ class Retained(Query, frozen=True, tag="files.retained"):
         check_path(self.path)
 
 
-class RetainedSize(msgspec.Struct, frozen=True):
-    """Contents that several versions share count once for each."""
+class RetainedSize(msgspec.Struct, frozen=True, omit_defaults=True):
+    """In `size_bytes`, contents that several versions share count once for each."""
 
     size_bytes: int
+    quota_bytes: Annotated[int | None, described("This path's quota on retained bytes, if any.")] = None
+    charged_bytes: Annotated[int | None, described("How much of that quota is used.")] = None
 
 
 class ChunksPurged(Event, frozen=True, tag="files.purged"):

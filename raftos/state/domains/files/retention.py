@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
+from raftos.state.domains.files.charges import CURRENT, release
 from raftos.state.domains.files.chunk_types import Done, Expire
 from raftos.state.domains.files.contents import (
     CONTENT,
@@ -38,10 +39,6 @@ IS_PURGED = 1
 period for reads in progress.
 """
 
-_CURRENT = """
-SELECT version, content, ifnull(bytes, 0) FROM file_versions LEFT JOIN file_contents ON id = content
-WHERE file = ? ORDER BY version DESC LIMIT 1
-"""
 _NEW_VERSION = "INSERT INTO file_versions VALUES (?, ?, ?, ?, ?, ?)"
 _VERSIONS = """
 SELECT version, content, ifnull(bytes, 0), length(headers)
@@ -55,7 +52,7 @@ WHERE file = ? AND version = ?
 """
 _DROP_VERSION = "DELETE FROM file_versions WHERE file = ? AND version = ?"
 _ADD_TRASH = "INSERT INTO file_trash VALUES (?, ?, ?, ?)"
-_DELETE_TRASH = "DELETE FROM file_trash WHERE id = ?"
+_DELETE_TRASH = "DELETE FROM file_trash WHERE id = ? RETURNING subject"
 _GET_TRASH = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
 
 _DUE = "SELECT kind, subject, part FROM file_leaving WHERE id = ? AND due_ms <= ?"
@@ -86,7 +83,7 @@ class VersionRow(NamedTuple):
 
 def current(db: sqlite3.Connection, file: int) -> CurrentVersion:
     """Return a file's newest version number, its content id (0 if deleted) and its size in bytes."""
-    version, content, size_bytes = db.execute(_CURRENT, (file,)).fetchone()
+    version, content, size_bytes = db.execute(CURRENT, (file,)).fetchone()
     return CurrentVersion(version, content, size_bytes)
 
 
@@ -121,7 +118,8 @@ def add_to_trash(
 
 
 def remove_from_trash(db: sqlite3.Connection, number: int, path: str, context: Context) -> None:
-    db.execute(_DELETE_TRASH, (number,))
+    for (subject,) in db.execute(_DELETE_TRASH, (number,)).fetchall():
+        release(db, (subject, 0), context)
     context.counts[STATE_BYTES] -= ROW_BYTES + len(path.encode())
 
 
@@ -193,6 +191,7 @@ def drop_version(
 ) -> None:
     version, content, size_bytes, headers = found
     db.execute(_DROP_VERSION, (file, version))
+    release(db, (file, version), context)
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     context.counts[OLD_BYTES] -= size_bytes
     if content:

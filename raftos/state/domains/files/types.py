@@ -16,7 +16,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE, S3_KEYS_SINCE
+from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE, OWN_PURGE_SINCE, S3_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.files.attribute_types import Attributes, SetAttributes
 from raftos.state.domains.files.bucket_types import ANSWERS as BUCKET_ANSWERS
@@ -278,6 +278,11 @@ class Set(Command, frozen=True, tag="files.set"):
         int | None, described("How long old versions and deleted files are kept.", maximum=MAX_KEEP_MS)
     ] = None
     quota_bytes: Annotated[int | None, described("The quota for the whole subtree, in bytes.")] = None
+    retained_quota_bytes: Annotated[
+        int | msgspec.UnsetType,
+        described("The quota for its old and deleted data."),
+        since_level(OWN_PURGE_SINCE),
+    ] = msgspec.UNSET
 
     def value_level(self) -> int:
         return path_level(self.path)
@@ -290,6 +295,7 @@ class Set(Command, frozen=True, tag="files.set"):
             check_number("keep_ms", self.keep_ms, INHERITED, MAX_KEEP_MS)
         if self.quota_bytes is not None:
             check_number("quota_bytes", self.quota_bytes, INHERITED)
+        check_number("retained_quota_bytes", self.retained_quota_bytes or 0, INHERITED)
 
 
 # Read-only queries of files and folders
