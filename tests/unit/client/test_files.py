@@ -171,7 +171,7 @@ def test_expired_upload_cannot_continue() -> None:
             core = client.files._core
             running = Upload(core, Sender(core), "/a")
             await running.add([first])
-            await core.command(Abandon(running._upload), lambda _: None)
+            await core.command(Abandon(running.id), lambda _: None)
             with pytest.raises(Conflict, match="expired"):
                 await running.add([second])
             await running.abandon()

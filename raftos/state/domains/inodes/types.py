@@ -80,7 +80,7 @@ class ChangeInode(InodeCommand, frozen=True, kw_only=True, tag="inodes.change"):
     """Change attributes, without creating a version."""
 
     number: Number = 0
-    attributes: InodeAttributes = InodeAttributes()
+    attributes: Annotated[InodeAttributes, described("Omitted ones are unchanged.")] = InodeAttributes()
 
     def validate(self) -> None:
         InodeCommand.validate(self)
