@@ -152,9 +152,16 @@ def peak_memory(folder: Path, pid: int, gigabytes: int) -> Row:
         for _ in range(10 * gigabytes):
             file.write(block)
     run("cat", folder / "ours/large")
+    run("sh", "-c", f"for n in 1 2 3 4 5 6; do cp {folder}/local {folder}/ours/copy$n & done; wait")
     status = Path(f"/proc/{pid}/status").read_text()
     peak_mib = int(status.partition("VmHWM:")[2].split()[0]) / 1024
-    return Row(f"peak memory, writing and reading {gigabytes} GB", peak_mib, "MiB", wanted=200, at_most=True)
+    return Row(
+        f"peak memory, writing and reading {gigabytes} GB, then six files concurrently",
+        peak_mib,
+        "MiB",
+        wanted=200,
+        at_most=True,
+    )
 
 
 def unchanged_sync(client: Client, folder: Path, gigabytes: int) -> Iterator[Row]:

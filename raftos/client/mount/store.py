@@ -29,6 +29,9 @@ from raftos.state.domains.inodes import Inode, InodeResult, SaveInode
 
 assert sys.platform == "linux"
 
+MIN_WAITING_BYTES = 32 << 20
+"""A smaller file never waits for the commit of a larger one."""
+
 
 @cache
 def _decoder(kind: type) -> Callable[[msgspec.Raw], Any]:
@@ -54,6 +57,7 @@ class Store:
 
     def __init__(self, core: Core) -> None:
         self.core, self._sender = core, Sender(core)
+        self._upload, self._slots = asyncio.Lock(), (asyncio.Semaphore(2), asyncio.Semaphore(2))
         self.token = 0
         """The fencing token of the mount's locks, which every write carries."""
         self.on_locks_lost: Callable[[], None] = lambda: None
@@ -96,13 +100,22 @@ class Store:
 
     async def stage(self, save: SaveInode, file: FileIO, base: Sequence[Block]) -> Staged:
         """Send the contents for `save`, except what `base` has and what fits into the commit's request."""
-        if save.size_bytes > MAX_BATCH_BYTES and not base:
-            with suppress(Denied):  # A policy forbids the requests that deduplicate across files.
-                source = source_of(file, save.size_bytes)
-                upload = await stage(self.core, self._sender, save.path, source)
-                return await self._staged(
-                    WriteInode(replace(save, upload=upload, sha256=source.digest())), ()
-                )
+        if save.size_bytes <= INLINE_BYTES:
+            return await self._stage_changes(save, file, base)
+        # An upload that deduplicates across files takes about 60 MiB of memory, so only one runs at a time.
+        if not base and save.size_bytes > (MIN_WAITING_BYTES if self._upload.locked() else MAX_BATCH_BYTES):
+            async with self._upload:
+                with suppress(Denied):
+                    await self.ask(files.Needed(b""))  # A policy forbids requests by hash.
+                    source = source_of(file, save.size_bytes)
+                    upload = await stage(self.core, self._sender, save.path, source)
+                    return await self._staged(
+                        WriteInode(replace(save, upload=upload, sha256=source.digest())), ()
+                    )
+        async with self._slots[save.size_bytes > MIN_WAITING_BYTES]:
+            return await self._stage_changes(save, file, base)
+
+    async def _stage_changes(self, save: SaveInode, file: FileIO, base: Sequence[Block]) -> Staged:
         plan = partial(cut, file.fileno(), save.size_bytes, base)
         layout, sha256 = plan() if save.size_bytes <= INLINE_BYTES else await asyncio.to_thread(plan)
         save = replace(save, sha256=sha256, upload=os.urandom(files.UPLOAD_BYTES) if layout else b"")
