@@ -124,6 +124,7 @@ class Authorizer:
             return errors
         try:
             await self._consensus.read_barrier(deadline)
+            who = self._credentials.refresh(who) or who  # This member may just have applied a new grant.
             self._read(run)
         except RaftosError as error:
             return dict.fromkeys(requests, error)

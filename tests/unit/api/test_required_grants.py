@@ -1,5 +1,6 @@
 """The exact grants that each request and event needs: they suffice, and none can be dropped or weakened."""
 
+import time
 from contextlib import closing
 from itertools import product
 from types import SimpleNamespace
@@ -16,6 +17,8 @@ from raftos.state.command import tag_of
 from raftos.state.domains import chat, etcd, files, kv, ledger, services, tasks, triggers, volumes
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
+from raftos.state.domains.tasks import Spec, Submit
+from tests.unit.api.restricted import restricted_token, run
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
 from tests.unit.state.files import claim, put
@@ -326,3 +329,17 @@ def test_task_events_show_only_own_tasks(db):
         event = {"type": name, "tasks": [BOBS_TASK, ANNS_TASK], "attempts": [7, 8]}
         assert seen(db, user(), event) == {"type": name, "tasks": [ANNS_TASK], "attempts": [8]}
         assert seen(db, user(name="new"), event) is None
+
+
+def test_grant_that_a_lagging_member_learns_during_the_check_counts(tmp_path):
+    async def scenario(api, admin):
+        await admin.secrets.set("db/key", "value")
+        token = await restricted_token(admin, write=["tasks"])
+        deadline = time.monotonic() + 30
+        earlier = await api.member.authorizer.identify(token.token, deadline)
+        await admin.access.set_policy("team", read=["secret:db/"], write=["tasks"])
+        command = Submit(Spec(argv=("true",), secrets={"KEY": "db/key"}))
+        [outcome] = await api.member.submit(earlier, [(None, command)], deadline)
+        assert isinstance(outcome, bytes), outcome
+
+    run(tmp_path, scenario)
