@@ -203,12 +203,10 @@ def test_export_reports_sockets(source):
     assert omitted["sockets"] == "./db.sock"
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="trusted attributes need root")
 @pytest.mark.parametrize("name", ["table", "closed", "pipe", "out"])
 def test_export_reports_other_attributes(source, name):
-    try:
-        os.setxattr(source / name, "trusted.a", b"1", follow_symlinks=False)
-    except OSError:
-        pytest.skip("trusted attributes need root")
+    os.setxattr(source / name, "trusted.a", b"1", follow_symlinks=False)
     (source / "alias").unlink()
     assert b"trusted.a" not in b"".join(pack(source, omitted=(omitted := {})))
     assert omitted["the attribute 'trusted.a'"] == f"./{name}"
