@@ -42,6 +42,7 @@ class Options(NamedTuple):
     sync_appends: float | None
     cache_size: int
     cache_missing: bool
+    local_locks: bool
 
 
 def check_installation() -> None:
@@ -141,7 +142,7 @@ async def serve(
         )
         files = FileSystem(mount, directory, options.sync_appends)
         stack.push_async_callback(files.close)
-        session.start(files, nodes.forget, has_locks=store.has_inodes)
+        session.start(files, nodes.forget, has_locks=store.has_inodes and not options.local_locks)
         async with asyncio.TaskGroup() as tasks:
             background = tasks.create_task(files.run())
             await stopped.wait()

@@ -28,6 +28,8 @@ RENEW_S = LOCK_TTL_MS / 5000
 MIN_POLL_S, MAX_POLL_S = 0.01, 0.3
 SHARED_MEMORY = "-shm"
 """The suffix of SQLite's WAL index, which only programs on one mount can share."""
+IN_USE_BYTE = 128
+"""Every SQLite process locks this byte of the WAL index first, and until it closes the database."""
 
 Ranges = tuple[LockedRange, ...]
 
@@ -77,8 +79,11 @@ class _File:
     users: int = 0
     is_writable: bool = False
 
+    def is_wal_lock(self, lock: Held) -> bool:
+        return self.path.endswith(SHARED_MEMORY) and lock.span.start == lock.span.end == IN_USE_BYTE
+
     def ranges(self, locks: list[Held]) -> Ranges:
-        is_whole = locks and self.path.endswith(SHARED_MEMORY)
+        is_whole = any(map(self.is_wal_lock, locks))
         return (LockedRange(FLOCK, LAST_BYTE, True),) if is_whole else union(locks)
 
     def blocker(self, lock: Held) -> Held | None:
@@ -178,8 +183,8 @@ class Locks:
         entry.sent = before if result.blocker else ranges
         return result
 
-    def _remote(self, entry: _File, blocker: LockedRange) -> Held:
-        if entry.path.endswith(SHARED_MEMORY):
+    def _remote(self, entry: _File, lock: Held, blocker: LockedRange) -> Held:
+        if entry.is_wal_lock(lock):
             self._mount.warn(f"another mount uses {entry.path!r}; to share a database, turn its WAL mode off")
             raise failure(errno.ENOLCK)
         return Held(blocker)
@@ -201,7 +206,7 @@ class Locks:
             if blocker := entry.blocker(lock):
                 return blocker
             remote = (await self._request(entry, (lock.span,), test=True)).blocker
-            return self._remote(entry, remote) if remote else None
+            return self._remote(entry, lock, remote) if remote else None
 
     async def _try(self, file: OpenFile, lock: Held) -> Held | None:
         async with self._using(file.node.number, file) as entry:
@@ -213,7 +218,7 @@ class Locks:
                 await self._commit(entry, locks)
             if result := await self._send(entry, locks):
                 if result.blocker:
-                    return self._remote(entry, result.blocker)
+                    return self._remote(entry, lock, result.blocker)
                 sent, entry.sent = entry.sent, None  # After a failure, the next attempt refreshes too.
                 await self._refresh(entry, result)
                 entry.sent = sent

@@ -255,6 +255,16 @@ def test_wal_mode_fails_for_the_second_mount_only(a, b):
     assert not list(a.glob("*conflict*"))
 
 
+def test_other_locks_on_a_name_like_sqlites_are_ordinary(a, b):
+    shell(f"touch app-shm; flock -s app-shm flock -sn {b}/app-shm true", a)
+
+
+def test_local_locks_exclude_only_programs_on_their_mount(cluster, root, a, tmp_path):
+    with mounted(cluster, root, local := tmp_path / "local", "--local-locks"):
+        script = f"flock -n {a}/lock echo other; flock -n lock echo same || true"
+        assert shell(f"touch lock; flock lock sh -c '{script}'", local) == "other\n"
+
+
 def test_small_writes_and_holes_store_few_bytes(cluster, admin, root, a):
     def stored_bytes():
         files = cluster.directory.glob("**/files/**/*")
