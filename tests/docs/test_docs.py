@@ -95,7 +95,23 @@ def test_every_setting_is_documented_with_its_default(structure: type[msgspec.St
 
 
 def test_every_environment_variable_is_documented() -> None:
-    """Every `RAFTOS_*` variable in the source appears in docs/configuration.md."""
+    """Every public `RAFTOS_*` variable in the source appears in docs/configuration.md."""
+    # The job launcher and `client.dask` use these internally. Documenting one would make it a promise.
+    private = {
+        "RAFTOS_DASK_LEASE_MS",
+        "RAFTOS_FLOW_AFTER",
+        "RAFTOS_FLOW_REUSED",
+        "RAFTOS_JOB_CLI",
+        "RAFTOS_JOB_CONTAINER",
+        "RAFTOS_JOB_GRACE_S",
+        "RAFTOS_JOB_LEASE_S",
+        "RAFTOS_JOB_STOP",
+        "RAFTOS_JOB_TOKEN",
+        "RAFTOS_JOB_UV",
+        "RAFTOS_PROJECT_SITE",
+        "RAFTOS_TASK_PORT_DASK",
+        "RAFTOS_TASK_PORT_WORKER",
+    }
     page = (DOCS / "configuration.md").read_text(encoding="utf-8")
     sources = [*(ROOT / "raftos").rglob("*.py"), *(ROOT / "cli").rglob("*.py")]
     used = {
@@ -104,7 +120,7 @@ def test_every_environment_variable_is_documented() -> None:
         for name in re.findall(r'"(RAFTOS_[A-Z_]+)"', file.read_text(encoding="utf-8"))
     }
     assert used
-    assert not [name for name in sorted(used) if f"`{name}`" not in page]
+    assert not [name for name in sorted(used - private) if f"`{name}`" not in page]
 
 
 ENDPOINTS = {endpoint: kind for endpoint, kind, _ in generate.endpoints()}
