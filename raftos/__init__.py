@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 from raftos import aliases
 
 if TYPE_CHECKING:
-    from raftos.client import AsyncClient, Client
+    from raftos.client import AsyncClient, Client, to_dict
 
-__all__ = ["AsyncClient", "Client"]
+__all__ = ["AsyncClient", "Client", "to_dict"]
 
 aliases.install()
 

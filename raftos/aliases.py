@@ -75,6 +75,9 @@ MODULES: dict[str, str] = {
 """Old module -> new module. A package's row covers each submodule that has no row of its own."""
 
 NAMES: dict[str, str] = {
+    "raftos.client.files.handles:Reading": "raftos.client.files.objects:Reading",
+    "raftos.client.files.handles:Writing": "raftos.client.files.objects:Writing",
+    "raftos.client.files:Reading": "raftos.client.files.objects:Reading",
     "raftos.client.events:Arrivals": "raftos.client.following:Arrivals",
     "raftos.client.bundling:Bundling": "raftos.client.files.bundler:Bundler",
     "raftos.client.bundling:Way": "raftos.client.files.bundler:BundleTransport",

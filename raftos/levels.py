@@ -31,7 +31,7 @@ never falls.
 |       |         | the `Host` of a health check, S3 bucket tags                                      |
 |       |         | `on_disconnect` of tasks, and its cluster-wide default                            |
 |       |         | volume transfers, volume names and task keys per owner, usage of one node,        |
-|       |         | inodes and file locks                                                             |
+|       |         | inodes and file locks, `kv.increment`, spelling variants in chat search           |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -253,6 +253,12 @@ INODES_SINCE = 6
 
 OWN_NAMES_SINCE = 6
 """Each principal has its own volume names and idempotency keys."""
+
+INCREMENT_SINCE = 6
+"""A key can be incremented, and a put can expect a revision."""
+
+SPELLINGS_SINCE = 6
+"""Chat search folds the variants of Arabic letters, and ignores zero-width characters."""
 
 
 def unknown(level: int) -> str:

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from raftos.client.aio import AsyncClient
+    from raftos.client.results import to_dict
     from raftos.client.sync import Client
 
-__all__ = ["AsyncClient", "Client"]
+__all__ = ["AsyncClient", "Client", "to_dict"]
 
 
 def __getattr__(name: str) -> Any:
@@ -24,4 +25,8 @@ def __getattr__(name: str) -> Any:
             from raftos.client.sync import Client
 
             return Client
+        case "to_dict":
+            from raftos.client.results import to_dict
+
+            return to_dict
     raise AttributeError(f"module 'raftos.client' has no attribute {name!r}")

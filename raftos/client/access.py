@@ -9,8 +9,10 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.rpc import users as rpc
 from raftos.rpc.access import (
@@ -84,7 +86,7 @@ _decode_decision = msgspec.msgpack.Decoder(Decision).decode
 _decode_users = msgspec.msgpack.Decoder(Users).decode
 
 
-class NewToken(msgspec.Struct, frozen=True):
+class NewToken(Confidential, frozen=True):
     """A newly created token. Its secret cannot be retrieved later."""
 
     id: str
@@ -112,6 +114,7 @@ def _milliseconds(ttl_s: float | None) -> int | None:
     return None if ttl_s is None else max(1, int(ttl_s * 1000))
 
 
+@normalized
 class AsyncAccess:
     """`client.access`: users, tokens and access policies."""
 

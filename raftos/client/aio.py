@@ -14,6 +14,7 @@ from typing import Any, Self
 
 import msgspec
 
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.contexts import resolve
 from raftos.client.core import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, Core
 from raftos.client.events import Event, EventSource, Wanted
@@ -24,6 +25,7 @@ from raftos.rpc.cluster import STATUS, ShowStatus, Status
 from raftos.state.command import Answers, Command, Query
 
 
+@normalized
 class AsyncClient(AsyncNouns):
     """A client of one cluster.
 
@@ -41,11 +43,22 @@ class AsyncClient(AsyncNouns):
         context: str | None = None,
         *,
         token: str | None = None,
-        timeout_s: float = DEFAULT_TIMEOUT_S,
-        attempt_timeout_s: float = DEFAULT_ATTEMPT_TIMEOUT_S,
+        timeout_s: Duration = DEFAULT_TIMEOUT_S,
+        attempt_timeout_s: Duration = DEFAULT_ATTEMPT_TIMEOUT_S,
     ) -> None:
         target = resolve(endpoints, context, token)
-        self._core = Core(target, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s)
+        self._core = Core(
+            target,
+            timeout_s=seconds("timeout_s", timeout_s),
+            attempt_timeout_s=seconds("attempt_timeout_s", attempt_timeout_s),
+        )
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A pickled client contains its token, and opens its own connections."""
+        return self._core.arguments
+
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        self._core = Core(**arguments)
 
     async def status(self) -> Status:
         """Return the status of all members, as seen by one reachable member."""

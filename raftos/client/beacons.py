@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.rpc.beacons import ANNOUNCE, LIST, Announce, Beacon, ListTopic
 
 
+@normalized
 class AsyncBeacons:
     """`client.beacons`: short-lived state, such as presence and typing indicators."""
 

@@ -23,6 +23,7 @@ from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from raftos.client import at_fork
+from raftos.client.arguments import eager
 from raftos.errors import InvalidInput
 
 if sys.platform == "win32":
@@ -65,6 +66,11 @@ class Background:
     def __init__(self, farewell: Callable[[], Work[None]]) -> None:
         self._worker = _Worker(farewell)
         self.stop = weakref.finalize(self, self._worker.stop)
+
+    def __reduce__(self) -> str:
+        raise TypeError(
+            "this belongs to one process; pass the raftos Client itself, or create one in the worker"
+        )
 
     def on_restart(self, each: Value, resume: Callable[[Value], None]) -> None:
         """Call `resume(each)` on the loop when a forked child starts it. `each` is referenced weakly."""
@@ -165,10 +171,11 @@ def blocking(
     verb: Callable[Concatenate[Any, Params], Work[Value]],
 ) -> Callable[Concatenate[Blocking, Params], Value]:
     """Wrap an async method as a blocking one."""
+    start = eager(verb)
 
     @functools.wraps(verb)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Value:
-        return self._background.run(verb(self._verbs, *args, **kwargs))
+        return self._background.run(start(self._verbs, *args, **kwargs))
 
     return call
 
@@ -192,7 +199,7 @@ def blocking_pages(
 
     @functools.wraps(pages)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Iterator[Value]:
-        iterator = pages(self._verbs, *args, **kwargs)
+        iterator = eager(pages)(self._verbs, *args, **kwargs)
         while (page := self._background.run(_next(iterator))) is not None:
             yield from page
 

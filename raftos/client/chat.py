@@ -26,6 +26,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
@@ -109,6 +110,7 @@ class _RoomBookmark(Bookmark, frozen=True):
         return self.cluster_revision
 
 
+@normalized
 class AsyncChat:
     """`client.chat`: chat rooms and messages."""
 

@@ -36,6 +36,7 @@ from raftos.client import secret_auth
 from raftos.common.durable import write_json
 from raftos.common.home import home
 from raftos.common.portable import lock_file, unlock_file
+from raftos.common.redaction import Confidential, redacted
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import InvalidInput
 from raftos.security import keys
@@ -46,7 +47,7 @@ _SCHEMES = {"http", "https"}
 NO_CLUSTER = "no cluster is configured; start one with `raftos dev start`, or name a member with --endpoint"
 
 
-class Context(msgspec.Struct, frozen=True):
+class Context(Confidential, frozen=True):
     """Saved connection details of one cluster: its members' base URLs, a token, and its name.
 
     `authority` is the CA certificate as PEM; empty without TLS. During a secret rotation it holds two
@@ -74,7 +75,7 @@ class Contexts(msgspec.Struct, frozen=True):
     contexts: dict[str, Context] = {}
 
 
-class Target(msgspec.Struct, frozen=True):
+class Target(Confidential, frozen=True):
     """The endpoints that a client connects to, in order of preference, and its credential.
 
     `cluster` is the cluster's name if the endpoints come from a context, else empty. Without `authority`,
@@ -170,6 +171,8 @@ def resolve(
     endpoints: Sequence[str] | None = None, context: str | None = None, token: str | None = None
 ) -> Target:
     """Resolve endpoints and token from the arguments, environment and contexts. Raises InvalidInput."""
+    if isinstance(endpoints, str):
+        endpoints = endpoints.replace(",", " ").split()
     if endpoints and token:
         _check_token(token)
         return Target(_normalize(endpoints), token)
@@ -215,7 +218,7 @@ def _find(known: Contexts, name: str | None) -> Context | None:
     if name not in known.contexts:
         names = ", ".join(sorted(known.contexts)) or "none"
         raise InvalidInput(
-            f"no context is named {name!r}; `raftos context ls` lists the saved contexts: {names}"
+            f"no context is named {redacted(name)}; `raftos context ls` lists the saved contexts: {names}"
         )
     return known.contexts[name]
 
@@ -256,8 +259,10 @@ def _normalize_endpoint(endpoint: str) -> str:
     except ValueError:
         complete = False
     if not complete or not url.isascii() or not url.isprintable() or " " in url:
-        raise InvalidInput(f"endpoint {endpoint!r} is not a member's address; write http://127.0.0.1:4001")
-    return f"{parts.scheme}://{parts.netloc}"
+        raise InvalidInput(
+            f"endpoint {redacted(endpoint)} is not a member's address; write http://127.0.0.1:4001"
+        )
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
 
 def _check_token(token: str) -> None:

@@ -19,6 +19,7 @@ from weakref import WeakSet
 import msgspec
 
 from raftos.client import at_fork
+from raftos.client.arguments import WrongType
 from raftos.client.contexts import Context, Target, learn
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.connection import Broken
@@ -33,6 +34,9 @@ from raftos.state.command import Command, Query
 
 class _Default(float):
     """Tells an omitted timeout from an explicit one of the same length, which is never extended."""
+
+    def __reduce__(self) -> str:
+        return "DEFAULT_TIMEOUT_S" if self is DEFAULT_TIMEOUT_S else "DEFAULT_ATTEMPT_TIMEOUT_S"
 
 
 DEFAULT_TIMEOUT_S, DEFAULT_ATTEMPT_TIMEOUT_S = _Default(10.0), _Default(1.0)
@@ -54,6 +58,7 @@ class Core:
     """One client's connection to the cluster. It is bound to the event loop of its first use."""
 
     def __init__(self, target: Target, *, timeout_s: float, attempt_timeout_s: float) -> None:
+        self.arguments = {"target": target, "timeout_s": timeout_s, "attempt_timeout_s": attempt_timeout_s}
         self._is_deadline = timeout_s is not DEFAULT_TIMEOUT_S
         if timeout_s < SHORTEST_TIMEOUT_S or attempt_timeout_s <= 0:
             raise InvalidInput(
@@ -249,7 +254,7 @@ class Core:
 
 
 def check(request: Command | Query) -> None:
-    """Validate a request. Raises InvalidInput, TooLarge, or TypeError for a field of the wrong type."""
+    """Validate a request. Raises InvalidInput, TooLarge, or WrongType for a field of the wrong type."""
     try:
         request.validate()
     except (TypeError, AttributeError) as error:
@@ -257,14 +262,15 @@ def check(request: Command | Query) -> None:
 
 
 def _type_error(request: Command | Query, error: Exception) -> Exception:
-    """Return a TypeError that names the mistyped field, or `error` itself if every field is valid."""
+    """Return a WrongType that names the mistyped field, or `error` itself if every field is valid."""
     for field in msgspec.structs.fields(request):
         value = getattr(request, field.name)
         try:
-            msgspec.convert(value, field.type, from_attributes=True)
+            if value is not field.default:
+                msgspec.convert(value, field.type, from_attributes=True)
         except msgspec.ValidationError as reason:
             tag = request.__struct_config__.tag
-            return TypeError(f"`{field.name}` of {tag}: {str(reason)[0].lower()}{str(reason)[1:]}")
+            return WrongType(f"`{field.name}` of {tag}: {str(reason)[0].lower()}{str(reason)[1:]}")
     return error
 
 

@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from raftos.client import atomic_file
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.errors import Conflict, InvalidInput
@@ -64,6 +65,7 @@ def _arguments(args: Mapping[str, Any] | None) -> dict[str, Any]:
     return arguments
 
 
+@normalized
 class AsyncLedger:
     """`client.ledger`: double-entry accounts in a verifiable hash chain."""
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.common.portable import IS_WINDOWS
@@ -35,6 +36,7 @@ _decode_agents = msgspec.msgpack.Decoder(Agents).decode
 _decode_name = msgspec.msgpack.Decoder(AgentName).decode
 
 
+@normalized
 class AsyncMachines:
     """`client.machines`: the nodes that run tasks, and their processes."""
 

@@ -8,9 +8,10 @@ interpreter exit, whichever comes first.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Self
+from typing import Any, Self
 
 from raftos.client.aio import AsyncClient
+from raftos.client.arguments import Duration
 from raftos.client.blocking import Background, blocking
 from raftos.client.core import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S
 from raftos.client.following import following
@@ -26,12 +27,19 @@ class Client(BlockingNouns):
         context: str | None = None,
         *,
         token: str | None = None,
-        timeout_s: float = DEFAULT_TIMEOUT_S,
-        attempt_timeout_s: float = DEFAULT_ATTEMPT_TIMEOUT_S,
+        timeout_s: Duration = DEFAULT_TIMEOUT_S,
+        attempt_timeout_s: Duration = DEFAULT_ATTEMPT_TIMEOUT_S,
     ) -> None:
         client = AsyncClient(
             endpoints, context, token=token, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s
         )
+        super().__init__(Background(client.close), client)
+
+    def __getstate__(self) -> object:
+        return self._verbs.__getstate__()
+
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        (client := AsyncClient.__new__(AsyncClient)).__setstate__(arguments)
         super().__init__(Background(client.close), client)
 
     status = blocking(AsyncClient.status)

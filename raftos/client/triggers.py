@@ -14,6 +14,7 @@ from typing import Any, Unpack
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.definitions import JOB_OPTIONS, apply_definition, staged
@@ -133,6 +134,7 @@ def preview(cron: str, *, zone: str = "UTC", after: datetime | None = None, coun
         raise InvalidInput("the preview leaves the years 1 to 9999; choose another start") from None
 
 
+@normalized
 class AsyncTriggers:
     """`client.triggers`: tasks that start on a schedule, an event or an alarm."""
 

@@ -7,6 +7,7 @@ from datetime import date
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import InvalidInput
@@ -22,6 +23,7 @@ def _unix_ms(day: date) -> int:
     return max(0, day.toordinal() - date(1970, 1, 1).toordinal()) * 86_400_000
 
 
+@normalized
 class AsyncUsage:
     """`client.usage`: what tasks reserved and used, and what that costs."""
 

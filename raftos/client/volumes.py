@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Conflict, NotFound, Unavailable
@@ -22,6 +23,7 @@ _decode_volume = msgspec.msgpack.Decoder(Volume).decode
 _decode_volumes = msgspec.msgpack.Decoder(Volumes).decode
 
 
+@normalized
 class AsyncVolumes:
     """`client.volumes`: directories on one node that outlast a service's instances."""
 

@@ -15,6 +15,7 @@ from typing import Annotated
 
 import msgspec
 
+from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, Denied, LimitReached, NoQuorum, OutcomeUnknown, Unauthorized
 from raftos.rpc.base import Verb
 from raftos.state.command import described
@@ -74,7 +75,7 @@ class GetJwt(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = msgspec.UNSET
 
 
-class Jwt(msgspec.Struct, frozen=True):
+class Jwt(Confidential, frozen=True):
     """A JWT (EdDSA), and when it expires."""
 
     jwt: str
@@ -85,7 +86,7 @@ class GetS3Keys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Get the S3 credentials of this login. They expire with it."""
 
 
-class S3Keys(msgspec.Struct, frozen=True):
+class S3Keys(Confidential, frozen=True):
     """An access key, its secret key, and the S3 endpoint."""
 
     access_key: str
@@ -93,7 +94,7 @@ class S3Keys(msgspec.Struct, frozen=True):
     endpoint: str
 
 
-class LoggedIn(msgspec.Struct, frozen=True):
+class LoggedIn(Confidential, frozen=True):
     """A login's token, shown only once.
 
     If the login asked for a cookie, this is half of the token, and the cookie holds the other half.

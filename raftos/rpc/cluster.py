@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from raftos.common.redaction import Confidential
 from raftos.errors import (
     Busy,
     Conflict,
@@ -269,7 +270,7 @@ class Membership(msgspec.Struct, frozen=True):
     items: list[Known]
 
 
-class Joined(Membership, frozen=True):
+class Joined(Membership, Confidential, frozen=True):
     """The members and the cluster's secret, which grants full access."""
 
     secret: Annotated[str, described("The cluster's secret, as a member's `secret_file` has it.")]

@@ -40,7 +40,7 @@ _ADDED: dict[Role, str] = {
     """,
     "user": """
         ledger.open ledger.transfer ledger.hold ledger.settle ledger.release contracts.deploy contracts.call
-        kv.put kv.delete kv.delete_prefix kv.txn kv.touch kv.lock kv.renew kv.unlock
+        kv.put kv.increment kv.delete kv.delete_prefix kv.txn kv.touch kv.lock kv.renew kv.unlock
         chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
         etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact secrets.set secrets.remove
         tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import msgspec
 
+from raftos.common.redaction import Confidential
 from raftos.errors import Denied, NoQuorum, NotEnabled, NotFound, OutcomeUnknown
 from raftos.rpc.access import MAX_PASSWORD_LENGTH, PASSWORD_CHECK_S
 from raftos.rpc.base import Verb
@@ -47,7 +48,7 @@ class DraftToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Generate a token for a client that cannot, such as a browser. It is not valid until it is created."""
 
 
-class TokenDraft(msgspec.Struct, frozen=True):
+class TokenDraft(Confidential, frozen=True):
     """`id` and `hash` are for `access.create_token` or `access.create_personal_token`."""
 
     id: str

@@ -19,12 +19,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
+from itertools import accumulate, pairwise
 from typing import Any
 
 from raftos.state.domain import Context
 from raftos.state.limits import MAX_INTEGER
 from raftos.state.search_query import SearchQuery, parse_search
-from raftos.state.search_terms import index_text
+from raftos.state.search_terms import index_spellings, index_text
 
 STEP_TEXTS = 500
 FOLDED_STEP_TEXTS = 1_000
@@ -71,7 +72,7 @@ class FullText:
     SQLite splits the texts into words. From level 5, chat replaces this index with a `FoldedText`.
     """
 
-    is_folded = False
+    is_folded = has_spellings = False
     _step_texts = STEP_TEXTS
     _tokens = _TOKENS
 
@@ -161,26 +162,26 @@ class FullText:
         *,
         before: int = MAX_INTEGER,
         skipped: Sequence[int] = (),
-        previous: FullText | None = None,
+        previous: Sequence[FullText] = (),
     ) -> list[int]:
         """The ids below `before` of the texts that match, the newest first. Raises InvalidInput, TooLarge.
 
-        `previous` is the index that this one replaces; it serves the texts that this one has not reached.
+        `previous` are the indexes that this one replaces, newest first; they serve what it has not reached.
         """
-        query = parse_search(text, part, folded=self.is_folded, skipped=skipped)
-        reached = self.indexed(db)
-        indexed = max(reached, previous.indexed(db) if previous else 0)
+        query = parse_search(text, part, folded=self.is_folded, spellings=self.has_spellings, skipped=skipped)
+        reached = list(accumulate((each.indexed(db) for each in (self, *previous)), max))
         # Indexing may advance meanwhile. Texts only move from earlier lookups here to later ones, so none is
         # missed, and the set removes duplicates.
         rows = (
             db.execute(self._newest_of_part, (part,)) if isinstance(part, int) else db.execute(self._newest)
         )
         with closing(rows):
-            found = self._scan(rows, query, range(indexed + 1, before), limit)
+            found = self._scan(rows, query, range(reached[-1] + 1, before), limit)
         if len(found) < limit:
-            if previous and indexed > reached:
-                expression = parse_search(text, part, skipped=skipped).expression
-                found.update(previous.look_up(db, expression, reached, before, limit))
+            for old, (after, through) in zip(previous, pairwise(reached), strict=True):
+                if through > after:
+                    expression = parse_search(text, part, folded=old.is_folded, skipped=skipped).expression
+                    found.update(old.look_up(db, expression, after, before, limit))
             found.update(self.look_up(db, query.expression, 0, before, limit))
         return sorted(found, reverse=True)[:limit]
 
@@ -246,15 +247,15 @@ class FoldedText(FullText):
     _step_texts = FOLDED_STEP_TEXTS
     _tokens = "columnsize = 0, tokenize = 'ascii'"
 
-    def __init__(self, name: str, texts: str, tally: str) -> None:
+    def __init__(self, name: str, texts: str, tally: str, *, has_spellings: bool = False) -> None:
         super().__init__(name, texts, tally)
-        self.schema = ""
+        self.schema, self.has_spellings = "", has_spellings
         self._range = f"SELECT id, part, text FROM ({texts}) WHERE id > ? AND id <= ? ORDER BY id"  # noqa: S608
         self._add = f"INSERT INTO {name} (rowid, part, text) VALUES (?, ?, ?)"  # noqa: S608
 
     def _prepared(self, row: Row) -> Row:
         text_id, part, text = row
-        return text_id, part, index_text(text)
+        return text_id, part, index_spellings(text) if self.has_spellings else index_text(text)
 
     def _insert(self, context: Context, after: int, through: int) -> None:
         rows = context.run(self._range, (after, through))

@@ -46,4 +46,8 @@ ACTIONS = (
         PRIMARY KEY (number, token)
     ) STRICT, WITHOUT ROWID""",
     "CREATE INDEX inode_locks_token ON inode_locks (token)",
+    """CREATE VIRTUAL TABLE chat_spellings
+        USING fts5 (part, text, content = '', columnsize = 0, tokenize = 'ascii')""",
+    "INSERT INTO chat_spellings (chat_spellings, rank) VALUES ('automerge', 8)",
+    "INSERT INTO chat_spellings (chat_spellings, rank) VALUES ('crisismerge', 64)",
 )

@@ -43,23 +43,37 @@ class _Term(NamedTuple):
     words: str
     is_prefix: bool
     leave_out: bool
+    other: _Term | None = None
+    """Another spelling that matches too."""
 
-    def folded(self) -> _Term:
-        from raftos.state.search_terms import query_terms  # Clients only validate, and need no tables.
+    def folded(self, *, spellings: bool) -> _Term:
+        from raftos.state import search_terms  # Clients only validate, and need no tables.
 
-        terms, is_prefix = query_terms(self.words)
-        return _Term(" ".join(terms), is_prefix or self.is_prefix, self.leave_out)
+        result = None
+        for words in search_terms.spellings(self.words) if spellings else [self.words]:
+            terms, is_prefix = search_terms.query_terms(words)
+            phrase = " ".join(map(search_terms.fold_variants, terms) if spellings else terms)
+            result = _Term(phrase, is_prefix or self.is_prefix, self.leave_out, result)
+        assert result is not None
+        return result
 
     def quoted(self) -> str:
-        return f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
+        phrase = f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
+        return f"({phrase} OR {self.other.quoted()})" if self.other else phrase
 
 
 def parse_search(
-    text: str, part: int | list[int] | None = None, *, folded: bool = False, skipped: Sequence[int] = ()
+    text: str,
+    part: int | list[int] | None = None,
+    *,
+    folded: bool = False,
+    spellings: bool = False,
+    skipped: Sequence[int] = (),
 ) -> SearchQuery:
     """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge.
 
-    `folded` makes it a query for an index of `search_terms`. The parts `skipped` never match.
+    `folded` makes it a query for an index of `index_text`, or with `spellings` of `index_spellings`.
+    The parts `skipped` never match.
     """
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:
@@ -72,7 +86,7 @@ def parse_search(
             f"a search has at most {MAX_TERMS} words and phrases, and {MAX_PREFIXES} that end in *; "
             "leave some out"
         )
-    terms = [term.folded() for term in terms] if folded else terms
+    terms = [term.folded(spellings=spellings) for term in terms] if folded else terms
     included = [term for term in terms if not term.leave_out]
     excluded = [term.quoted() for term in terms if term.leave_out]
     without = f" NOT ({' OR '.join(excluded)})" if excluded else ""
@@ -82,7 +96,7 @@ def parse_search(
     if skipped:
         expression = f"({expression}) NOT {{part}}: ({' OR '.join(map(str, skipped))})"
     if folded:
-        words = [word for term in included for word in term.words.split()]
+        words = [word for term in included if not term.other for word in term.words.split()]
     else:
         words = [
             word for term in included if term.words.isascii() for word in _PLAIN.findall(term.words.lower())

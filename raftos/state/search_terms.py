@@ -48,6 +48,9 @@ _UNDECOMPOSED = str.maketrans(
     }
 )
 _TERM = re.compile(r"[a-z0-9\x80-\U0010ffff]+")
+_ZERO_WIDTH = re.compile("[\u200b\u200c\u2060\ufeff]")
+_BOUNDARY = " \u2063 "
+"""A term that no query contains, so that no phrase spans it."""
 
 
 class _Translation(dict[int, str]):
@@ -104,6 +107,24 @@ def index_text(text: str) -> str:
 
 def _fold_text(text: str) -> str:
     return _UNSPACED.sub(_pairs, normalize("NFKC", text.translate(_SANITIZED)).translate(_FOLDED))
+
+
+def spellings(text: str) -> list[str]:
+    """A zero-width character may or may not separate words, so a text that has one is read both ways."""
+    return [text] if (joined := _ZERO_WIDTH.sub("", text)) == text else [text, joined]
+
+
+def fold_variants(terms: str) -> str:
+    """Replace Arabic kaf, yeh and alef maksura with the Persian letters that look alike."""
+    return terms.replace("\u0643", "\u06a9").replace("\u064a", "\u06cc").replace("\u0649", "\u06cc")
+
+
+def index_spellings(text: str) -> str:
+    """Like `index_text`, for all spellings of the text."""
+    if text.isascii():
+        return text
+    terms = (each.lower() if each.isascii() else index_text(each) for each in spellings(text))
+    return fold_variants(_BOUNDARY.join(terms))
 
 
 def query_terms(words: str) -> tuple[list[str], bool]:

@@ -45,6 +45,7 @@ FOUNDATION = {
     "common.pipeline",
     "common.fair_queue",
     "common.portable",
+    "common.redaction",
     "common.sqlite_features",
     "common.system",
     "common.textinput",
@@ -61,6 +62,10 @@ MAY_IMPORT = {
         "package", "backup", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
+    "fsspec": {"client", "state.domains", "errors"},
+    "testing": {"cli", "client", "errors"},
+    "pytest_plugin": {"testing"},
+    "common.redaction": set(),
     "probes": {"config", "state.domains"},
     "agent": {
         "probes", "launcher.api", "launcher.layout", "client", "rpc", "state", "common.durable", "levels",
@@ -124,7 +129,7 @@ MAY_IMPORT = {
     "member.requests.batcher": {"errors"},
     "member.health.quarantine": {"common.durable", "errors"},
     "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
-    "rpc": {*VOCABULARY, "levels", "errors"},
+    "rpc": {*VOCABULARY, "common.redaction", "levels", "errors"},
     "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
     "consensus.links": {
         "common.lookup", "consensus", "state", "security.tls", "security.acceptor", *FOUNDATION,

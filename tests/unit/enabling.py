@@ -15,10 +15,10 @@ _migrated: dict[tuple[int, bytes], bytes] = {}
 """Migrated databases, by level and the hash of their content before. A copy is faster than a migration."""
 
 
-def enabled(machine: Machine) -> Machine:
-    """Enable the latest feature level directly, without log entries, and return the state machine."""
-    _migrate(machine._db)
-    machine._writer.tallies.values[CLUSTER_LEVEL] = LEVEL
+def enabled(machine: Machine, level: int = LEVEL) -> Machine:
+    """Enable a feature level directly, without log entries, and return the state machine."""
+    _migrate(machine._db, level)
+    machine._writer.tallies.values[CLUSTER_LEVEL] = level
     machine._db.execute("BEGIN")
     machine._writer.tallies.save()
     machine._db.execute("COMMIT")
@@ -26,15 +26,15 @@ def enabled(machine: Machine) -> Machine:
     return machine
 
 
-def _migrate(db: sqlite3.Connection) -> None:
-    key = LEVEL, sha256(db.serialize()).digest()
+def _migrate(db: sqlite3.Connection, level: int) -> None:
+    key = level, sha256(db.serialize()).digest()
     if key in _migrated:
         with closing(sqlite3.connect(":memory:")) as template:
             template.deserialize(_migrated[key])
             template.backup(db)
     else:
         db.execute("BEGIN")
-        migrate(db, LEVEL)
+        migrate(db, level)
         db.execute("COMMIT")
         content = db.serialize()
         _migrated[key] = content[:18] + b"\1\1" + content[20:]  # A database in memory cannot be in WAL mode.

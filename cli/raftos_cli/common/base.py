@@ -114,14 +114,18 @@ class Invocation:
     @contextmanager
     def client(self, timeout_s: float | None = None) -> Iterator[Client]:
         """Yield a client for the selected endpoints and context. Raises InvalidInput, Unreachable."""
-        from raftos.client import Client
+        from raftos.client import Client, arguments
 
         limit_s = timeout_s or self.timeout_s
         with (
             Client(list(self.endpoints) or None, context=self.context, timeout_s=limit_s) as client,
             waiting(self, limit_s),
         ):
-            yield client
+            arguments.log.disabled = True  # Its warnings are about Python's spellings.
+            try:
+                yield client
+            finally:
+                arguments.log.disabled = False
 
 
 pass_invocation = click.make_pass_decorator(Invocation, ensure=True)

@@ -75,18 +75,39 @@ expect_revision_option = click.option(
     "--ttl", type=Duration(), metavar="DURATION", help="Delete the key after this time, like 30s or 24h."
 )
 @expect_version_option
+@expect_revision_option
 @pass_invocation
 def put(
-    run: Invocation, key: str, value: str | None, file: Any, ttl: float | None, expect_version: int | None
+    run: Invocation, /, key: str, value: str | None, file: Any, ttl: float | None, **expected: int | None
 ) -> None:
     """Write VALUE under KEY; - reads it from stdin.
 
-    Exits 4 if the key is not at the expected version.
+    Exits 4 if the key is not at the expected version or revision.
     """
     content = _content(value, file)
     with run.client() as client:
-        written = client.kv.put(key, content, expect_version=expect_version, ttl_s=ttl)
+        written = client.kv.put(key, content, ttl_s=ttl, **expected)
     run.output.data(written, lambda: f"{key}: version {written.version}, revision {written.revision}")
+
+
+@kv.command(
+    "increment",
+    examples="""
+        raftos kv increment visits
+        raftos kv increment stock --by -3
+    """,
+)
+@click.argument("key", type=Text(), shell_complete=keys)
+@click.option("--by", type=int, default=1, show_default=True, metavar="N", help="The amount to add.")
+@pass_invocation
+def increment(run: Invocation, key: str, by: int) -> None:
+    """Add to the integer under KEY, and print the sum.
+
+    A missing key counts as 0. Exits 4 if the value is not an integer, or the sum does not fit 64 bits.
+    """
+    with run.client() as client:
+        number = client.kv.increment(key, by)
+    run.output.data({"key": key, "value": number}, lambda: str(number))
 
 
 @kv.command(

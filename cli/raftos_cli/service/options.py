@@ -106,4 +106,5 @@ def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
         if metric != "cpu" or not (percent.isascii() and percent.isdigit() and len(percent) < 6):
             raise InvalidInput("write --target as cpu=PERCENT, like cpu=60")
         given["target_cpu_percent"] = int(percent)
-    return {name: value for name, value in given.items() if name in ServiceOptions.__annotations__}
+    known = ServiceOptions.__annotations__.keys() - {"cpu", "memory", "gpu"}  # These are in `needs`.
+    return {name: value for name, value in given.items() if name in known}

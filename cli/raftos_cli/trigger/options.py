@@ -48,5 +48,6 @@ def trigger_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """The keyword arguments for the options. Raises InvalidInput."""
     from raftos.client.triggers import TriggerOptions
 
-    given = {name: value for name, value in options.items() if name in TriggerOptions.__annotations__}
+    known = TriggerOptions.__annotations__.keys() - {"cpu", "memory", "gpu"}  # These go to `needs`.
+    given = {name: value for name, value in options.items() if name in known}
     return given | task_arguments("trigger", options)

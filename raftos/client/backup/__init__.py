@@ -23,6 +23,7 @@ from raftos.backup.results import (
     RestoredContents,
     Verification,
 )
+from raftos.client.arguments import normalized
 from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_folder
 from raftos.client.backup.chunk_reader import decode_groups, decode_members
 from raftos.client.backup.worker import BackupWorker
@@ -55,6 +56,7 @@ Value = TypeVar("Value")
 _decode_status = msgspec.msgpack.Decoder(BackupStatus).decode
 
 
+@normalized
 class AsyncBackup:
     """`client.backup`: backups of the state and all file contents."""
 

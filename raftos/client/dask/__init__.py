@@ -18,6 +18,7 @@ from typing import Any, TypedDict, Unpack
 
 from raftos.bundled import catalog
 from raftos.bundled.dask_tls import security_of
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking
 from raftos.client.dask.environment import dependency_block
 from raftos.client.jobs import AsyncJobs
@@ -57,6 +58,7 @@ class DaskOptions(TypedDict, total=False):
     priority: int
 
 
+@normalized
 class AsyncDask:
     """`client.dask`: a Dask cluster that lasts for a block."""
 

@@ -10,25 +10,31 @@ import asyncio
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from io import BufferedReader
 from pathlib import Path
-from typing import BinaryIO, Literal, TypeVar, overload
+from typing import Any, BinaryIO, Literal, TextIO, TypeVar, overload
 
 import msgspec
 
+from raftos.client.arguments import WrongType, normalized
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.files.attributes import attributes_of
 from raftos.client.files.dir_sync import Synced, synchronize
 from raftos.client.files.download import Download, Downloaded
 from raftos.client.files.excludes import Excludes
-from raftos.client.files.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
-from raftos.client.files.modes import WriteMode, check_mode
+from raftos.client.files.handles import AsyncReading, AsyncWriting, placed
+from raftos.client.files.modes import TextMode, WriteMode, only_reads
+from raftos.client.files.objects import Writing, open_object
 from raftos.client.files.remote import Found as Found
 from raftos.client.files.salvage import drop_lost
 from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
 from raftos.client.files.tree_copy import TreeDownload, TreeUpload
+from raftos.client.files.types import FileStatus as FileStatus
+from raftos.client.files.types import Usage as Usage
+from raftos.client.files.types import Warmed as Warmed
 from raftos.client.files.upload import (
     INLINE_BYTES,
     Progress,
@@ -89,42 +95,6 @@ Place = TypeVar("Place")
 Transferred = TypeVar("Transferred", Uploaded, Downloaded)
 
 
-class FileStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A file or folder. `copies` is the replication factor; `replicas` are the members with a full copy.
-
-    `files`, `keep_ms` and `quota_bytes` apply to folders; inherited settings are null.
-    """
-
-    path: str
-    kind: Literal["file", "folder"]
-    size_bytes: int
-    sha256: str
-    version: int
-    modified_ms: int
-    chunks: int
-    copies: int
-    replicas: list[str]
-    files: int = 1
-    keep_ms: int | None = None
-    quota_bytes: int | None = None
-
-
-class Usage(msgspec.Struct, frozen=True):
-    """The number and total size of files under a path."""
-
-    path: str
-    files: int
-    size_bytes: int
-
-
-class Warmed(msgspec.Struct, frozen=True):
-    """The files under a path, and the bytes that moved to the hot tier, summed over replicas."""
-
-    path: str
-    files: int
-    moved_bytes: int
-
-
 _decode_status = msgspec.msgpack.Decoder(Status).decode
 _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 _decode_versions = msgspec.msgpack.Decoder(Versions).decode
@@ -135,6 +105,7 @@ _decode_retained = msgspec.msgpack.Decoder(RetainedSize).decode
 _decode_written = msgspec.msgpack.Decoder(Written).decode
 
 
+@normalized
 class AsyncFiles:
     """`client.files`: replicated, versioned files."""
 
@@ -288,9 +259,11 @@ class AsyncFiles:
 
         Writes are committed when the block exits, and discarded if it raises. The modes are `rb`, `wb`, `ab`
         and `xb`, optionally with `+`. Except with `w`, the commit raises Conflict if the file has changed.
+        `Client` returns standard file objects, and has text modes with `encoding`, `errors` and `newline`.
         """
-        check_mode(mode)
-        if mode in {"rb", "br"}:
+        if only_reads(mode):
+            if "b" not in mode:
+                raise InvalidInput(f"mode {mode!r} reads text, which needs the blocking Client; use 'rb'")
             return AsyncReading(self._core, path)
         return AsyncWriting(self._core, self._sender, path, expect_version, mode)
 
@@ -548,18 +521,21 @@ class BlockingFiles(Blocking):
     def open(self, path: str, mode: Literal["rb"] = "rb") -> BufferedReader: ...
     @overload
     def open(self, path: str, mode: WriteMode, *, expect_version: int | None = None) -> Writing: ...
+    @overload
     def open(
-        self, path: str, mode: str = "rb", *, expect_version: int | None = None
-    ) -> BufferedReader | Writing:
-        """Open a standard binary file object: `with client.files.open("/a", "wb") as file:`.
+        self, path: str, mode: TextMode, *, expect_version: int | None = None, **text: str | None
+    ) -> TextIO: ...
+    def open(
+        self, path: str, mode: str = "rb", *, expect_version: int | None = None, **text: str | None
+    ) -> Any:
+        """Open a standard file object. Text modes take `encoding` (UTF-8), `errors` and `newline`.
 
         Writes are committed when the block exits, and discarded if it raises. Without a block, they are
         committed on `close`.
         """
-        file = self._verbs.open(path, mode, expect_version=expect_version)  # type: ignore[call-overload]
-        if isinstance(file, AsyncReading):
-            return BufferedReader(Reading(self._background, file), CHUNK_BYTES)
-        return Writing(self._background, file, mode)
+        return open_object(
+            self._background, partial(self._verbs.open, path, expect_version=expect_version), mode, **text
+        )
 
 
 async def _transfer_all(
@@ -590,7 +566,7 @@ def _source_of(content: bytes | bytearray | memoryview | BinaryIO) -> Source:
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes_source(content)
     if not hasattr(content, "readinto"):
-        raise TypeError("content must be bytes, a pathlib.Path or a binary file; encode text first")
+        raise WrongType("`content` must be bytes, a pathlib.Path or a binary file; encode text first")
     return file_source(content)
 
 

@@ -14,25 +14,22 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryFile
-from types import TracebackType
-from typing import IO, TYPE_CHECKING, Any, BinaryIO, Self
+from typing import IO, BinaryIO, Self, cast
 
 import msgspec
 from blake3 import blake3
 
-from raftos.client.blocking import Background
+from raftos.client.arguments import WrongType
 from raftos.client.core import Core
 from raftos.client.files.attributes import restore
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.chunker import Chunker
 from raftos.client.files.download import read_range
+from raftos.client.files.modes import FileExists, FileNotFound
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload, Uploaded
 from raftos.errors import Conflict, InvalidInput, NotFound
-from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
+from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened, check_file
 
 _log = logging.getLogger(__name__)
 _decode_opened = msgspec.msgpack.Decoder(Opened).decode
@@ -58,8 +55,15 @@ class AsyncReading:
     async def opened(self) -> Opened:
         """Return the version being read, looking it up on first use. Raises NotFound, Conflict (a folder)."""
         if self._opened is None:
-            self._opened = await self._core.query(Open(self._path, self._version), _decode_opened)
+            try:
+                self._opened = await self._core.query(Open(self._path, self._version), _decode_opened)
+            except NotFound as error:
+                raise FileNotFound(error.message, leader=error.leader) from None
         return self._opened
+
+    async def tell(self) -> int:
+        """Return the read position."""
+        return self._at
 
     async def read(self, size_bytes: int = -1) -> bytes:
         """Read the next bytes, by default all that remain. Returns empty bytes at the end of the file.
@@ -91,6 +95,7 @@ class AsyncWriting:
     def __init__(
         self, core: Core, sender: Sender, path: str, expect_version: int | None, mode: str = "wb"
     ) -> None:
+        check_file(path)
         self._core, self._sender, self._path, self._mode = core, sender, path, mode
         self._upload = Upload(core, sender, path)
         self._chunker: Chunker | None = None
@@ -116,7 +121,7 @@ class AsyncWriting:
         if kind is None:
             await self.commit()
         else:
-            await self._abandon()
+            await self.abandon()
 
     async def _begin(self) -> None:
         if self._is_finished:
@@ -131,7 +136,7 @@ class AsyncWriting:
             if "w" not in self._mode:
                 await self._load()
         except BaseException:
-            await self._abandon()
+            await self.abandon()
             raise
 
     async def _load(self) -> None:
@@ -141,7 +146,7 @@ class AsyncWriting:
             self._base = await reading.opened()
         version = self._base.version if self._base else 0
         if version and "x" in self._mode:
-            raise Conflict(f"{self._path} already exists")
+            raise FileExists(f"{self._path} already exists")
         if self._expect_version not in {None, version}:
             raise Conflict(f"{self._path} is at version {version}, not {self._expect_version}")
         self._expect_version = version
@@ -158,6 +163,8 @@ class AsyncWriting:
 
     async def write(self, data: bytes | bytearray | memoryview) -> int:
         """Write bytes. Raises RaftosError, possibly for an earlier write."""
+        if isinstance(cast("object", data), str):
+            raise WrongType("`data` must be bytes, because the files of AsyncClient are binary; encode it")
         async with self._write_lock:
             await self._begin()
             self._mark_changed()
@@ -232,7 +239,7 @@ class AsyncWriting:
             try:
                 self.uploaded = await self._commit()
             except BaseException:
-                await self._abandon()
+                await self.abandon()
                 raise
             self._finish()
         return self.uploaded
@@ -259,7 +266,8 @@ class AsyncWriting:
             return (await AsyncReading(self._core, self._path).opened()).etag
         return None
 
-    async def _abandon(self) -> None:
+    async def abandon(self) -> None:
+        """Discard the changes."""
         self._finish()
         await self._upload.abandon()
 
@@ -275,117 +283,6 @@ class AsyncWriting:
 def _warn_unclosed(path: str, pid: int) -> None:
     if pid == os.getpid():
         _log.warning("%r was never closed, so its changes were discarded; open it in a `with` block", path)
-
-
-class Reading(io.RawIOBase):
-    """A blocking reader for one version of a file, with Python's raw binary file interface."""
-
-    def __init__(self, background: Background, reading: AsyncReading) -> None:
-        self._background = background
-        self._reading = reading
-        background.run(reading.opened())
-
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        return self._background.run(self._reading.seek(offset, whence))
-
-    def tell(self) -> int:
-        """Return the position; the default implementation calls `seek`, which waits for another thread."""
-        return self._reading._at  # noqa: SLF001 - the same reader
-
-    def readall(self) -> bytes:
-        """Read the rest in one request; the default implementation reads 8 KiB at a time."""
-        return self._background.run(self._reading.read())
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        return _read_into(buffer, self._background, self._reading)
-
-
-def _read_into(buffer: WriteableBuffer, background: Background, source: AsyncReading | AsyncWriting) -> int:
-    view = memoryview(buffer).cast("B")
-    content = background.run(source.read(len(view)))
-    view[: len(content)] = content
-    return len(content)
-
-
-class Writing(io.RawIOBase):
-    """A blocking file writer. It commits when its block exits, or else on `close`; never if the block
-    raises.
-    """
-
-    def __init__(self, background: Background, writing: AsyncWriting, mode: str = "wb") -> None:
-        self._background = background
-        self._writing = writing
-        self._is_finished = False
-        self._in_block = False
-        self._is_updating = "+" in mode
-        background.run(writing.__aenter__())
-
-    def _open_writer(self) -> AsyncWriting:
-        if self._is_finished:
-            raise ValueError("I/O operation on closed file")
-        return self._writing
-
-    def readable(self) -> bool:
-        return self._is_updating
-
-    def seekable(self) -> bool:
-        return self._is_updating
-
-    def tell(self) -> int:
-        return self._background.run(self._open_writer().tell())
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        return self._background.run(self._open_writer().seek(offset, whence))
-
-    def truncate(self, size: int | None = None, /) -> int:
-        return self._background.run(self._open_writer().truncate(size))
-
-    def readall(self) -> bytes:
-        return self._background.run(self._open_writer().read())
-
-    def readline(self, size: int | None = -1, /) -> bytes:
-        """Read a line in one call; the default implementation reads a byte at a time."""
-        return self._background.run(self._open_writer().readline(-1 if size is None else size))
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        return _read_into(buffer, self._background, self._open_writer())
-
-    def writable(self) -> bool:
-        return True
-
-    def write(self, data: Any, /) -> int:
-        return self._background.run(self._open_writer().write(memoryview(data).cast("B")))
-
-    def __enter__(self) -> Self:
-        self._in_block = True
-        return super().__enter__()
-
-    def close(self) -> None:
-        # Inside a `with` block, leave the commit to `__exit__`: a wrapper such as `TextIOWrapper` closes this
-        # file even after an error.
-        if not self._is_finished and not self._in_block:
-            self._is_finished = True
-            self._background.run(self._writing.commit())
-        super().close()
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._in_block = False
-        if kind is not None and not self._is_finished:
-            self._is_finished = True
-            self._background.run(self._writing.__aexit__(kind, error, trace))
-        super().__exit__(kind, error, trace)
-
-    def __del__(self) -> None:
-        # Do not commit a file that is garbage-collected without being closed.
-        self._is_finished = True
 
 
 @contextmanager

@@ -1,19 +1,28 @@
-"""The modes of `files.open`: those of Python's `open`, but always binary."""
+"""The modes of `files.open`, which are those of Python's `open`, and its errors."""
 
 from __future__ import annotations
 
+import errno
 import re
 from typing import Literal
 
-from raftos.errors import InvalidInput
+from raftos.errors import Conflict, InvalidInput, NotFound
 
 WriteMode = Literal["wb", "ab", "xb", "r+b", "w+b", "a+b", "x+b"]
+TextMode = Literal["r", "w", "a", "x", "r+", "w+", "a+", "x+", "rt", "wt", "at", "xt"]
 
 
-def check_mode(mode: object) -> None:
-    """Raise InvalidInput for an unknown mode, and for one that reads text. Letters may be in any order."""
+class FileNotFound(NotFound, FileNotFoundError):
+    errno = errno.ENOENT
+
+
+class FileExists(Conflict, FileExistsError):
+    errno = errno.EEXIST
+
+
+def only_reads(mode: object) -> bool:
+    """Raises InvalidInput for an unknown mode. Its letters may be in any order."""
     letters = "".join(sorted(mode, key="rwaxbt+".find)) if isinstance(mode, str) else ""
-    if letters in {"r", "rt"}:
-        raise InvalidInput(f"mode {mode!r} reads text; use 'rb', and io.TextIOWrapper to decode it")
     if not re.fullmatch(r"[rwax][bt]?\+?", letters):
-        raise InvalidInput(f"unknown mode {mode!r}; use 'rb', 'wb', 'ab' or 'xb', optionally with '+'")
+        raise InvalidInput(f"unknown mode {mode!r}; use 'r', 'w', 'a' or 'x', optionally with 'b' and '+'")
+    return letters in {"r", "rt", "rb"}

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from raftos.client.arguments import Duration, normalized, within
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
@@ -63,6 +64,7 @@ STEPS_PER_SAVE = 50
 POLL_S = 0.25
 
 
+@normalized
 class AsyncFlows:
     """`client.flows`: the caller's runs of jobs with dependencies."""
 
@@ -186,8 +188,11 @@ class AsyncFlows:
             async for events in self._tasks.collect(task, follow=follow, tail=tail):
                 yield events
 
-    async def wait(self, run: str) -> FlowRun:
-        """Wait until no step is pending or running. A failed run is returned too: check its `state`."""
+    async def wait(self, run: str, *, timeout_s: Duration | None = None) -> FlowRun:
+        """Wait until no step is pending or running. A failed run is returned too. Raises TimeoutError."""
+        return await within(timeout_s, f"flow run {run}", self._wait(run))
+
+    async def _wait(self, run: str) -> FlowRun:
         async for _ in self.follow(run):
             pass
         return await self.show(run)

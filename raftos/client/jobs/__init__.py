@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
@@ -41,6 +42,7 @@ class Gathered(msgspec.Struct, frozen=True):
     failures: list[Reply]
 
 
+@normalized
 class AsyncJobs:
     """`client.jobs`: local scripts that run on the cluster."""
 

@@ -8,13 +8,18 @@ expectation fails raises Conflict and changes nothing.
 
 from __future__ import annotations
 
+import asyncio
+import json
+import random
+import time
 from base64 import b64decode
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from enum import Enum
 from typing import Any, Literal, TypeVar, overload
 
 import msgspec
 
+from raftos.client.arguments import Duration, WrongType, normalized, seconds, warn_once
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core, check
 from raftos.client.events import Event, EventSource, Wanted
@@ -23,7 +28,7 @@ from raftos.client.kv.mirror import AsyncMirror, CallbackThread, Copy, Mirror, O
 from raftos.client.kv.types import Item as Item
 from raftos.client.kv.types import KeyChange as KeyChange
 from raftos.client.kv.types import KeyPage as KeyPage
-from raftos.errors import InvalidInput, NotFound
+from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.kv import (
     Compare,
@@ -32,6 +37,8 @@ from raftos.state.domains.kv import (
     DeletedMany,
     DeletePrefix,
     Get,
+    Increment,
+    Incremented,
     KeyDeleted,
     KeyWritten,
     List,
@@ -45,7 +52,11 @@ from raftos.state.domains.kv import (
     Written,
 )
 
+UPDATE_S, MIN_BACKOFF_S, MAX_BACKOFF_S = 60.0, 0.02, 1.0
+_RESULT = "the result of `function`"
+
 Default = TypeVar("Default")
+Change = Callable[[bytes | None], bytes | str | Awaitable[bytes | str]]
 
 
 class _Missing(Enum):
@@ -61,6 +72,7 @@ _RAISE = _Missing.RAISE
 
 
 _decode_written = msgspec.msgpack.Decoder(Written).decode
+_decode_incremented = msgspec.msgpack.Decoder(Incremented).decode
 _decode_item = msgspec.msgpack.Decoder(Item).decode
 _decode_deleted = msgspec.msgpack.Decoder(Deleted).decode
 _decode_touched = msgspec.msgpack.Decoder(Touched).decode
@@ -81,24 +93,57 @@ class AsyncKv:
         value: bytes | bytearray | memoryview | str,
         *,
         expect_version: int | None = None,
-        ttl_s: float | None = None,
+        ttl_s: Duration | None = None,
+        expect_revision: int | None = None,
     ) -> Written:
         """Write a value; text is stored as UTF-8. The key is deleted `ttl_s` seconds later, if given.
 
-        Raises InvalidInput, TooLarge, Conflict (the key is not at `expect_version`) and, like every call,
-        Unauthorized and subclasses of Unavailable. Raises TypeError for a value of another type.
+        Raises InvalidInput, TooLarge, Conflict (the key is not at the expected version or revision) and, like
+        every call, Unauthorized and subclasses of Unavailable.
         """
         command = Put(key, _bytes(value), expect_version, None if ttl_s is None else _milliseconds(ttl_s))
+        if expect_revision is not None:
+            command = msgspec.structs.replace(command, expect_revision=expect_revision)
         return await self._core.command(command, _decode_written)
 
     async def put_json(
-        self, key: str, value: Any, *, expect_version: int | None = None, ttl_s: float | None = None
+        self,
+        key: str,
+        value: Any,
+        *,
+        expect_version: int | None = None,
+        ttl_s: Duration | None = None,
+        expect_revision: int | None = None,
     ) -> Written:
-        """Write a value as JSON: dictionaries, lists, text, numbers, also dataclasses and times.
+        """Like `put`, but as JSON: dictionaries, lists, text, numbers, also dataclasses and times."""
+        return await self.put(
+            key, _to_json(value), expect_version=expect_version, ttl_s=ttl_s, expect_revision=expect_revision
+        )
 
-        Otherwise like `put`. Raises TypeError if the value is not JSON-serializable.
+    async def increment(self, key: str, by: int = 1) -> int:
+        """Add to a key's decimal integer exactly once, and return the sum.
+
+        A missing key counts as 0, and a TTL keeps running. Raises Conflict, and changes nothing, unless the
+        value and the sum are signed 64-bit integers.
         """
-        return await self.put(key, msgspec.json.encode(value), expect_version=expect_version, ttl_s=ttl_s)
+        return (await self._core.command(Increment(key, by), _decode_incremented)).value
+
+    async def update(
+        self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S
+    ) -> bytes:
+        """Atomically replace a value with `function(value)`, and return that. A missing key gives it None.
+
+        After a concurrent write, `function` is called again, with backoff; after `timeout_s`, this raises
+        Conflict. With `AsyncClient` it may be `async`. Like `put`, this replaces the key's TTL.
+        """
+        pauses = _pauses(key, function, timeout_s)
+        while True:
+            await asyncio.sleep(next(pauses))
+            old = await self.get(key, default=None)
+            result = function(old.value if old else None)
+            value = _bytes(await result if isinstance(result, Awaitable) else result, _RESULT)
+            if await _swap(self, key, old, value, ttl_s):
+                return value
 
     @overload
     async def get(self, key: str, *, stale: bool = False) -> Item: ...
@@ -132,7 +177,7 @@ class AsyncKv:
         """Delete a key. Raises NotFound, Conflict."""
         return await self._core.command(Delete(key, expect_version, expect_revision), _decode_deleted)
 
-    async def touch(self, key: str, *, ttl_s: float, expect_revision: int | None = None) -> Touched:
+    async def touch(self, key: str, *, ttl_s: Duration, expect_revision: int | None = None) -> Touched:
         """Set the key to expire `ttl_s` seconds from now.
 
         Its value, version and revision do not change, and watchers are not notified. Raises NotFound,
@@ -160,6 +205,7 @@ class AsyncKv:
         """
         return await self._core.command(Txn(tuple(writes), tuple(compare)), _decode_done)
 
+    @normalized
     def watch(
         self,
         key: str,
@@ -245,6 +291,7 @@ class BlockingKv(Blocking):
 
     put = blocking(AsyncKv.put)
     put_json = blocking(AsyncKv.put_json)
+    increment = blocking(AsyncKv.increment)
     get = blocking(AsyncKv.get)
     get_json = blocking(AsyncKv.get_json)
     delete = blocking(AsyncKv.delete)
@@ -253,6 +300,18 @@ class BlockingKv(Blocking):
     txn = blocking(AsyncKv.txn)
     watch = following(AsyncKv.watch)
     page = blocking(AsyncKv.page)
+
+    def update(
+        self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S
+    ) -> bytes:
+        """Like `AsyncKv.update`. `function` runs on the calling thread, and may use the client."""
+        pauses = _pauses(key, function, timeout_s)
+        while True:
+            time.sleep(next(pauses))
+            old = self._background.run(self._verbs.get(key, default=None))
+            value = _bytes(function(old.value if old else None), _RESULT)
+            if self._background.run(_swap(self._verbs, key, old, value, ttl_s)):
+                return value
 
     def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> Mirror:
         """Mirror the keys under `prefix` in a local dictionary: `config = kv.mirror("config/")`.
@@ -286,16 +345,54 @@ def _value_in(fields: dict[str, Any]) -> bytes | None:
     return None if encoded is None else b64decode(encoded)
 
 
-def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:
+def _pauses(key: str, function: object, timeout_s: Duration) -> Iterator[float]:
+    """The pause before each attempt of an update. Raises Conflict after the timeout."""
+    if not callable(function):
+        raise WrongType("`function` must be callable; `put` writes a fixed value")
+    deadline, limit_s = time.monotonic() + seconds("timeout_s", timeout_s), MIN_BACKOFF_S
+    yield 0
+    while (left_s := deadline - time.monotonic()) > 0:
+        yield random.uniform(0, min(limit_s, left_s))  # noqa: S311 - jitter
+        limit_s = min(2 * limit_s, MAX_BACKOFF_S)
+    raise Conflict(f"key {key!r} kept changing, and was not updated; raise `timeout_s`, or use a lock")
+
+
+async def _swap(kv: AsyncKv, key: str, old: Item | None, value: bytes, ttl_s: Duration | None) -> bool:
+    """Write a value unless the key has changed. A transaction works at every feature level."""
+    unchanged = Compare(key, revision=old.revision) if old else Compare(key, version=0)
+    put = TxnPut(key, value, None if ttl_s is None else _milliseconds(ttl_s))
+    try:
+        await kv.txn(compare=[unchanged], writes=[put])
+    except Conflict as error:
+        if error.code != Conflict.code:
+            raise
+        return False
+    return True
+
+
+def _bytes(value: object, name: str = "a value") -> bytes:
     if isinstance(value, str):
         return value.encode()
     if isinstance(value, bytes):
         return value
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise TypeError(
-        f"a value must be bytes or str, not {type(value).__name__}; use `put_json` for other types"
-    )
+    raise WrongType(f"{name} must be bytes or str, not {type(value).__name__}; encode it, or use `put_json`")
+
+
+def _to_json(value: object) -> bytes:
+    try:
+        encoded = msgspec.json.encode(value)
+    except TypeError as error:
+        raise WrongType(f"`value` cannot be stored as JSON: {error}") from None
+    if b"null" in encoded:
+        try:
+            json.dumps(
+                msgspec.to_builtins(value, enc_hook=repr), allow_nan=False, skipkeys=True, default=repr
+            )
+        except ValueError:
+            warn_once("`value` contains NaN or infinity, which JSON lacks; `put_json` stores them as null")
+    return encoded
 
 
 def _from_json(item: Item) -> Any:
@@ -305,7 +402,7 @@ def _from_json(item: Item) -> Any:
         raise InvalidInput(f"the value of key {item.key!r} is not valid JSON: {error}") from error
 
 
-def _milliseconds(duration_s: float) -> int:
-    if not 0 < duration_s < 1e12:
+def _milliseconds(ttl_s: Duration) -> int:
+    if not 0 < (duration_s := seconds("ttl_s", ttl_s)) < 1e12:
         raise InvalidInput(f"ttl_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
     return max(1, round(duration_s * 1000))

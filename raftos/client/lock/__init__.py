@@ -45,6 +45,7 @@ from typing import Any, Self
 import msgspec
 
 from raftos.client import at_fork
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.kv import AsyncKv, Item
@@ -276,6 +277,7 @@ class Tenures:
                 task.cancel()
 
 
+@normalized
 class AsyncLocks:
     """`client.lock`: call it for a lock that renews itself. Its methods manage leases manually."""
 

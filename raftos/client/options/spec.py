@@ -39,6 +39,9 @@ class TaskOptions(TypedDict, total=False):
 
     env: Mapping[str, str]
     secrets: Sequence[str]
+    cpu: float | str
+    memory: int | str
+    gpu: int
     needs: Mapping[str, int]
     where: Mapping[str, str]
     cwd: str

@@ -18,6 +18,7 @@ from typing import Any, Unpack
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
@@ -51,6 +52,7 @@ _decode_services = msgspec.msgpack.Decoder(services.Services).decode
 _decode_instances = msgspec.msgpack.Decoder(services.ServiceInstances).decode
 
 
+@normalized
 class AsyncServices:
     """`client.services`: programs that the cluster keeps running."""
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking, blocking_handle
 from raftos.client.core import Core
 from raftos.client.machines import Ran, collect
@@ -43,6 +44,7 @@ _decode = msgspec.msgpack.Decoder(SessionDetail).decode
 _decode_page = msgspec.msgpack.Decoder(SessionPage).decode
 
 
+@normalized
 class AsyncSessions:
     """`client.sessions`: shells, notebooks and desktops with a reserved share of a node."""
 
@@ -52,6 +54,9 @@ class AsyncSessions:
     async def open(
         self,
         *,
+        cpu: float | str | None = None,
+        memory: int | str | None = None,
+        gpu: int | None = None,
         needs: Mapping[str, int] | None = None,
         where: Mapping[str, str] | None = None,
         env: Mapping[str, str] | None = None,

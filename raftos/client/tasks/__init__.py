@@ -15,10 +15,13 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, suppress
+from pathlib import PurePath
+from typing import cast
 
 import msgspec
 from msgspec import UNSET
 
+from raftos.client.arguments import Duration, Needs, Word, normalized, within
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
@@ -72,6 +75,7 @@ _decode_defaults = msgspec.msgpack.Decoder(TaskDefaults).decode
 _decode_retried = msgspec.msgpack.Decoder(Retried).decode
 
 
+@normalized
 class AsyncTasks:
     """`client.tasks`: commands that run on the cluster's nodes."""
 
@@ -80,43 +84,47 @@ class AsyncTasks:
 
     async def submit(
         self,
-        argv: Sequence[str],
+        argv: Sequence[Word],
         *,
         count: int | None = None,
-        items: Sequence[str] | None = None,
+        items: Sequence[Word] | None = None,
         key: str | None = None,
         after: Sequence[str] = (),
         priority: int = 50,
         parallel: int | None = None,
         together: int | None = None,
-        env: Mapping[str, str] | None = None,
-        cwd: str | None = None,
-        needs: Mapping[str, int] | None = None,
+        env: Mapping[str, Word] | None = None,
+        cwd: str | PurePath | None = None,
+        cpu: float | str | None = None,
+        memory: int | str | None = None,
+        gpu: int | None = None,
+        needs: Needs | None = None,
         where: Mapping[str, str] | None = None,
         ports: Sequence[str] = (),
-        time_limit_s: float | None = None,
+        time_limit_s: Duration | None = None,
         retries: int = 0,
         losses: int = 3,
-        lost_after_s: float | None = None,
+        lost_after_s: Duration | None = None,
         quote: Quote = "auto",
         placeholders: bool = False,
         replace: str = "{}",
-        output_limit_bytes: int | None = None,
+        output_limit_bytes: int | str | None = None,
         large_output: bool = False,
         access: AccessOption | None = None,
         secrets: Sequence[str] = (),
         image: str | None = None,
         secret_files: Sequence[str] = (),
         stop_signal: str | None = None,
-        stop_timeout_s: float | None = None,
+        stop_timeout_s: Duration | None = None,
         stop_target: StopTarget | None = None,
         name: str | None = None,
         on_disconnect: OnDisconnect | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
-        `needs` gives the resources to reserve: `cpu` in thousandths of a core, `memory` in bytes, others as
-        counts. `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
+        `cpu` reserves cores, and `memory` a size like `2GiB`. `needs` reserves any resource by name: as
+        integers, `cpu` in thousandths of a core and `memory` in bytes.
+        `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
         submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
         at most that role, so `Client()` works inside the task. `count` defaults to `together`.
         Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
@@ -134,6 +142,9 @@ class AsyncTasks:
         items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
         """
         arguments = dict(locals())
+        argv, items = cast(
+            "tuple[Sequence[str], Sequence[str] | None]", (argv, items)
+        )  # `normalized` did it.
         if count is None and items is None and (together or 1) > 1:
             count = together
         _check_array(count, items, together)
@@ -281,8 +292,11 @@ class AsyncTasks:
                 return items[:limit]
             query = msgspec.structs.replace(query, cursor=page.cursor)
 
-    async def wait(self, task: str) -> TaskDetail:
-        """Wait for a task or a whole submission to finish, and return it. Raises NotFound."""
+    async def wait(self, task: str, *, timeout_s: Duration | None = None) -> TaskDetail:
+        """Wait for a task or a whole submission to finish, and return it. Raises NotFound, TimeoutError."""
+        return await within(timeout_s, f"task {task}", self._wait(task))
+
+    async def _wait(self, task: str) -> TaskDetail:
         shown = await self.show(task)
         if shown.state in ENDED:
             return shown
@@ -296,13 +310,16 @@ class AsyncTasks:
 
     async def map(
         self,
-        argv: Sequence[str],
-        items: Sequence[str],
+        argv: Sequence[Word],
+        items: Sequence[Word],
         *,
         parallel: int | None = None,
-        needs: Mapping[str, int] | None = None,
+        cpu: float | str | None = None,
+        memory: int | str | None = None,
+        gpu: int | None = None,
+        needs: Needs | None = None,
         where: Mapping[str, str] | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, Word] | None = None,
         retries: int = 0,
         quote: Quote = "auto",
     ) -> AsyncIterator[TaskDetail]:
@@ -318,13 +335,16 @@ class AsyncTasks:
 
     async def map_pages(
         self,
-        argv: Sequence[str],
-        items: Sequence[str],
+        argv: Sequence[Word],
+        items: Sequence[Word],
         *,
         parallel: int | None = None,
-        needs: Mapping[str, int] | None = None,
+        cpu: float | str | None = None,
+        memory: int | str | None = None,
+        gpu: int | None = None,
+        needs: Needs | None = None,
         where: Mapping[str, str] | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, Word] | None = None,
         retries: int = 0,
         quote: Quote = "auto",
     ) -> AsyncIterator[Sequence[TaskDetail]]:

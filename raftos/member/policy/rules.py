@@ -56,7 +56,7 @@ _TABLE: dict[str, Rule] = {
     "members.list members.get members.removed agents.list agents.get": PUBLIC,
     # Keys and locks
     "kv.get": needs("read", "kv", "key"),
-    "kv.put kv.delete kv.touch": needs("write", "kv", "key"),
+    "kv.put kv.increment kv.delete kv.touch": needs("write", "kv", "key"),
     "kv.delete_prefix": needs("write", "kv", "prefix"),
     "kv.lock kv.renew kv.unlock": Rule(kv.check_lock),
     "kv.txn": Rule(kv.check_txn),

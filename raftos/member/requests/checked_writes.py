@@ -12,7 +12,7 @@ from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
 from raftos.state.domains import files, inodes, kv
 
-SIMPLE = frozenset({kv.Put, kv.Delete, kv.Touch, kv.Txn})
+SIMPLE = frozenset({kv.Put, kv.Increment, kv.Delete, kv.Touch, kv.Txn})
 """Commands that are not rewritten, prepared or audited, and name no task, upload or secret."""
 
 Value = TypeVar("Value")

@@ -95,6 +95,7 @@ CASES = [
     denied("kv.get", key=KEY),
     denied("kv.put", key=KEY, value="x"),
     denied("kv.delete", key=KEY),
+    denied("kv.increment", key=KEY),
     denied("kv.touch", key=KEY, ttl_ms=1),
     denied("kv.delete_prefix", prefix="own"),
     denied("kv.txn", writes=[{"op": "delete", "key": "own/key"}, {"op": "delete", "key": KEY}]),

@@ -1,10 +1,13 @@
 """`files.open` does what its mode says or raises first, and a writer never drops data silently."""
 
+import csv
 import gc
 import gzip
 import io
+import pickle
 import tarfile
 import zipfile
+from functools import partial
 from random import Random
 from unittest.mock import patch
 
@@ -12,7 +15,8 @@ import pytest
 
 from raftos.client import AsyncClient, Client
 from raftos.client.blocking import Background
-from raftos.errors import Conflict, InvalidInput
+from raftos.client.files import handles
+from raftos.errors import Conflict, InvalidInput, Unreachable
 from raftos.state.domains.files import CHUNK_BYTES
 from tests.unit.client.test_sync import run
 
@@ -26,10 +30,13 @@ def files(file_cluster):
         yield client.files
 
 
-def test_unknown_and_text_reading_modes_change_nothing(files):
-    for mode in ("r", "rt", "", "b", "rw", "wbt", "wbb", "read", "RB", None):
+def test_unknown_modes_and_options_change_nothing(files):
+    for mode in ("", "b", "rw", "wbt", "wbb", "read", "RB", None):
         with pytest.raises(InvalidInput):
             files.open("/a", mode)
+    for mode, name in (("w", "encoding"), ("w", "newline"), ("w", "colour"), ("wb", "errors")):
+        with pytest.raises(InvalidInput, match=name):
+            files.open("/a", mode, **{name: "wrong"})
     with files.open("/a", "br") as file:
         assert file.read() == b"line 1\n"
     assert files.version("/a") == 1
@@ -42,20 +49,108 @@ def test_every_writing_mode_creates_a_file(files):
         assert files.cat(f"/new/{mode}") == b"new"
 
 
-def test_modes_act_as_on_a_local_file(files, tmp_path):
-    def use(file):
-        seen = [file.tell(), file.write(b"LI"), file.tell(), file.readable()]
-        if file.readable():
-            seen += [file.seek(1), file.read(3), file.write(b"!"), file.seek(-2, io.SEEK_END), file.read()]
-            seen += [file.seek(0), file.readline(), file.seek(-1, io.SEEK_END), file.truncate()]
-        return seen
+def random_calls(rng, mode):
+    def data():
+        text = "".join(rng.choices("aé€\n\r", k=rng.randrange(9))) * rng.choice((1, 1, 1, 9_000))
+        return text.encode() if "b" in mode else text
 
-    for mode in WRITING:
-        (local := tmp_path / "a").write_bytes(b"line 1\n")
-        files.put("/a", local)
-        with files.open("/a", mode) as file, io.FileIO(local, mode.replace("t", "")) as model:
-            assert use(file) == use(model), mode
-        assert files.cat("/a") == local.read_bytes(), mode
+    for _ in range(rng.randrange(12)):
+        calls = [("write", data()), ("writelines", [data(), data()]), ("read",), ("read", rng.randrange(5))]
+        calls += [("readline",), ("readlines",), ("tell",), ("flush",), ("readable",), ("writable",)]
+        if "+" in mode or "r" in mode:
+            calls += [("seek", 0), ("seek", 0, io.SEEK_END), ("truncate", 0)]
+            calls += [("seek", rng.randrange(30), rng.randrange(3)), ("truncate",)] * ("b" in mode)
+        yield rng.choice(calls)
+
+
+def outcomes(opener, calls):
+    def outcome(name, *arguments):
+        try:
+            return getattr(file, name)(*arguments)
+        except (OSError, ValueError) as error:
+            return type(error)
+        finally:
+            file.flush()  # Without it, the results of a local file depend on its buffer's size.
+
+    try:
+        with opener() as file:
+            return [outcome(*call) for call in calls]
+    except (FileNotFoundError, FileExistsError) as error:
+        return error.errno
+
+
+def test_random_modes_and_calls_agree_with_the_built_in_open(files, tmp_path):
+    rng = Random(1)
+    for number in range(200):
+        local = tmp_path / str(number // 5)
+        mode = rng.choice("rrwax") + rng.choice(("", "t", "b", "b"))
+        mode += rng.choice(("", "+")) * (local.exists() or "r" not in mode)
+        text = {} if "b" in mode else rng.choice(({}, {}, {"newline": ""}, {"newline": "\r\n"}))
+        calls, model = (
+            list(random_calls(rng, mode)),
+            {"buffering": 0} if "b" in mode else {"encoding": "utf-8"},
+        )
+        expected = outcomes(partial(open, local, mode, **text, **model), calls)
+        assert outcomes(partial(files.open, local, mode, **text), calls) == expected, (number, mode)
+        assert files.cat(local) == local.read_bytes() if local.exists() else not files.version(local)
+
+
+def test_random_reads_of_a_large_file(files):
+    rng = Random(1)
+    files.put("/a", content := rng.randbytes(3 * CHUNK_BYTES))
+    with files.open("/a") as file, io.BytesIO(content) as model:
+        for size in (2 * CHUNK_BYTES + 1, 9, *rng.choices((1, 70_000, 10**6, -1), k=30)):
+            assert file.read(size) == model.read(size)
+            at = max(0, model.tell() + rng.choice((0, 0, -(10**5), 10**5, -(10**7))))
+            assert file.seek(at) == model.seek(at)
+
+
+def test_reads_after_a_seek_fetch_little(files):
+    files.put("/a", bytes(2 * CHUNK_BYTES))
+    with patch.object(handles, "read_range", wraps=handles.read_range) as reads, files.open("/a") as file:
+        for at in (7_000_000, 4, 3_000_000):
+            file.seek(at)
+            file.read(200_000)
+    assert [call.args[-1] < 300_000 for call in reads.call_args_list] == [True] * 3
+
+
+def test_appended_text_has_one_byte_order_mark(files):
+    for encoding in ("utf-16", "utf-8-sig"):
+        for mode in "wa":
+            with files.open("/a", mode, encoding=encoding) as file:
+                file.write(mode)
+        assert files.cat("/a") == "wa".encode(encoding)
+
+
+def test_text_is_discarded_after_an_error_or_without_close(files, caplog):
+    for mode in ("w", "wt"):
+        with pytest.raises(TypeError), files.open("/a", mode) as file:
+            file.writelines(["half", None])
+        files.open("/a", mode).write("unclosed")
+    gc.collect()
+    assert (files.version("/a"), caplog.text.count("never closed")) == (1, 2)
+
+
+def test_file_with_a_failed_write_is_not_committed(files):
+    file = files.open("/a", "wb")
+    file.writelines([b"1", b"2"])
+    with patch.object(handles.AsyncWriting, "write", side_effect=Unreachable("")), pytest.raises(Unreachable):
+        file.write(bytes(10**6))
+    with pytest.raises(Conflict):
+        file.close()
+    assert files.version("/a") == 1
+
+
+def test_gzip_csv_and_pickle_round_trip(files):
+    rows = [["é", "two\r\nlines"], ["", '"']] * 9_000
+    with files.open("/c", "w", newline="") as file:
+        csv.writer(file).writerows(rows)
+    with files.open("/c", "r", newline="") as file:
+        assert list(csv.reader(file)) == rows
+    with files.open("/p", "wb") as file, gzip.open(file, "wb") as packed:
+        pickle.dump(rows, packed)
+    with files.open("/p") as file, gzip.open(file) as packed:
+        assert pickle.load(packed) == rows  # noqa: S301
 
 
 def test_opening_without_writing_adds_no_version(files):

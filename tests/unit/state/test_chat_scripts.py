@@ -36,6 +36,14 @@ CASES = [
     ("駅で会議します ｶﾞｲﾄﾞ", ["会議", "ガイド", "駅で*"], ["カイト"]),
     ("พรุ่งนี้ประชุมที่สถานี", ["ประชุม", "สถานี"], ["ประตู"]),
     ("ＦＵＬＬ ﬁle", ["full", "file"], []),
+    ("کلید", ["كليد", "كلي*", "کلىد"], ["گلید"]),
+    ("كليد", ["کلید"], []),
+    ("می\u200cخواهم", ["میخواهم", "مي\u200cخواهم", "خواهم", '"می خواهم"', "میخو*"], ['"خواهم میخواهم"']),
+    ("میخواهم key", ["می\u200cخواهم"], ["key -می\u200cخواهم"]),
+    ("می خواهم", ["می\u200cخواهم"], []),
+    ("ประชุม\u200bที่\u200bสถานี", ["ประชุมที่สถานี", "สถานี"], []),
+    ("ประชุมที่สถานี", ["ประชุม\u200bที่"], []),
+    ("Data\u200bBase", ["database", "base"], []),
 ]
 
 
@@ -77,6 +85,24 @@ def test_old_messages_stay_searchable_while_they_are_indexed_again(feeder, monke
         feeder.machine.check()
     assert [at for _, at in found(feeder, "开会")] == [7, 5, 4, 3, 2, 1]
     assert feeder.machine.tallies["chat.indexed"] == 0
+
+
+def test_both_older_indexes_serve_until_the_newest_has_caught_up(feeder, monkeypatch):
+    monkeypatch.setattr(fulltext.FoldedText, "_step_texts", 2)
+    feeder.do(Create("r"), *[post("common کلید 开会吧")] * 7)
+    settle(feeder)
+    enabled(feeder.machine, 5)
+    feeder.do(*feeder.due()[:2])
+    assert found(feeder, "كليد") == []
+    enabled(feeder.machine)
+    feeder.ok(Redact("r", 3, "ann"))
+    while steps := feeder.due():
+        assert [at for _, at in found(feeder, "کلید")] == [7, 6, 5, 4, 2, 1]
+        assert [at for _, at in found(feeder, "开会")][-3:] == [4, 2, 1]
+        feeder.ok(steps[0])
+        feeder.machine.check()
+    assert len(found(feeder, "كليد")) == 6
+    assert feeder.machine.tallies["chat.indexed"] == feeder.machine.tallies["chat.terms"] == 0
 
 
 @pytest.mark.parametrize("query", ["alert", "ale*", "警"])

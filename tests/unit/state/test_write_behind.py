@@ -15,6 +15,7 @@ from raftos.state import events, reader, row_buffer, storage, writer
 from raftos.state.domains import kv
 from raftos.state.machine import CannotApply
 from tests.unit.api.harness import run
+from tests.unit.enabling import enabled
 from tests.unit.filling import full_disk
 from tests.unit.state.test_replacing import incoming
 
@@ -27,6 +28,8 @@ def refuse_commits(action, verb, *_):
 
 def any_command(rng):
     key, value = rng.choice(["a", "é", "lock/a"]), rng.randbytes(rng.randrange(4))
+    if rng.random() < 0.3:
+        return rng.choice([kv.Increment("a", rng.randrange(-99, 99)), kv.Put("a", b"9", ttl_ms=50)])
     if rng.random() < 0.7:
         return kv.Put(key, value, ttl_ms=rng.choice([None, 50]))
     return rng.choice(
@@ -66,6 +69,8 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
         [],
     )
     expected = []
+    enabled(plain.machine)
+    enabled(late.machine)
     plain.machine.on_events(expected.extend)
     plain.machine._commands.buffered.clear()
     for index in range(1, 150):
@@ -100,6 +105,15 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
     late.machine.check()
     assert late.rows() == plain.rows()
     assert (told, late.machine.state_hash) == (expected, plain.machine.state_hash)
+
+
+def test_counter_expires_although_it_keeps_changing(feeder):
+    enabled(feeder.machine)
+    feeder.do(kv.Put("busy", b"0", ttl_ms=50), kv.Put("renewed", b"0", ttl_ms=50))
+    feeder.now_ms += 100
+    due = feeder.due()
+    feeder.do(kv.Increment("busy"), kv.Put("renewed", b"0", ttl_ms=50), *due)
+    assert [each.key for each in feeder.ask(kv.List()).items] == ["renewed"]
 
 
 def test_rewritten_key_costs_two_statements(feeders):

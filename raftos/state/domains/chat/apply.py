@@ -6,7 +6,7 @@ import sqlite3
 from itertools import takewhile
 from typing import Any, NamedTuple
 
-from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE
+from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE, SPELLINGS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -48,7 +48,8 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 _TEXTS = "SELECT revision AS id, room AS part, sequence AS place, text FROM chat_messages WHERE text <> ''"
 FULL_TEXT = FullText("chat_search", _TEXTS, tally="chat.indexed")
 TERMS = FoldedText("chat_terms", _TEXTS, tally="chat.terms")
-"""Replaces FULL_TEXT, which is kept current until this index has caught up with it, and then emptied."""
+SPELLINGS = FoldedText("chat_spellings", _TEXTS, tally="chat.spellings", has_spellings=True)
+"""Each index replaces the earlier ones, which are kept current until it has caught up, and then emptied."""
 ROOM_BY_NAME = "SELECT number, last, trimmed, archived, keep_messages, keep_ms FROM chat_rooms WHERE room = ?"
 
 _CREATE = "INSERT INTO chat_rooms VALUES (?, ?, 0, 0, 0, NULL, FALSE, ?, ?)"
@@ -99,6 +100,8 @@ def missing(room: str) -> Rejected:
 
 def indexes(level: int) -> tuple[FullText, ...]:
     """The search indexes that exist at a feature level, the current one first."""
+    if level >= SPELLINGS_SINCE:
+        return SPELLINGS, TERMS, FULL_TEXT
     return (TERMS, FULL_TEXT) if level >= SEARCH_TERMS_SINCE else (FULL_TEXT,)
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE
+from raftos.levels import ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE, SPELLINGS_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.chat.apply import (
     FULL_TEXT,
+    SPELLINGS,
     TERMS,
     apply_archive,
     apply_create,
@@ -167,7 +168,12 @@ DOMAIN = Domain(
         MessageRedacted,
         MarkerMoved,
     ),
-    tallies={ROOMS: Tally(MAX_ROOMS), FULL_TEXT.tally: Tally(), TERMS.tally: Tally(since=SEARCH_TERMS_SINCE)},
+    tallies={
+        ROOMS: Tally(MAX_ROOMS),
+        FULL_TEXT.tally: Tally(),
+        TERMS.tally: Tally(since=SEARCH_TERMS_SINCE),
+        SPELLINGS.tally: Tally(since=SPELLINGS_SINCE),
+    },
     grows={Create: lambda _: True, Post: lambda _: True},
     due=due,
     kept_bytes=kept_bytes,

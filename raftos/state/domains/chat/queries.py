@@ -160,7 +160,7 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         query.limit + 1,
         before=query.cursor or MAX_INTEGER,
         skipped=_deleted_rooms(db) if number is None else (),
-        previous=next(iter(replaced), None),
+        previous=replaced,
     )
     # A message that was redacted after the full-text lookup is omitted; an edited message is shown with its
     # new text.

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Sequence
 
+from raftos.levels import INCREMENT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -18,6 +20,8 @@ from raftos.state.domains.kv.types import (
     DeletePrefix,
     Expire,
     Expired,
+    Increment,
+    Incremented,
     KeyDeleted,
     KeyWritten,
     Lock,
@@ -38,11 +42,13 @@ from raftos.state.domains.kv.types import (
     Unlocked,
     Written,
 )
-from raftos.state.limits import shown
+from raftos.state.limits import LEAST_COLUMN, MAX_COLUMN, shown
 from raftos.state.row_buffer import RowBuffer
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _LAST_CHARACTER = "\U0010ffff"
+_INTEGER = re.compile(rb"(?:\xef\xbb\xbf)?\s*+([+-]?[0-9]{1,19})\s*+")
+"""A value from a file or from `echo` may have a byte order mark and a line end."""
 
 NO_LOCK = "(key < 'lock/' OR key >= 'lock0')"
 """The SQL condition for keys that do not begin with `lock/`; `0` is the character after the slash."""
@@ -57,10 +63,14 @@ _WRITE = """
     revision = ?2, expires_ms = ?3, value = ?4
 """
 _REWRITE = "UPDATE kv SET version = ?2, revision = ?3, expires_ms = ?4, value = ?5 WHERE key = ?1"
+_ROW = "SELECT key, version, revision, expires_ms, value FROM kv WHERE key = ?"
 _TOUCH = "UPDATE kv SET expires_ms = ? WHERE key = ?"
 _DELETE = "DELETE FROM kv WHERE key = ?"
 _HAS_VALUE = "SELECT value = ? FROM kv WHERE key = ?"
-_DUE = "SELECT length(key) + length(value) FROM kv WHERE key = ? AND revision = ? AND expires_ms <= ?"
+_DUE = """
+    SELECT length(key) + length(value) FROM kv
+    WHERE key = ? AND revision = ifnull(?, revision) AND expires_ms <= ?
+"""
 _KEYS = """
     SELECT key, length(key) + length(value) FROM kv WHERE key >= ? AND key < ? AND {} ORDER BY key LIMIT ?
 """
@@ -162,8 +172,8 @@ def _record_deletion(context: Context, key: str, size_bytes: int, *, expired: bo
 
 
 def apply_put(db: sqlite3.Connection, command: Put, context: Context) -> Result:
-    expected = command.expect_version
-    rejected = None if expected is None else _check_expected(db, command.key, expected)
+    expected = command.expect_version, command.expect_revision or None
+    rejected = None if expected == (None, None) else _check_expected(db, command.key, *expected)
     if rejected is None and context.counts[KEYS] + context.counts[LOCKS] >= context.most[KEYS]:
         rejected = _check_key_quota(db, context, [command.key])
     return rejected or Ok(Written(command.key, _write(context, command), context.revision))
@@ -176,7 +186,8 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
     directly to SQLite, to learn the key's version.
     """
     counts = context.counts
-    if command.expect_version is not None or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:
+    is_conditional = command.expect_version is not None or command.expect_revision
+    if is_conditional or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:
         return None
     key, value, revision, known = command.key, command.value, context.revision, rows.known[_REWRITE]
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
@@ -190,6 +201,39 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
         counts[STATE_BYTES] += len(value) - len(replaced)
         context.emit(KeyWritten(key, version), value)
     return Ok(Written(key, version, revision))
+
+
+def _sum(value: bytes, by: int) -> int | None:
+    """None unless both the value and the sum are 64-bit integers."""
+    if (found := _INTEGER.fullmatch(value)) and LEAST_COLUMN <= (old := int(found[1])) <= MAX_COLUMN:
+        return old + by if LEAST_COLUMN <= old + by <= MAX_COLUMN else None
+    return None
+
+
+def apply_increment(db: sqlite3.Connection, command: Increment, context: Context) -> Result:
+    key = command.key
+    *_, expires_ms, value = db.execute(_ROW, (key,)).fetchone() or (None, b"0")
+    if (number := _sum(value, command.by)) is None:
+        problem = "would not fit 64 bits" if _INTEGER.fullmatch(value) else "is not a 64-bit integer"
+        return Rejected("conflict", f"the value of key {shown(key)} {problem}; it was not changed")
+    put = Put(key, b"%d" % number, ttl_ms=None if expires_ms is None else expires_ms - context.time_ms)
+    rejected = _check_key_quota(db, context, [key])
+    return rejected or Ok(Incremented(key, number, _write(context, put), context.revision))
+
+
+def buffer_increment(rows: RowBuffer, command: Increment, context: Context) -> Ok | None:
+    """Increment an existing key in the write buffer; return None if `apply_increment` must run."""
+    key, revision, known = command.key, context.revision, rows.known[_REWRITE]
+    if (row := known.get(key) or context.run(_ROW, (key,)).fetchone()) is None:
+        return None
+    _, version, _, expires_ms, replaced = row
+    if (number := _sum(replaced, command.by)) is None:
+        return None
+    version, value = version + 1, b"%d" % number
+    known[key] = rows.dirty[_REWRITE][key] = key, version, revision, expires_ms, value
+    context.counts[STATE_BYTES] += len(value) - len(replaced)
+    context.emit(KeyWritten(key, version), value)
+    return Ok(Incremented(key, number, version, revision))
 
 
 def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> Result:
@@ -316,7 +360,9 @@ def _not_held(name: str, row: tuple[int, int, int] | None) -> Rejected:
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
     expired = 0
     for seen in command.keys:
-        row = db.execute(_DUE, (seen.key, seen.revision, context.time_ms)).fetchone()
+        # An increment changes the revision and keeps the TTL, so a busy counter would never expire.
+        revision = None if context.level >= INCREMENT_SINCE else seen.revision
+        row = db.execute(_DUE, (seen.key, revision, context.time_ms)).fetchone()
         if row:
             db.execute(_DELETE, (seen.key,))
             _record_deletion(context, seen.key, row[0], expired=True)

@@ -11,8 +11,7 @@ deletion, and the cluster's `revision` of that write, which never repeats.
 
 `expect_version` makes a put or a delete conditional; 0 means "must not exist". Use `expect_revision` to tell
 a recreated key from the old one. A put without `ttl_ms` clears an earlier TTL. Keys expire only by command: a
-key stays readable until `kv.expire` is applied. That command names the revision that it saw, so a key that
-was rewritten in between survives.
+key stays readable until `kv.expire` is applied. A key that has got a new TTL in between survives.
 
 A **lock** NAME is the key `lock/NAME`. It exists while the lock is held, and the revision that wrote it is
 the holder's fencing token. `kv.lock`, `kv.renew` and `kv.unlock` write these keys, and from level 3 on the
@@ -27,10 +26,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import FIRST_LEVEL, LOCK_KEYS_SINCE
+from raftos.levels import FIRST_LEVEL, INCREMENT_SINCE, LOCK_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
-from raftos.state.limits import check_count, check_name, check_number, check_text
+from raftos.state.features import since as since_level
+from raftos.state.limits import LEAST_COLUMN, MAX_COLUMN, check_count, check_name, check_number, check_text
 
 MAX_KEY_BYTES = 1024
 MAX_VALUE_BYTES = 1024 * 1024
@@ -139,13 +139,18 @@ def _check_prefix(request: DeletePrefix | List) -> None:
 class Put(Command, frozen=True, tag="kv.put"):
     """Set a key to a value.
 
-    Rejected with `conflict` when the key does not have `expect_version`.
+    Rejected with `conflict` when the key does not have `expect_version` or `expect_revision`.
     """
 
     key: Key
     value: Value
     expect_version: ExpectVersion = None
     ttl_ms: TtlMs = None
+    expect_revision: Annotated[
+        int | msgspec.UnsetType,
+        since_level(INCREMENT_SINCE),
+        described("The revision the key must have been written at. Otherwise `conflict`.", minimum=1),
+    ] = msgspec.UNSET
 
     def value_level(self) -> int:
         return _level_to_write(self.key)
@@ -154,6 +159,28 @@ class Put(Command, frozen=True, tag="kv.put"):
         _check_write(self)
         if self.expect_version is not None:
             _check_expected(self.expect_version, None)
+        if self.expect_revision is not msgspec.UNSET:
+            _check_expected(None, self.expect_revision)
+
+
+class Increment(Command, frozen=True, tag="kv.increment"):
+    """Add to a key's value, a decimal integer. A missing key counts as 0, and a TTL keeps running.
+
+    Rejected with `conflict` unless the old and the new value are signed 64-bit integers.
+    """
+
+    since: ClassVar[int] = INCREMENT_SINCE
+
+    key: Key
+    by: Annotated[int, described("The amount to add, which may be negative.")] = 1
+
+    def validate(self) -> None:
+        check_key(self.key)
+        if self.key.startswith(LOCKED):
+            raise InvalidInput(f"a key under {LOCKED} is a lock, and cannot be incremented; use another key")
+        if type(self.by) is not int:
+            raise InvalidInput(f"`by` must be an int, not {type(self.by).__name__}")
+        check_number("by", self.by, LEAST_COLUMN, MAX_COLUMN)
 
 
 class Delete(Command, frozen=True, tag="kv.delete"):
@@ -390,6 +417,15 @@ class Written(msgspec.Struct, frozen=True, gc=False):
     revision: int
 
 
+class Incremented(msgspec.Struct, frozen=True, gc=False):
+    """A key after an increment."""
+
+    key: str
+    value: int
+    version: int
+    revision: int
+
+
 class Deleted(msgspec.Struct, frozen=True):
     """A key that was deleted."""
 
@@ -506,6 +542,7 @@ class LockFreed(Event, frozen=True, tag="kv.unlocked"):
 
 ANSWERS: Answers = {
     Put: Written,
+    Increment: Incremented,
     Delete: Deleted,
     DeletePrefix: DeletedMany,
     Txn: TxnDone,

@@ -1,0 +1,228 @@
+"""The fsspec file system for `raftos:///PATH`. An entry point registers it, and only fsspec imports it.
+
+Nothing is cached between calls. An unavailable cluster raises `Unavailable`, never an OSError, which fsspec
+and its callers would take for a missing file.
+"""
+
+from __future__ import annotations
+
+import errno
+import posixpath
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from functools import cached_property, partial
+from glob import has_magic
+from typing import Any
+
+from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
+
+from raftos.client import Client
+from raftos.client.core import DEFAULT_TIMEOUT_S
+from raftos.client.files import BlockingFiles
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound
+from raftos.state.domains.files import Entry, Status
+
+Info = dict[str, Any]
+
+
+@contextmanager
+def _os_errors(path: str, conflict: int = errno.EEXIST) -> Iterator[None]:
+    try:
+        yield
+    except (NotFound, Denied, Conflict) as error:
+        numbers = {NotFound.code: errno.ENOENT, Denied.code: errno.EACCES, Conflict.code: conflict}
+        raise OSError(numbers.get(error.code, errno.EIO), error.message, path) from error
+
+
+def _info(path: str, found: Entry | Status) -> Info:
+    is_file = found.kind == "file"
+    return {
+        "name": path,
+        "type": "file" if is_file else "directory",
+        "size": found.size_bytes if is_file else 0,
+        "mtime": found.modified_ms / 1000,
+        "version": found.version,
+    }
+
+
+class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
+    """A cluster's files. The options are those of `Client`, and each process resolves the omitted ones."""
+
+    protocol, root_marker = "raftos", "/"
+
+    def __init__(
+        self,
+        *,
+        endpoints: Sequence[str] | None = None,
+        context: str | None = None,
+        token: str | None = None,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+        **options: Any,
+    ) -> None:
+        # A misspelled option must not silently select the current cluster.
+        if unknown := options.keys() - {
+            "asynchronous",
+            "auto_mkdir",
+            "use_listings_cache",
+            "listings_expiry_time",
+            "max_paths",
+        }:
+            raise InvalidInput(f"unknown option `{min(unknown)}`; use context, endpoints, token or timeout_s")
+        super().__init__(**options)
+        self._connect = partial(Client, endpoints, context, token=token, timeout_s=timeout_s)
+
+    @cached_property
+    def files(self) -> BlockingFiles:
+        return self._connect().files
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        if isinstance(path, list):
+            return list(map(cls._strip_protocol, path))
+        stripped = super()._strip_protocol(path)
+        if str(path).startswith("raftos://") and set(stripped.partition("/")[0]) & set("@:"):
+            raise InvalidInput("write raftos:///PATH, and give a host or a token in `storage_options`")
+        return posixpath.normpath("/" + stripped.lstrip("/"))
+
+    def info(self, path: str, **_: Any) -> Info:
+        with _os_errors(path := self._strip_protocol(path)):
+            return _info(path, self.files.status(path))
+
+    def _type(self, path: str) -> str | None:
+        with suppress(FileNotFoundError):
+            return str(self.info(path)["type"])
+        return None
+
+    def exists(self, path: str, **_: Any) -> bool:
+        return self._type(path) is not None
+
+    def isfile(self, path: str) -> bool:
+        return self._type(path) == "file"
+
+    def modified(self, path: str) -> datetime:
+        return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
+
+    def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
+        with _os_errors(path := self._strip_protocol(path)):
+            try:
+                found = [_info(posixpath.join(path, each.name), each) for each in self.files.ls(path)]
+            except Conflict:
+                found = [self.info(path)]
+        return found if detail else [each["name"] for each in found]
+
+    def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
+        if not create_parents:
+            self.info(self._parent(path))
+        self.makedirs(path)
+
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        with _os_errors(path := self._strip_protocol(path)):
+            if (kind := self._type(path)) is None:
+                self.files.mkdir(path)
+            elif kind == "file" or not exist_ok:
+                raise Conflict("the path exists")
+
+    def rmdir(self, path: str) -> None:
+        if self.isfile(path):
+            raise NotADirectoryError(path)
+        self.rm_file(path)
+
+    def rm_file(self, path: str, *, recursive: bool = False) -> None:
+        with _os_errors(path := self._strip_protocol(path), errno.ENOTEMPTY):
+            self.files.rm(path, recursive=recursive)
+
+    def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        is_limited = recursive and maxdepth is not None
+        paths = self.expand_path(path, recursive=is_limited, maxdepth=maxdepth) if path != [] else []
+        # A folder that no `mkdir` created disappears with its last file.
+        parents = set(map(self._parent, paths))
+        for each in reversed(paths):
+            with suppress(*[FileNotFoundError] * (each in parents)):
+                self.rm_file(each, recursive=recursive and not is_limited)
+
+    def cp_file(self, path1: str, path2: str, **_: Any) -> None:
+        if self.isdir(path1 := self._strip_protocol(path1)):
+            return self.makedirs(path2, exist_ok=True)
+        with _os_errors(path1):
+            self.files.cp(path1, self._strip_protocol(path2))
+        return None
+
+    def mv(
+        self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any
+    ) -> None:
+        """Move each file or folder atomically. A folder cannot be merged into another."""
+        if maxdepth is not None:
+            raise InvalidInput("`maxdepth` is not supported, because a folder moves as a whole")
+        if isinstance(path2, list):
+            moves = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
+        else:
+            is_one = not isinstance(path1, list) and (not has_magic(str(path1)) or self.exists(path1))
+            sources, to = (
+                [self._strip_protocol(path1)] if is_one else self.expand_path(path1),
+                self._strip_protocol(path2),
+            )
+            is_into = sources != [to] and (not is_one or str(path2).endswith("/") or self.isdir(to))
+            moves = [
+                (each, posixpath.join(to, posixpath.basename(each)) if is_into else to) for each in sources
+            ]
+        if len({target for _, target in moves}) < len(moves):
+            raise FileExistsError("several files would get the same path; nothing was moved")
+        for source, target in moves:
+            if source != target:
+                with _os_errors(source):
+                    self.files.mv(source, target, replace=True)
+
+    def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **_: Any) -> None:
+        with self.open(path, "xb" if mode == "create" else "wb") as file:
+            file.write(value)
+
+    def _open(self, path: str, mode: str = "rb", **options: Any) -> RaftosFile:
+        return RaftosFile(self, path, mode, **options)
+
+
+class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
+    """Adapts a binary file of the SDK, which reads one version and does its own read-ahead."""
+
+    loc: int
+
+    def __init__(self, fs: RaftosFileSystem, path: str, mode: str, **options: Any) -> None:
+        if mode not in {"rb", "wb", "ab", "xb"}:
+            raise NotImplementedError(f"fsspec has no mode {mode!r}; use `client.files.open`")
+        with _os_errors(path, errno.EEXIST if mode == "xb" else errno.EISDIR):
+            self._file = fs.files.open(path, mode)  # type: ignore[call-overload]
+        options["size"] = self._file.raw.opened.size_bytes if mode == "rb" else None
+        super().__init__(fs, path, mode, **{"cache_type": "none"} | options)
+        self.loc = self._file.tell()
+
+    def _fetch_range(self, start: int, end: int) -> Any:
+        with _os_errors(self.path, errno.ESTALE):
+            self._file.seek(start)
+            return self._file.read(max(0, min(end, self.size) - start))
+
+    def readline(self, size: int = -1) -> Any:
+        with _os_errors(self.path, errno.ESTALE):
+            self._file.seek(self.loc)
+            self.loc += len(line := self._file.readline(size))
+        return line
+
+    def _upload_chunk(self, final: bool = False) -> None:
+        with _os_errors(self.path, errno.EIO):
+            self._file.write(self.buffer.getvalue())
+        if final and self.autocommit:
+            self.commit()
+
+    def commit(self) -> None:
+        if not self.forced:  # A transaction has ended while the file is open.
+            self.close()
+        with _os_errors(self.path, errno.EEXIST if self.mode == "xb" else errno.ESTALE):
+            self._file.close()
+
+    def discard(self) -> None:
+        self.closed = True
+        self._file.discard()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None and self.mode != "rb":
+            self.discard()
+        self.close()

@@ -1,0 +1,33 @@
+"""Runs the tests in `application/` as a user would: outside the checkout, with a built wheel."""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.install.conda import shell
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
+HERE = Path(__file__).parent
+LIBRARIES = "pytest pytest-xdist fastapi httpx fsspec pandas pyarrow duckdb 'dask[dataframe,distributed]'"
+OFFLINE = "unshare -n sh -c 'ip link set lo up; exec \"$@\"' -" if os.geteuid() == 0 else ""
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    directory = shutil.copytree(HERE / "application", tmp_path_factory.mktemp("user") / "application")
+    shell(f"{sys.executable} -m venv .venv && .venv/bin/pip install -q uv", directory)
+    shell(f".venv/bin/uv build -q --wheel --out-dir . {HERE.parents[1]}", directory)
+    shell(f".venv/bin/uv pip install -q --python .venv *.whl {LIBRARIES}", directory)
+    yield directory
+    shutil.rmtree(directory)
+
+
+@pytest.mark.parametrize("file", sorted(each.name for each in HERE.glob("application/check_*.py")))
+def test_application(project, tmp_path, file):
+    (contexts := tmp_path / "contexts.json").write_text("the user's own")
+    variables = {"RAFTOS_HOME": tmp_path, "RAFTOS_ENDPOINTS": "127.0.0.1:1", "RAFTOS_CONTEXT": "production"}
+    assert " passed" in shell(f"{OFFLINE} .venv/bin/pytest -q -n 2 {file}", project, **variables)
+    assert (list(tmp_path.iterdir()), contexts.read_text()) == ([contexts], "the user's own")

@@ -1,0 +1,65 @@
+"""What fsspec's own tests, in `tests/libraries`, do not cover."""
+
+import pickle
+
+import fsspec
+import pytest
+
+from raftos.errors import InvalidInput, Unavailable
+
+
+@pytest.fixture
+def fs(file_cluster):
+    found = fsspec.filesystem("raftos", skip_instance_cache=True)
+    found.pipe({"/d/a": b"one\ntwo\n", "/d/e/a": b"2"})
+    return found
+
+
+def test_open_file_reads_ranges_of_one_version(fs):
+    with fs.open("raftos:///d/a") as file:
+        assert pickle.loads(pickle.dumps(file)).read(2) == b"on"  # noqa: S301
+        with fs.open("raftos://d/a", "a") as appended:
+            appended.write("three")
+        assert (file.read(1), list(file)) == (b"o", [b"ne\n", b"two\n"])
+    assert fs.cat_file("/d/a", 4, -2) == b"two\nthr"
+
+
+def test_failed_block_or_transaction_writes_nothing(fs):
+    with pytest.raises(TypeError), fs.open("/d/a", "wb") as file:
+        file.writelines([b"half", None])
+    with pytest.raises(TypeError), fs.transaction:
+        fs.pipe({"/d/a": b"new", "/d/b": None})
+    with fs.transaction:
+        fs.pipe("/d/a", b"last")
+        assert fs.info("/d/a")["version"] == 1
+    assert fs.cat("/d/a") == b"last"
+
+
+def test_move_and_delete(fs):
+    with pytest.raises(FileExistsError):
+        fs.mv("/d/**/a", "/flat/")
+    fs.mv("/d/a", "raftos:///d/a")
+    fs.mv("/d", "/moved", recursive=True)
+    assert fs.find("/") == ["/moved/a", "/moved/e/a"]
+    with pytest.raises(OSError, match="not empty"):
+        fs.rm("/moved")
+    fs.rm("/moved/**", recursive=True)
+    with pytest.raises(FileNotFoundError):
+        fs.rm("/moved")
+
+
+def test_outage_is_not_taken_for_a_missing_file():
+    fs = fsspec.filesystem(
+        "raftos", endpoints="127.0.0.1:1", token="x", timeout_s=0.1, skip_instance_cache=True
+    )
+    for method in (fs.exists, fs.isfile, fs.isdir, fs.find, fs.glob):
+        with pytest.raises(Unavailable):
+            method("/a")
+
+
+def test_credentials_in_a_url_and_unknown_options_are_rejected():
+    with pytest.raises(InvalidInput) as raised:
+        fsspec.open("raftos://hunter2@db1/a")
+    assert "hunter2" not in str(raised.value)
+    with pytest.raises(InvalidInput, match="`endpoint`"):
+        fsspec.filesystem("raftos", endpoint="127.0.0.1:1")
