@@ -32,8 +32,8 @@ from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 HOWTOS = ROOT / "docs" / "howto"
-NOT_RUN = {"containers", "from-other-tools", "dask"}
-"""The first is not available, the second has no example, and the third needs the image's Python here."""
+NOT_RUN = {"containers", "from-other-tools", "dask", "bundled-jobs"}
+"""In order: not available, has no example, needs the image's Python here, needs the package index."""
 VALUES = """
 etcd: {enabled: true}
 dns: {enabled: true}

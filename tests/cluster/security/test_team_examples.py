@@ -24,6 +24,7 @@ NOT_RUN = {
     "containers": "only for admins",
     "discovery": "DNS has no users",
     "etcd": "it starts a cluster",
+    "bundled-jobs": "its example needs libraries from the package index",
     **dict.fromkeys(("clients", "dask", "mount", "s3", "web-apps"), "it needs other programs or libraries"),
 }
 BEFORE = {
