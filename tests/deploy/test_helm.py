@@ -32,8 +32,8 @@ from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 HOWTOS = ROOT / "docs" / "howto"
-NOT_RUN = {"containers", "from-other-tools", "dask", "bundled-jobs"}
-"""In order: not available, has no example, needs the image's Python here, needs the package index."""
+NOT_RUN = {"containers", "from-other-tools", "dask", "bundled-jobs", "python-files", "testing-applications"}
+"""They need podman, the image's Python here or the package index, or have no shell example."""
 VALUES = """
 etcd: {enabled: true}
 dns: {enabled: true}

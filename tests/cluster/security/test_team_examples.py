@@ -23,6 +23,8 @@ NOT_RUN = {
     "from-other-tools": "it has no example",
     "containers": "only for admins",
     "discovery": "DNS has no users",
+    "python-files": "it has no shell example",
+    "testing-applications": "it starts a cluster",
     "etcd": "it starts a cluster",
     "bundled-jobs": "its example needs libraries from the package index",
     **dict.fromkeys(("clients", "dask", "mount", "s3", "web-apps"), "it needs other programs or libraries"),
