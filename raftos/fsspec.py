@@ -7,7 +7,9 @@ and its callers would take for a missing file.
 from __future__ import annotations
 
 import errno
+import io
 import posixpath
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -15,11 +17,14 @@ from functools import cached_property, partial
 from glob import has_magic
 from typing import Any
 
+from fsspec.compression import compr
+from fsspec.core import get_compression
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from raftos.client import Client
 from raftos.client.core import DEFAULT_TIMEOUT_S
 from raftos.client.files import BlockingFiles
+from raftos.client.files.objects import FileProxy
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
 from raftos.state.domains.files import Entry, Status
 
@@ -81,7 +86,7 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if isinstance(path, list):
             return list(map(cls._strip_protocol, path))
         stripped = super()._strip_protocol(path)
-        if str(path).startswith("raftos://") and set(stripped.partition("/")[0]) & set("@:"):
+        if str(path).startswith("raftos://") and re.search("^[^/]*[@:]|[?&]token=", stripped):
             raise InvalidInput("write raftos:///PATH, and give a host or a token in `storage_options`")
         return posixpath.normpath("/" + stripped.lstrip("/"))
 
@@ -132,9 +137,18 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         with _os_errors(path := self._strip_protocol(path), errno.ENOTEMPTY):
             self.files.rm(path, recursive=recursive)
 
+    def _matches(self, path: Any) -> list[str]:
+        """Expand patterns. A path that exists stands for itself, even if it has brackets."""
+        if isinstance(path, list | tuple | set):
+            return sorted({match for each in path for match in self._matches(each)})
+        is_pattern = has_magic(path := self._strip_protocol(path)) and not self.exists(path)
+        return list(self.expand_path(path)) if is_pattern else [path]
+
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         is_limited = recursive and maxdepth is not None
-        paths = self.expand_path(path, recursive=is_limited, maxdepth=maxdepth) if path != [] else []
+        paths = (
+            self.expand_path(path, recursive=True, maxdepth=maxdepth) if is_limited else self._matches(path)
+        )
         # A folder that no `mkdir` created disappears with its last file.
         parents = set(map(self._parent, paths))
         for each in reversed(paths):
@@ -157,11 +171,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if isinstance(path2, list):
             moves = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
         else:
-            is_one = not isinstance(path1, list) and (not has_magic(str(path1)) or self.exists(path1))
-            sources, to = (
-                [self._strip_protocol(path1)] if is_one else self.expand_path(path1),
-                self._strip_protocol(path2),
-            )
+            sources, to = self._matches(path1), self._strip_protocol(path2)
+            is_one = sources == [self._strip_protocol(path1)]
             is_into = sources != [to] and (not is_one or str(path2).endswith("/") or self.isdir(to))
             moves = [
                 (each, posixpath.join(to, posixpath.basename(each)) if is_into else to) for each in sources
@@ -176,6 +187,26 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **_: Any) -> None:
         with self.open(path, "xb" if mode == "create" else "wb") as file:
             file.write(value)
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: Any = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        if "r" in mode or ("b" in mode and not compression):
+            return super().open(path, mode, block_size, cache_options, compression, **options)
+        text = {name: options.pop(name, None) for name in ("encoding", "errors", "newline")}
+        file = super().open(path, re.sub("[bt]", "", mode) + "b", block_size, cache_options, **options)
+        try:
+            outer = compr[get_compression(str(path), compression)](file, mode=mode[0])
+            return _Layers(outer if "b" in mode else io.TextIOWrapper(outer, **text), file)
+        except BaseException:
+            file.discard()
+            raise
 
     def _open(self, path: str, mode: str = "rb", **options: Any) -> RaftosFile:
         return RaftosFile(self, path, mode, **options)
@@ -195,6 +226,9 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
         super().__init__(fs, path, mode, **{"cache_type": "none"} | options)
         self.loc = self._file.tell()
 
+    def seekable(self) -> bool:
+        return True  # Otherwise `TextIOWrapper` misplaces the byte order mark of a file that it writes.
+
     def _fetch_range(self, start: int, end: int) -> Any:
         with _os_errors(self.path, errno.ESTALE):
             self._file.seek(start)
@@ -213,8 +247,8 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
             self.commit()
 
     def commit(self) -> None:
-        if not self.forced:  # A transaction has ended while the file is open.
-            self.close()
+        if not (self.forced or self.closed):
+            raise InvalidInput(f"{self.path} is still open, and was not stored; close it in its transaction")
         with _os_errors(self.path, errno.EEXIST if self.mode == "xb" else errno.ESTALE):
             self._file.close()
 
@@ -226,3 +260,24 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
         if kind is not None and self.mode != "rb":
             self.discard()
         self.close()
+
+
+class _Layers(FileProxy):
+    """Text or compression over a writer. Alone, gzip would not close it, and neither would discard it."""
+
+    def __init__(self, outer: Any, inner: RaftosFile) -> None:
+        super().__init__(outer)
+        self._inner = inner
+        self.mode = "w" if isinstance(outer, io.TextIOBase) else "wb"
+
+    def close(self) -> None:
+        with self._inner:
+            self._file.close()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            return self.close()
+        self._inner.discard()
+        with suppress(ValueError):
+            self._file.close()
+        return None

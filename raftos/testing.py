@@ -12,8 +12,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -29,8 +29,15 @@ _WATCHDOG = (
     'read _ || { "$0" -c "from raftos_cli.entry import main; main()" dev stop --purge && rm -r "$1"; }'
 )
 """Stops the members if the test process dies."""
+_EMPTY = dict.fromkeys(
+    ("RAFTOS_CONTEXT", "RAFTOS_ENDPOINTS", "RAFTOS_SECRET_FILE", "RAFTOS_TOKEN", "RAFTOS_TOKEN_FILE"), ""
+)
+"""If these were unset, an application's `load_dotenv` would fill in its real cluster."""
 
 Value = TypeVar("Value")
+
+_environments: list[dict[str, str]] = []
+"""The user's variables, and then those of each running cluster. Clusters may stop in any order."""
 
 
 def _replace_variables(variables: Mapping[str, str]) -> dict[str, str]:
@@ -40,6 +47,17 @@ def _replace_variables(variables: Mapping[str, str]) -> dict[str, str]:
     if module := sys.modules.get("raftos.fsspec"):
         module.RaftosFileSystem.clear_instance_cache()
     return before
+
+
+@contextmanager
+def _variables(variables: dict[str, str]) -> Iterator[None]:
+    before = _replace_variables(variables)
+    _environments.extend([variables] if _environments else [before, variables])
+    try:
+        yield
+    finally:
+        _environments.remove(variables)
+        _replace_variables(_environments[-1] if len(_environments) > 1 else _environments.pop())
 
 
 class Cluster:
@@ -56,7 +74,7 @@ class Cluster:
         with ExitStack() as stack:
             home = tempfile.mkdtemp(prefix="raftos-")
             stack.callback(shutil.rmtree, home, ignore_errors=True)
-            stack.callback(_replace_variables, _replace_variables({"RAFTOS_HOME": home}))
+            stack.enter_context(_variables(_EMPTY | {"RAFTOS_HOME": home}))
             (place := Place(DEFAULT)).folder.mkdir()
             self._started = dev = DevCluster.create(place.directory(None), len(self.members))
             place.register(dev)

@@ -31,7 +31,7 @@ async def increments() -> Row:
     async def rate(call: Call) -> float:
         load = await closed_loop(call, 64, 2)
         assert not load.errors
-        return load.per_s
+        return load.ops_per_s
 
     async with AsyncClient() as client:
         calls = (lambda _: client.kv.increment("counter"), lambda key: client.kv.put(key, VALUE))

@@ -54,11 +54,12 @@ class AsyncClient(AsyncNouns):
         )
 
     def __getstate__(self) -> dict[str, Any]:
-        """A pickled client contains its token, and opens its own connections."""
-        return self._core.arguments
+        """Omit the namespaces, which are created again on first use."""
+        return {name: value for name, value in vars(self).items() if name not in vars(AsyncNouns)}
 
-    def __setstate__(self, arguments: dict[str, Any]) -> None:
-        self._core = Core(**arguments)
+    def __copy__(self) -> Self:
+        vars(other := object.__new__(type(self))).update(vars(self))
+        return other
 
     async def status(self) -> Status:
         """Return the status of all members, as seen by one reachable member."""

@@ -43,7 +43,6 @@ _LISTS = {
     "extras",
     "groups",
     "inputs",
-    "packages",
     "ports",
     "routes",
     "secrets",
@@ -112,6 +111,8 @@ def _list(name: str, value: Any) -> object:
         return value
     if isinstance(value, str | os.PathLike):
         value = [value]
+    if getattr(value, "ndim", 1) != 1:
+        raise WrongType(f"`{name}` must have one dimension; select a column")
     if isinstance(value, Mapping | bytes) or not isinstance(value, Iterable):
         return value
     if not isinstance(value, list | tuple) and len(value := list(islice(value, MAX_WORDS))) == MAX_WORDS:
@@ -133,7 +134,9 @@ def _needs(_name: str, value: object) -> object:
         if isinstance(amount, str):
             needs[key] = _parsed(f"needs[{key!r}]", _RESOURCES.get(key, whole_number(0)), amount)
         elif key == "cpu" and isinstance(amount, float):
-            raise WrongType(f"`needs['cpu']` counts thousandths of a core; for cores, pass cpu={amount}")
+            raise WrongType(
+                "`needs['cpu']` must be an int, in thousandths of a core; the argument `cpu` takes cores"
+            )
         elif key == "cpu" and amount in range(50) and amount % 10:
             warn_once(f"needs={{'cpu': {amount}}} means {amount / 1000} cores; for cores, pass cpu={amount}")
     return needs
@@ -160,7 +163,9 @@ def _problem(name: str, annotation: str, value: object) -> str | None:
     if convert is _list and (isinstance(value, bytes) or not isinstance(value, Sequence)):
         return f"must be a list, not {type(value).__name__}"
     if convert in {_list, _texts, _needs} and isinstance(value, Iterable):
-        for each in value.values() if isinstance(value, Mapping) else value:
+        for each in (
+            (*value.values(), *(value if convert is _texts else ())) if isinstance(value, Mapping) else value
+        ):
             if not isinstance(each, int if convert is _needs else str | os.PathLike):
                 return f"cannot contain {type(each).__name__}"
     return (

@@ -265,9 +265,9 @@ def _normalize_endpoint(endpoint: str) -> str:
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
 
-def _check_token(token: str) -> None:
+def _check_token(token: object) -> None:
     # The token goes into an HTTP header, where a line break would inject another header.
-    if token and not _TOKEN.fullmatch(token):
+    if token and not (isinstance(token, str) and _TOKEN.fullmatch(token)):
         raise InvalidInput(
             "a token has letters, digits and underscores only; use the complete output of `raftos token show`"
         )

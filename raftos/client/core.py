@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Protocol, TypeVar
 from urllib.parse import urlencode
 from weakref import WeakSet
@@ -58,7 +59,7 @@ class Core:
     """One client's connection to the cluster. It is bound to the event loop of its first use."""
 
     def __init__(self, target: Target, *, timeout_s: float, attempt_timeout_s: float) -> None:
-        self.arguments = {"target": target, "timeout_s": timeout_s, "attempt_timeout_s": attempt_timeout_s}
+        self._create_copy = partial(Core, target, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s)
         self._is_deadline = timeout_s is not DEFAULT_TIMEOUT_S
         if timeout_s < SHORTEST_TIMEOUT_S or attempt_timeout_s <= 0:
             raise InvalidInput(
@@ -82,6 +83,10 @@ class Core:
         if target.context:
             self.trust.on_change = self._save_authority
         at_fork.tell(self, Core._forked)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """A pickled client contains its token, and opens its own connections."""
+        return self._create_copy, ()
 
     def _forked(self) -> None:
         """In a forked child, drop the parent's event loop and everything bound to it."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftos.client.arguments import WrongType
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Expired, InvalidInput
@@ -27,6 +28,8 @@ class AsyncSecrets:
     async def set(self, name: str, value: bytes | str) -> Secret:
         """Create or replace a secret of at most 64 KiB. Raises Denied, TooLarge, Conflict (locked)."""
         content = value.encode(errors="surrogateescape") if isinstance(value, str) else value
+        if not hasattr(content, "__len__"):
+            raise WrongType(f"`value` must be bytes or str, not {type(value).__name__}")
         check_secret(name, content)
 
         async def send() -> Secret:

@@ -35,12 +35,19 @@ class Client(BlockingNouns):
         )
         super().__init__(Background(client.close), client)
 
-    def __getstate__(self) -> object:
-        return self._verbs.__getstate__()
+    def __getstate__(self) -> dict[str, Any]:
+        return {
+            name: value
+            for name, value in vars(self).items()
+            if name not in {"_background", *vars(BlockingNouns)}
+        }
 
-    def __setstate__(self, arguments: dict[str, Any]) -> None:
-        (client := AsyncClient.__new__(AsyncClient)).__setstate__(arguments)
-        super().__init__(Background(client.close), client)
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, _background=Background(state["_verbs"].close))
+
+    def __copy__(self) -> Self:
+        vars(other := object.__new__(type(self))).update(vars(self))
+        return other
 
     status = blocking(AsyncClient.status)
     events = following(AsyncClient.events)

@@ -41,6 +41,7 @@ from typing import Annotated
 
 import msgspec
 
+from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
 from raftos.levels import GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE, VOLUMES_SINCE
 from raftos.rpc.base import Verb
@@ -289,7 +290,7 @@ URGENT_SYNC = replace(IDLE_SYNC, slow_after_s=0.4)
 RETURN = Verb(name="agents.return", request=Return, answer=Returned)
 
 
-class Enroll(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class Enroll(Confidential, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Get a credential for one agent, valid until it is revoked.
 
     `conflict` while an agent with this id is alive, unless it presents its current token.
@@ -304,7 +305,7 @@ class Enroll(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     token: Annotated[str, described("The agent's current token, if any.")] = ""
 
 
-class Enrolled(msgspec.Struct, frozen=True):
+class Enrolled(Confidential, frozen=True):
     """The agent's own token, shown only once, and the name of its cluster."""
 
     token: str

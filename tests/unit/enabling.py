@@ -15,9 +15,9 @@ _migrated: dict[tuple[int, bytes], bytes] = {}
 """Migrated databases, by level and the hash of their content before. A copy is faster than a migration."""
 
 
-def enabled(machine: Machine, level: int = LEVEL) -> Machine:
+def enabled(machine: Machine, level: int | None = None) -> Machine:
     """Enable a feature level directly, without log entries, and return the state machine."""
-    _migrate(machine._db, level)
+    _migrate(machine._db, level := level or LEVEL)
     machine._writer.tallies.values[CLUSTER_LEVEL] = level
     machine._db.execute("BEGIN")
     machine._writer.tallies.save()

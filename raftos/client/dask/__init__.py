@@ -53,6 +53,9 @@ class DaskOptions(TypedDict, total=False):
     inputs: Sequence[str | Path]
     env: Mapping[str, str]
     secrets: Sequence[str]
+    cpu: float | str
+    memory: int | str
+    gpu: int
     needs: Mapping[str, int]
     where: Mapping[str, str]
     priority: int
@@ -165,6 +168,7 @@ class AsyncDask:
                 await self._kv.delete(lease)
 
 
+@normalized
 class BlockingDask(Blocking):
     """`client.dask`: a Dask cluster that lasts for a block."""
 

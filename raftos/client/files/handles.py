@@ -29,7 +29,7 @@ from raftos.client.files.modes import FileExists, FileNotFound
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload, Uploaded
 from raftos.errors import Conflict, InvalidInput, NotFound
-from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened, check_file
+from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened, check_expected, check_file
 
 _log = logging.getLogger(__name__)
 _decode_opened = msgspec.msgpack.Decoder(Opened).decode
@@ -96,6 +96,7 @@ class AsyncWriting:
         self, core: Core, sender: Sender, path: str, expect_version: int | None, mode: str = "wb"
     ) -> None:
         check_file(path)
+        check_expected(expect_version)
         self._core, self._sender, self._path, self._mode = core, sender, path, mode
         self._upload = Upload(core, sender, path)
         self._chunker: Chunker | None = None

@@ -99,7 +99,7 @@ class Writing(io.RawIOBase):
 
     def _send(self, data: bytearray | memoryview) -> None:
         if self._has_gap:
-            raise Conflict("part of this file could not be written; open it and write again")
+            raise Conflict("part of this file could not be written; restart the upload")
         if data:
             self._has_gap = self._has_written = True
             self._background.run(self._writing.write(data))
@@ -220,19 +220,19 @@ class TextWriting(io.TextIOWrapper):
 
 
 @io.IOBase.register
-class _TextOrBytes:
-    """A text file that is no `TextIOBase`, which pyarrow would reject: mode `w` was binary until 0.4."""
+class FileProxy:
+    """Forwards everything to a file."""
 
-    def __init__(self, file: TextWriting) -> None:
+    def __init__(self, file: Any) -> None:
         self._file = file
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._file, name)
 
-    def __iter__(self) -> Iterator[str]:
-        return self._file
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._file)
 
-    def __next__(self) -> str:
+    def __next__(self) -> Any:
         return next(self._file)
 
     def __enter__(self) -> Self:
@@ -267,4 +267,5 @@ def open_object(
     if "b" in mode:
         return writer
     text_writer = TextWriting(writer, **options)
-    return text_writer if given or "t" in mode else _TextOrBytes(text_writer)
+    # Programs for 0.4, where every mode was binary, may give the file to pyarrow, which rejects TextIOBase.
+    return text_writer if given else FileProxy(text_writer)

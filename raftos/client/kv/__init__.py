@@ -136,13 +136,13 @@ class AsyncKv:
         After a concurrent write, `function` is called again, with backoff; after `timeout_s`, this raises
         Conflict. With `AsyncClient` it may be `async`. Like `put`, this replaces the key's TTL.
         """
-        pauses = _pauses(key, function, timeout_s)
+        pauses, ttl_ms = _pauses(key, function, timeout_s), None if ttl_s is None else _milliseconds(ttl_s)
         while True:
             await asyncio.sleep(next(pauses))
             old = await self.get(key, default=None)
             result = function(old.value if old else None)
             value = _bytes(await result if isinstance(result, Awaitable) else result, _RESULT)
-            if await _swap(self, key, old, value, ttl_s):
+            if await _swap(self, key, old, value, ttl_ms):
                 return value
 
     @overload
@@ -305,12 +305,12 @@ class BlockingKv(Blocking):
         self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S
     ) -> bytes:
         """Like `AsyncKv.update`. `function` runs on the calling thread, and may use the client."""
-        pauses = _pauses(key, function, timeout_s)
+        pauses, ttl_ms = _pauses(key, function, timeout_s), None if ttl_s is None else _milliseconds(ttl_s)
         while True:
             time.sleep(next(pauses))
             old = self._background.run(self._verbs.get(key, default=None))
             value = _bytes(function(old.value if old else None), _RESULT)
-            if self._background.run(_swap(self._verbs, key, old, value, ttl_s)):
+            if self._background.run(_swap(self._verbs, key, old, value, ttl_ms)):
                 return value
 
     def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> Mirror:
@@ -357,12 +357,11 @@ def _pauses(key: str, function: object, timeout_s: Duration) -> Iterator[float]:
     raise Conflict(f"key {key!r} kept changing, and was not updated; raise `timeout_s`, or use a lock")
 
 
-async def _swap(kv: AsyncKv, key: str, old: Item | None, value: bytes, ttl_s: Duration | None) -> bool:
+async def _swap(kv: AsyncKv, key: str, old: Item | None, value: bytes, ttl_ms: int | None) -> bool:
     """Write a value unless the key has changed. A transaction works at every feature level."""
     unchanged = Compare(key, revision=old.revision) if old else Compare(key, version=0)
-    put = TxnPut(key, value, None if ttl_s is None else _milliseconds(ttl_s))
     try:
-        await kv.txn(compare=[unchanged], writes=[put])
+        await kv.txn(compare=[unchanged], writes=[TxnPut(key, value, ttl_ms)])
     except Conflict as error:
         if error.code != Conflict.code:
             raise

@@ -16,7 +16,7 @@ import builtins
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from pathlib import PurePath
-from typing import cast
+from typing import Any
 
 import msgspec
 from msgspec import UNSET
@@ -141,19 +141,28 @@ class AsyncTasks:
         `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
         items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
         """
-        arguments = dict(locals())
-        argv, items = cast(
-            "tuple[Sequence[str], Sequence[str] | None]", (argv, items)
-        )  # `normalized` did it.
+        return await self._submit(**{name: value for name, value in locals().items() if name != "self"})
+
+    async def _submit(
+        self,
+        argv: Sequence[str],
+        count: int | None,
+        items: Sequence[str] | None,
+        together: int | None,
+        **given: Any,
+    ) -> Submitted:
         if count is None and items is None and (together or 1) > 1:
             count = together
         _check_array(count, items, together)
         if items is not None:
-            argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
-        spec = finished(build_spec("task", Spec(tuple(argv), large_output=large_output), arguments))
+            argv = compile_command(
+                argv, items, **{name: given[name] for name in ("quote", "placeholders", "replace")}
+            )
+        spec = finished(build_spec("task", Spec(tuple(argv), large_output=given["large_output"]), given))
         parts = _parts(count, items, together or 1)
-        command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))
-        if name is not None:
+        queueing = given["key"], given["priority"], given["parallel"]
+        command = Submit(spec, *parts[0], len(parts) > 1, *queueing, together, tuple(given["after"]))
+        if (name := given["name"]) is not None:
             command = msgspec.structs.replace(command, name=name)
         return await self._send(command, parts)
 

@@ -60,6 +60,7 @@ def processes_in(home):
 def test_whole_cluster_restarts_and_leaves_nothing():
     before = dict(os.environ)
     with Cluster() as cluster:
+        assert os.environ.setdefault("RAFTOS_ENDPOINTS", "as load_dotenv does") == ""
         client, home = cluster.client(timeout_s=60), os.environ["RAFTOS_HOME"]
         assert [each.state for each in client.tasks.map(["echo", "{}"], range(2))] == ["succeeded"] * 2
         client.tasks.submit(["sh", "-c", "sleep 600; true", home])

@@ -38,7 +38,7 @@ def with_duckdb(url):
         for _ in range(2):
             db.from_df(FRAME).to_csv(f"{url}/a.csv")
         db.read_csv(f"{url}/a.csv").to_parquet(f"{url}/parts", partition_by=["part"])
-        return db.read_parquet(f"{url}/parts/*/*.parquet").sum("n").fetchone()[0]
+        return db.read_parquet(f"{url}/parts/*/*.parquet").sum("n").fetchall()[0][0]
 
 
 def with_dask(url):

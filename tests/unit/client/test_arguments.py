@@ -1,5 +1,6 @@
 """Arguments as people write them, plain results, and clients in other processes."""
 
+import copy
 import json
 import math
 import pickle
@@ -101,6 +102,12 @@ def test_client_works_in_a_process_pool(client):
         assert pool.submit(methodcaller("batch", [kv.Increment("n")]), client).result()[0].value == 1
     with pytest.raises(TypeError, match="Client itself"):
         pickle.dumps(client.kv.get)
+
+
+def test_copy_keeps_attributes(client):
+    client.colour = "red"
+    assert (copy.copy(client).colour, copy.copy(client).kv.increment("n")) == ("red", 1)
+    assert client.kv.increment("n") == 2
 
 
 def test_token_is_in_no_repr_or_error(client):

@@ -5,14 +5,17 @@ import pickle
 import fsspec
 import pytest
 
-from raftos.errors import InvalidInput, Unavailable
+from raftos.errors import InvalidInput, LimitReached, Unavailable
 
 
 @pytest.fixture
 def fs(file_cluster):
     found = fsspec.filesystem("raftos", skip_instance_cache=True)
     found.pipe({"/d/a": b"one\ntwo\n", "/d/e/a": b"2"})
-    return found
+    yield found
+    for each in (found, *found._cache.values()):
+        each.files._background.stop()
+    found.clear_instance_cache()
 
 
 def test_open_file_reads_ranges_of_one_version(fs):
@@ -35,7 +38,28 @@ def test_failed_block_or_transaction_writes_nothing(fs):
     assert fs.cat("/d/a") == b"last"
 
 
+def test_errors_under_text_and_compression_are_raised_and_change_nothing(fs):
+    for options in ({}, {"compression": "gzip"}, {"encoding": "wrong"}, {"compression": "wrong"}):
+        with pytest.raises((TypeError, LookupError, ValueError)), fs.open("/d/a", "w", **options) as file:
+            file.writelines(["half", None])
+    with pytest.raises(InvalidInput), fs.transaction:
+        file = fs.open("/d/a", "w")
+    fs.files.set("/d", quota_bytes=10)
+    with pytest.raises(LimitReached), fs.open("/d/a", "wb", compression="gzip") as file:
+        file.write(b"new")
+    assert fs.info("/d/a")["version"] == 1
+
+
+def test_appended_text_has_one_byte_order_mark(fs):
+    for mode in "wa":
+        with fs.open("/a", mode, encoding="utf-16") as file:
+            file.write(mode)
+    assert fs.cat("/a") == "wa".encode("utf-16")
+
+
 def test_move_and_delete(fs):
+    fs.pipe("/d/[a]", b"")
+    fs.rm("/d/[a]")
     with pytest.raises(FileExistsError):
         fs.mv("/d/**/a", "/flat/")
     fs.mv("/d/a", "raftos:///d/a")
@@ -55,6 +79,7 @@ def test_outage_is_not_taken_for_a_missing_file():
     for method in (fs.exists, fs.isfile, fs.isdir, fs.find, fs.glob):
         with pytest.raises(Unavailable):
             method("/a")
+    fs.files._background.stop()
 
 
 def test_credentials_in_a_url_and_unknown_options_are_rejected():

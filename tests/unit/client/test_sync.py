@@ -62,6 +62,7 @@ def test_every_async_method_has_a_blocking_counterpart(noun: str | None) -> None
     methods = {name: method for name, method in inspect.getmembers(type(theirs)) if not name.startswith("_")}
     for name in methods.keys() - {*ASYNC_ONLY, *NAMESPACES}:
         parameters = inspect.signature(getattr(ours, name)).parameters.keys()
+        parameters -= {"text"} if (noun, name) == ("files", "open") else set()  # Only blocking files decode.
         assert parameters == inspect.signature(getattr(theirs, name)).parameters.keys(), name
         assert inspect.getdoc(getattr(type(ours), name)), name
     assert sorted(name for name in dir(Client) if name in NAMESPACES) == NAMESPACES
