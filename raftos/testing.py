@@ -45,7 +45,12 @@ def _replace_variables(variables: Mapping[str, str]) -> dict[str, str]:
     before = {name: os.environ.pop(name) for name in names}
     os.environ.update(variables)
     if module := sys.modules.get("raftos.fsspec"):
-        module.RaftosFileSystem.clear_instance_cache()
+        kinds = [
+            module.AbstractFileSystem
+        ]  # A wrapper such as `simplecache::` retains its inner file system.
+        while kinds:
+            (kind := kinds.pop()).clear_instance_cache()
+            kinds += kind.__subclasses__()
     return before
 
 

@@ -48,6 +48,10 @@ _UNDECOMPOSED = str.maketrans(
     }
 )
 _TERM = re.compile(r"[a-z0-9\x80-\U0010ffff]+")
+_VARIANTS = {"\u0643": "\u06a9", "\u064a": "\u06cc", "\u0649": "\u06cc", "\u06d5": "\u0647"}
+"""The forms of kaf, yeh and heh, and the digits, that look alike in Arabic and Persian."""
+_VARIANTS |= {chr(0x660 + digit): chr(0x6F0 + digit) for digit in range(10)}
+_VARIANT = re.compile(f"[{''.join(_VARIANTS)}]")
 _ZERO_WIDTH = re.compile("[\u200b\u200c\u2060\ufeff]")
 _BOUNDARY = " \u2063 "
 """A term that no query contains, so that no phrase spans it."""
@@ -115,8 +119,7 @@ def spellings(text: str) -> list[str]:
 
 
 def fold_variants(terms: str) -> str:
-    """Replace Arabic kaf, yeh and alef maksura with the Persian letters that look alike."""
-    return terms.replace("\u0643", "\u06a9").replace("\u064a", "\u06cc").replace("\u0649", "\u06cc")
+    return _VARIANT.sub(lambda found: _VARIANTS[found[0]], terms)
 
 
 def index_spellings(text: str) -> str:

@@ -212,6 +212,15 @@ def versions_and_tls():
     asyncio.run(main())
 
 
+def raftos_urls():
+    import dask.dataframe as dd
+
+    with Client() as client, client.dask(1, packages=["pyarrow", "raftos-cluster"], cpu=0.1, lease_s="1m"):
+        client.files.put("/in/a.csv", b"n\n1\n2\n")
+        dd.read_csv("raftos:///in/*.csv").to_parquet("raftos:///out")
+        assert dd.read_parquet("raftos:///out").n.sum().compute() == 3
+
+
 def read_without_certificate(address):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

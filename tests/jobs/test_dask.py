@@ -52,6 +52,10 @@ def test_workers_have_the_callers_versions_and_project_and_need_a_certificate(ca
     call(CALLER, "versions_and_tls")
 
 
+def test_workers_read_and_write_raftos_urls(call):
+    call(CALLER, "raftos_urls")
+
+
 def test_errors_name_their_cause_and_leave_nothing(call):
     write({"broken/dask.py": "raise SystemExit('broken')"})
     call(CALLER, "errors")

@@ -13,7 +13,11 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
+
+# Before Dask imports fsspec, which reads the entry points once.
+sys.path.insert(0, str(Path(__file__).absolute().with_name("raftos.zip")))
 
 import dask
 from distributed import Nanny, Scheduler

@@ -20,7 +20,7 @@ from raftos.bundled import catalog
 from raftos.bundled.dask_tls import security_of
 from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking
-from raftos.client.dask.environment import dependency_block
+from raftos.client.dask.environment import archive_raftos, dependency_block
 from raftos.client.jobs import AsyncJobs
 from raftos.client.jobs.store import JobStore
 from raftos.client.kv import AsyncKv
@@ -205,10 +205,7 @@ async def _connect(address: str, security: object) -> Any:
 
 
 def _write_script(directory: Path, packages: Sequence[str] | None) -> tuple[Path, Path]:
-    """Return the script of all processes, and the directory of the modules that it imports."""
+    """Return the script of all processes, and the archive from which it imports raftos."""
     source = (Path(catalog.__file__).parent / "scripts" / _SCRIPT).read_bytes()
-    files = {_SCRIPT: dependency_block(packages).encode() + source}
-    for name, content in (files | catalog.libraries()).items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_bytes(content)
-    return directory / _SCRIPT, directory / "raftos"
+    (directory / _SCRIPT).write_bytes(dependency_block(packages).encode() + source)
+    return directory / _SCRIPT, archive_raftos(directory / "raftos.zip")

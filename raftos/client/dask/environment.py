@@ -1,4 +1,4 @@
-"""Describes this process's Python and libraries as a PEP 723 block. Blocks."""
+"""Describes this process's Python and libraries as a PEP 723 block, and archives raftos itself. Blocks."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import re
 import sys
 from collections.abc import Sequence
 from importlib import metadata
+from pathlib import Path
+from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 from raftos.common.textinput import warn
 
@@ -41,6 +43,9 @@ def dependency_block(packages: Sequence[str] | None) -> str:
         packages = sorted(versions.keys() - required)
         if missing := sorted(local - {_OWN}):
             warn(f"the workers lack {', '.join(missing)}, which no index has; send them with `project`")
+    if _OWN in packages:
+        own = [each for each in metadata.requires(_OWN) or () if "extra ==" not in each]
+        packages = [*own, *{*packages} - {_OWN}]
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     lines = (
         "/// script",
@@ -50,3 +55,17 @@ def dependency_block(packages: Sequence[str] | None) -> str:
         "///",
     )
     return "".join(f"# {line}\n" for line in lines)
+
+
+def archive_raftos(file: Path) -> Path:
+    """Write an importable archive with the fsspec entry point. It has no times, so it is uploaded once."""
+    root = Path(__file__).parents[3]
+    contents = {each.relative_to(root).as_posix(): each.read_bytes() for each in root.glob("raftos/**/*.py")}
+    contents["raftos_sdk-0.dist-info/METADATA"] = b"Name: raftos-sdk\nVersion: 0\n"
+    contents["raftos_sdk-0.dist-info/entry_points.txt"] = (
+        b"[fsspec.specs]\nraftos = raftos.fsspec:RaftosFileSystem"
+    )
+    with ZipFile(file, "w") as archive:
+        for name in sorted(contents):
+            archive.writestr(ZipInfo(name), contents[name], ZIP_DEFLATED, 1)
+    return file

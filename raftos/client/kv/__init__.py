@@ -126,6 +126,8 @@ class AsyncKv:
         A missing key counts as 0, and a TTL keeps running. Raises Conflict, and changes nothing, unless the
         value and the sum are signed 64-bit integers.
         """
+        if type(by) not in {int, bool} and hasattr(by, "__index__"):  # Such as a NumPy integer.
+            by = int(by)
         return (await self._core.command(Increment(key, by), _decode_incremented)).value
 
     async def update(
@@ -376,7 +378,8 @@ def _bytes(value: object, name: str = "a value") -> bytes:
         return value
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise WrongType(f"{name} must be bytes or str, not {type(value).__name__}; encode it, or use `put_json`")
+    advice = "convert it" if name == _RESULT else "use `put_json` for other types"
+    raise WrongType(f"{name} must be bytes or str, not {type(value).__name__}; {advice}")
 
 
 def _to_json(value: object) -> bytes:

@@ -24,3 +24,15 @@ class TestRaftos(
     @pytest.fixture
     def fs_path(self):
         return "/suite"
+
+
+def test_caching_url_follows_the_current_cluster():
+    def write(text):
+        with fsspec.open("simplecache::raftos:///a", "wb") as file:
+            file.write(text)
+
+    with Cluster(1) as outer:
+        write(b"outer")
+        with Cluster(1) as inner:
+            write(b"inner")
+            assert [each.client().files.cat("/a") for each in (outer, inner)] == [b"outer", b"inner"]
