@@ -13,10 +13,7 @@ import time
 from collections.abc import Iterator
 
 import fsspec
-import numpy as np
 import psutil
-import pyarrow as pa
-import pyarrow.parquet as pq
 import uvloop
 
 from bench.harness.client import VALUE, Call, closed_loop
@@ -40,6 +37,10 @@ async def increments() -> Row:
 
 
 def one_column(client: Client, megabytes: int, group_rows: int) -> Iterator[Row]:
+    import numpy as np
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
     def read(fs: fsspec.AbstractFileSystem) -> tuple[float, int]:
         began_s, before = time.perf_counter(), psutil.net_io_counters(pernic=True)["lo"].bytes_sent
         found = pq.read_table("data/a.parquet", columns=["7"], filesystem=fs)
