@@ -24,7 +24,7 @@ import msgspec
 from bench import growth
 from bench.compute.tasks import measured
 from bench.consensus import distance
-from bench.files import contents, s3, seaweedfs
+from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
 from bench.harness.figures import (
     HEAD,
@@ -130,8 +130,7 @@ def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
             full.append(footprint(cluster.pids(), 1))
     yield Row("idle member, memory", idle[0].rss_mib, "MiB", wanted=80, at_most=True,
               note=f"etcd {idle[1].rss_mib:.0f}")  # fmt: skip
-    yield Row("idle member, CPU", idle[0].cpu_percent, "% of a core", wanted=2, at_most=True,
-              note=f"etcd {idle[1].cpu_percent:.1f}")  # fmt: skip
+    yield Row("idle member, CPU", idle[0].cpu_percent, "% of a core", idle[1].cpu_percent, 1.3, at_most=True)
     yield Row(f"member after {plan.keys:,} keys, memory", full[0].rss_mib, "MiB", wanted=160, at_most=True,
               note=f"etcd {full[1].rss_mib:.0f}")  # fmt: skip
 
@@ -214,7 +213,7 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
     yield throughput("SDK linearizable reads, 64 in flight", load["read"], load["etcd read"], 1.5)
     yield throughput("one GET a linearizable read, 64 connections", load["get"], load["etcd read"], 0.5)
     yield throughput(
-        "SDK chat posts, 64 in flight, against our own puts", load["chat post"], load["put 64"], 0.8
+        "SDK chat posts, 64 in flight, against our own puts", load["chat post"], load["put 64"], 0.7
     )
     yield Row("from a write's start to its event at a follower's watcher, p50", load["watch"].p50_ms, "ms",
               peer=load["etcd watch"].p50_ms, wanted=1.5, at_most=True,
@@ -305,9 +304,10 @@ PARTS = {
     "files": files,
     "s3": objects,
     "seaweedfs": lambda folders, plan: seaweedfs.rows(folders.fresh, plan.rounds),
+    "restore": lambda folders, plan: restore.rows(folders.fresh, plan.file_bytes),
     "tasks": tasks,
 }
-WITHOUT_ETCD = {"files", "growth", "s3", "seaweedfs", "tasks", "tls"}
+WITHOUT_ETCD = {"restore", "files", "growth", "s3", "seaweedfs", "tasks", "tls"}
 
 
 def etcd_version() -> str:

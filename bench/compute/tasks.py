@@ -67,7 +67,7 @@ def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
             peer.stdin.flush()
             peers.append(json.loads(peer.stdout.readline())["per_s"])
     yield Row("`echo` on 10 machines, beside Dask's 10 workers", median(ours), "/s", peer=median(peers),
-              wanted=1.2)  # fmt: skip
+              wanted=1.5)  # fmt: skip
     yield Row("`echo` on 10 machines", median(ours), "/s", wanted=150)
 
 

@@ -349,9 +349,14 @@ def restore(
 def _restore_contents(
     run: Invocation, target: str, passphrase: str | None, *, paused: bool
 ) -> RestoredContents:
+    from raftos.backup.results import periodically
+
+    lines = periodically(
+        lambda done, total: run.output.say(f"Restored {readable_size(done)} of {readable_size(total)}.")
+    )
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("restore") as progress:
         result = client.backup.restore_contents(
-            target, passphrase=passphrase, progress=progress, paused=paused
+            target, passphrase=passphrase, progress=progress or lines, paused=paused
         )
     run.output.say(
         f"Sent {readable_size(result.sent_bytes)}; {counted(result.files, 'file')}, fsck is clean."

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import IO, Protocol
 
 from raftos.backup.catalog import catalog_of
@@ -10,6 +12,8 @@ from raftos.backup.index import open_index
 from raftos.backup.repository import PACK_BYTES, Location, Repository
 from raftos.backup.results import Backup, Progress
 from raftos.chunks.content import Content
+
+PACKS_IN_FLIGHT = 3
 
 
 class Destination(Protocol):
@@ -34,25 +38,26 @@ def export_state(repository: Repository, backup_id: str | None, output: IO[bytes
 def send_contents(repository: Repository, cluster: Destination, progress: Progress) -> tuple[int, list[str]]:
     """Upload the chunks that the cluster is missing. Returns the bytes sent and the damaged packs found."""
     sent_bytes = done_bytes = 0
-    with open_index(repository) as index:
+    sending: deque[tuple[Future[int], int]] = deque()
+    with open_index(repository) as index, ThreadPoolExecutor(PACKS_IN_FLIGHT) as threads:
         damaged, total_bytes = set(index.damaged), sum(index.packs.values())
-        for pack, size_bytes in index.packs.items():
-            locations = index.in_pack(pack)
-            groups = cluster.lacking([each.hash for each in locations])
-            if wanted := [each for each in locations if each.hash in groups]:
-                sent_bytes += _send_pack(repository, cluster, wanted, groups, damaged)
-            done_bytes += size_bytes
-            progress(done_bytes, total_bytes)
+        for count, (pack, size_bytes) in enumerate(index.packs.items(), 1):
+            sending.append(
+                (threads.submit(_send_pack, repository, cluster, index.in_pack(pack), damaged), size_bytes)
+            )
+            while len(sending) >= (PACKS_IN_FLIGHT if count < len(index.packs) else 1):
+                sent, pack_bytes = sending.popleft()
+                sent_bytes += sent.result()
+                progress(done_bytes := done_bytes + pack_bytes, total_bytes)
     return sent_bytes, sorted(damaged)
 
 
 def _send_pack(
-    repository: Repository,
-    cluster: Destination,
-    wanted: Sequence[Location],
-    groups: dict[bytes, int],
-    damaged: set[str],
+    repository: Repository, cluster: Destination, locations: Sequence[Location], damaged: set[str]
 ) -> int:
+    groups = cluster.lacking([each.hash for each in locations])
+    if not (wanted := [each for each in locations if each.hash in groups]):
+        return 0
     batch: list[tuple[bytes, Content, int]] = []
     read_bytes = sent_bytes = 0
     for location, content in repository.read_chunks(wanted):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import ClassVar
 
@@ -94,3 +95,16 @@ class Extracted(msgspec.Struct, frozen=True):
 
 def no_progress(_done_bytes: int, _total_bytes: int) -> None:
     """The default progress callback."""
+
+
+def periodically(report: Progress, interval_s: float = 10.0) -> Progress:
+    """Pass progress on at most once in each interval, as for a log."""
+    due_s = time.monotonic() + interval_s
+
+    def progress(done_bytes: int, total_bytes: int) -> None:
+        nonlocal due_s
+        if time.monotonic() >= due_s:
+            due_s = time.monotonic() + interval_s
+            report(done_bytes, total_bytes)
+
+    return progress

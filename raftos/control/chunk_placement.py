@@ -24,6 +24,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
 from math import log
+from operator import attrgetter
 from typing import NamedTuple
 
 from raftos.control.view import View
@@ -91,7 +92,7 @@ def plan(view: View) -> list[Command]:
     sized = {member: report for member, report in view.reports.items() if report.capacity_bytes}
     full = frozenset(member for member, report in sized.items() if report.free_bytes < CHUNK_BYTES)
     situation = Situation(
-        max((group.revision for group in view.groups), default=0),
+        max(map(attrgetter("revision"), view.groups), default=0),
         view.groups,
         stores,
         frozenset(store.member for store in stores if _silent_ms(view, store.member) > grace_ms),
@@ -163,9 +164,10 @@ def _is_gone(view: View, member: str) -> bool:
 
 def _plan_withdrawals(view: View) -> Iterator[Command]:
     """Yield commands that unregister removed members' chunk stores, once no placement group lists them."""
-    named = {member for group in view.groups for member in (*group.holders, *group.former)}
     for store in view.stores:
-        if _is_gone(view, store.member) and store.member not in named:
+        if _is_gone(view, store.member) and all(
+            store.member not in (*each.holders, *each.former) for each in view.groups
+        ):
             yield Withdraw(store.member)
 
 

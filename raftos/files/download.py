@@ -61,6 +61,18 @@ class Downloads:
         content = self._store.peek(name) if name else None
         return bytes(content) if content is not None and len(content) == opened.size_bytes else None
 
+    async def read_small(self, opened: files.Opened) -> bytes:
+        """The whole content of a small file. Raises Unavailable."""
+        if (content := self.peek(opened)) is not None:
+            return content
+        content = b""
+        async with self._store.small_reads.buffer() as buffer:
+            async for place in self.places(opened, 0, opened.size_bytes):
+                content += (await self.read(place.group, place.name, buffer))[
+                    : opened.size_bytes - len(content)
+                ]
+        return content
+
     async def begin(self, opened: files.Opened, start: int, stop: int) -> Download:
         """Start a download of the bytes from `start` up to `stop`, and wait for its first chunk.
 

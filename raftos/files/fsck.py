@@ -8,6 +8,7 @@ not report it missing.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
@@ -28,7 +29,9 @@ class Fsck:
         self._groups = groups
         self._peers = peers
         self._repair = repair
+        self._restoring_until_s = 0.0
         self.served = (
+            verbs.RESTORING.by(self._note_restore),
             verbs.REPLICAS.by(self._find_replicas),
             verbs.CHECK.by(self.check),
             verbs.INSPECT.by(self._inspect),
@@ -65,8 +68,15 @@ class Fsck:
 
     # Checking the replicas of all files, for `fs fsck`.
 
+    async def _note_restore(
+        self, request: verbs.Restoring, _who: Identity, _deadline: float
+    ) -> verbs.Restoring:
+        self._restoring_until_s = time.monotonic() + verbs.RESTORING_S if request.running else 0.0
+        return request
+
     async def _inspect(self, _request: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
         lacking: list[verbs.Lack] = []
+        began_s, until_s = time.monotonic(), self._restoring_until_s
         # Read linearizably, or a lagging member would overlook chunks that it does not know about yet.
         table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
         used = await self._groups.in_use()
@@ -79,7 +89,10 @@ class Fsck:
             if found:
                 lacking.append(verbs.Lack(group, found))
         self._repair.check_all([each.group for each in lacking])
-        return verbs.Inspected(lacking, self._store.disk.damage_count(), self._store.is_cold_offline)
+        is_restoring = began_s < max(until_s, self._restoring_until_s)
+        return verbs.Inspected(
+            lacking, self._store.disk.damage_count(), self._store.is_cold_offline, is_restoring
+        )
 
     async def check(self, _request: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
         status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
@@ -126,6 +139,7 @@ class Fsck:
             lost_versions=len(lost),
             lost=tuple(map(_lost_version, lost[: verbs.MAX_LOST])),
             down=tuple(each.name for each in known if each.id not in live or live[each.id].cold_offline),
+            restoring=any(each.restoring for each in responses),
         )
 
     async def _inspect_member(

@@ -33,6 +33,7 @@ from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck
 from raftos.files.gc import GarbageCollector, spared_until
+from raftos.files.get_many import get_many
 from raftos.files.groups import Groups, checked, choose
 from raftos.files.inode_writes import InodeWrites
 from raftos.files.peers import Peers
@@ -111,6 +112,7 @@ class Files:
             verbs.READ.by(self._read),
             *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
             verbs.PUT_MANY.by(partial(put_many, member, self.uploads)),
+            verbs.GET_MANY.by(partial(get_many, member, self.downloads)),
             *fsck.served,
             WRITE.by(InodeWrites(member, self.groups, self.uploads).write),
             *Verifier(self.store, self.groups, self.peers).served,

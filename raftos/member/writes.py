@@ -113,8 +113,11 @@ class WritePath:
                 if (rule := batch.simple.get(type(command))) is not None:
                     if rule.check:
                         rule.check(who, command)
+                    if type(command) is chat.Post:
+                        sender = who.name if who.role == "user" else command.sender
+                        command = chat.Post(command.room, sender, command.text, command.reply_to, who.name)
                     command.validate()
-                    batch.admitted[index] = write
+                    batch.admitted[index] = request_id, command
                     continue
                 rule = self._authorizer.allow(who, tag_of(type(command)), command, internal=command.internal)
                 stamped = self._admit(who, command)

@@ -31,6 +31,8 @@ from raftos.state.command import described
 from raftos.state.domains import files
 from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_BUNDLED, MAX_CHUNKS, Policies
 
+MAX_READ_FILES = 48
+RESTORING_S = 30.0
 MAX_BATCH_BYTES = 3 * 1024 * 1024
 """Maximum total size of the small chunks in one request."""
 PATIENCE_S = 10.0
@@ -178,7 +180,7 @@ class Checked(msgspec.Struct, frozen=True):
     `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked,
     or whose cold tier is offline. Only a deep check reads contents: it sets `verified` to the number of chunk
     replicas read, and lists up to 10,000 `damaged_replicas`. It is not clean if a replica was on a member
-    that is `down`.
+    that is `down`. While `restoring`, missing contents may still arrive from a backup.
     """
 
     clean: bool
@@ -192,6 +194,7 @@ class Checked(msgspec.Struct, frozen=True):
     down: tuple[str, ...] = ()
     verified: int | None = None
     damaged_replicas: tuple[DamagedReplica, ...] = ()
+    restoring: bool = False
 
 
 class WarmFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -224,6 +227,36 @@ class PutMany(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     files: Annotated[list[SmallFile], described("The files.", minItems=1, maxItems=MAX_BUNDLED)]
 
 
+class GetMany(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Read files under 64 KiB. Larger and unreadable ones are omitted."""
+
+    paths: Annotated[list[files.Path], described("The files.", minItems=1, maxItems=MAX_READ_FILES)]
+
+
+class ReadFile(msgspec.Struct, frozen=True):
+    """A file's newest version."""
+
+    path: str
+    version: int
+    sha256: str
+    headers: dict[str, str]
+    content: bytes
+
+
+class ReadFiles(msgspec.Struct, frozen=True):
+    """The files that were read."""
+
+    items: list[ReadFile]
+
+
+class Restoring(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Make `files.check` report, for the next 30 seconds, that contents are being restored."""
+
+    running: Annotated[bool, described("False ends that early.")] = True
+
+
+RESTORING = Verb(name="files.restoring", request=Restoring, answer=Restoring)
+GET_MANY = Verb(name="files.get_many", request=GetMany, answer=ReadFiles, patience_s=PATIENCE_S)
 PUT_MANY = Verb(name="files.put_many", request=PutMany, answer=files.WrittenMany)
 WARM = Verb(
     name="files.warm",
@@ -309,6 +342,7 @@ class Inspected(msgspec.Struct, frozen=True):
     lacking: list[Lack]
     damaged: int
     cold_offline: bool = False
+    restoring: bool = False
 
 
 class PromoteChunks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -325,7 +359,23 @@ KEEP = Verb(name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), 
 READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=PATIENCE_S)
 INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
 
-VERBS = (CHOOSE, LACKING, STORE, PUT_MANY, REPLICAS, CHECK, VERIFY, WARM, HAS, KEEP, READ, PROMOTE, INSPECT)
+VERBS = (
+    CHOOSE,
+    LACKING,
+    STORE,
+    PUT_MANY,
+    GET_MANY,
+    RESTORING,
+    REPLICAS,
+    CHECK,
+    VERIFY,
+    WARM,
+    HAS,
+    KEEP,
+    READ,
+    PROMOTE,
+    INSPECT,
+)
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -33,7 +33,7 @@ _ADDED: dict[Role, str] = {
         services.list services.show services.instances services.catalog services.prometheus services.traefik
         services.history services.stats volumes.list transfers.list
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
-        files.stat files.list files.log files.policy files.open files.segment
+        files.stat files.list files.log files.policy files.open files.segment files.get_many
         files.begun files.uploads files.parts files.walk files.retained files.rules
         files.needed files.chunks files.groups files.stores files.check files.verify chunks.replicas
         inodes.lookup inodes.list inodes.open inodes.layout
@@ -68,7 +68,7 @@ _ADDED: dict[Role, str] = {
         access.default_policy access.set_limits access.policies access.check
         services.chown triggers.chown volumes.chown
         access.belongings access.release_name access.set_secret_scope access.hash_password
-        stores.has stores.keep stores.read stores.inspect stores.promote cluster.repair
+        stores.has stores.keep stores.read stores.inspect stores.promote cluster.repair files.restoring
         secrets.rotate secrets.unlock secrets.export_keys cluster.record_backup cluster.set_backup_max_age
     """,
     "member": "cluster.join",
@@ -110,7 +110,7 @@ _NOT_AUDITED = {
     "access.policies", "access.check", "access.belongings", "access.hash_password", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
-    "stores.promote", "cluster.level", "cluster.busiest", "cluster.repair",
+    "stores.promote", "cluster.level", "cluster.busiest", "cluster.repair", "files.restoring",
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED

@@ -394,6 +394,8 @@ def _print_check(found: Checked) -> None:
             [Column("PATH"), Column("VERSION", number=True), Column("DAMAGED ON")],
             [(each.path, each.version, each.member) for each in found.damaged_replicas],
         )
+    if found.restoring:
+        return
     if found.lost:
         print_table(
             [Column("PATH"), Column("VERSION", number=True), Column("STATE")],
@@ -406,6 +408,8 @@ def _print_check(found: Checked) -> None:
 def _advice(found: Checked) -> str:
     from raftos.rpc.chunks import RESTORE_HINT
 
+    if found.restoring:
+        return "a restore is still sending contents; run this again when it has ended"
     if found.verified is not None and found.down and not found.lost:
         return f"start {', '.join(found.down)} with all disks mounted, and run this again"
     if not found.lost:

@@ -7,8 +7,8 @@ import builtins
 import logging
 import time
 import warnings
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -32,7 +32,7 @@ from raftos.client.core import Core
 from raftos.client.quota import AsyncQuota
 from raftos.common.textinput import WARNINGS
 from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady, RaftosError
-from raftos.rpc.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
+from raftos.rpc.chunks import CHECK, HAS, RESTORING, RESTORING_S, AskStore, Checked, CheckFiles, Restoring
 from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
 from raftos.state.domains import files, members
 from raftos.state.domains.cluster import (
@@ -218,11 +218,12 @@ class AsyncBackup:
 
         repository = await self._run(lambda _: _open(target, passphrase))
         await self._require_admin()
-        await self._wait_for_placement()
-        await self._unlock_secrets(repository)
-        sent_bytes, damaged = await self._run(
-            lambda worker: send_contents(repository, worker, worker.progress), progress
-        )
+        async with self._announced():
+            await self._wait_for_placement()
+            await self._unlock_secrets(repository)
+            sent_bytes, damaged = await self._run(
+                lambda worker: send_contents(repository, worker, worker.progress), progress
+            )
         checked = await self._wait_for_replication()
         quotas = AsyncQuota(self._core)
         is_paused = any(each.name == SCHEDULING and not each.most for each in await quotas.list())
@@ -238,6 +239,27 @@ class AsyncBackup:
         if not checked.clean:
             raise NotReady("all contents are restored, but not yet fully replicated; check `raftos fs fsck`")
         return RestoredContents(checked.files, sent_bytes)
+
+    @asynccontextmanager
+    async def _announced(self) -> AsyncIterator[None]:
+        """Let `fsck` know of a restore. After a failure, the announcement expires."""
+
+        async def announce(*, running: bool) -> None:
+            with suppress(RaftosError):  # Such as from a member older than 0.5.
+                await self._core.ask(RESTORING, Restoring(running))
+
+        async def renew() -> None:
+            while True:
+                await asyncio.sleep(RESTORING_S / 6)
+                await announce(running=True)
+
+        await announce(running=True)
+        renewing = asyncio.create_task(renew())
+        try:
+            yield
+        finally:
+            renewing.cancel()
+        await announce(running=False)
 
     async def _run(
         self, operation: Callable[[BackupWorker], Value], progress: Progress | None = None

@@ -86,7 +86,7 @@ class BackupWorker:
 
     def store(self, chunks: list[tuple[bytes, Content, int]]) -> None:
         contents = [Chunk(name, memoryview(content)) for name, content, _ in chunks]
-        self._start(self._sender.send(contents, [group for _, _, group in chunks])).result()
+        self._start(self._sender.store(contents, [group for _, _, group in chunks])).result()
 
     async def _lacking(self, names: list[bytes]) -> dict[bytes, int]:
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)

@@ -31,6 +31,7 @@ from raftos.client.files.remote import Found as Found
 from raftos.client.files.salvage import drop_lost
 from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
+from raftos.client.files.small_downloads import download_small
 from raftos.client.files.tree_copy import TreeDownload, TreeUpload
 from raftos.client.files.types import FileStatus as FileStatus
 from raftos.client.files.types import Usage as Usage
@@ -168,7 +169,7 @@ class AsyncFiles:
             async with next(semaphore for max_bytes, semaphore in limits if size_bytes <= max_bytes):
                 return await self.put(path, content, preserve=preserve)
 
-        return await _transfer_all(items, put, progress)
+        return await _transfer_all(items, put, _summing(progress))
 
     async def get(
         self,
@@ -212,7 +213,11 @@ class AsyncFiles:
                 to.parent.mkdir(parents=True, exist_ok=True)
                 return await self.get(path, to, version=version, preserve=preserve)
 
-        return await _transfer_all(items, get, progress)
+        pairs, report = [(path, to) for path, to in items], _summing(progress)
+        is_batched = version is None and len(pairs) > 1
+        small = await download_small(self._core, pairs, report, preserve=preserve) if is_batched else {}
+        rest = iter(await _transfer_all([each for each in pairs if each not in small], get, report))
+        return [small.get(each) or next(rest) for each in pairs]
 
     async def put_tree(
         self, path: str, directory: str | Path, *, progress: Progress | None = None, links: bool = False
@@ -538,25 +543,32 @@ class BlockingFiles(Blocking):
         )
 
 
+def _summing(progress: Progress | None) -> Callable[[int], None]:
+    done_bytes = 0
+
+    def report(size_bytes: int) -> None:
+        nonlocal done_bytes
+        if progress:
+            progress(done_bytes := done_bytes + size_bytes, 0)
+
+    return report
+
+
 async def _transfer_all(
     items: Iterable[tuple[str, Place]],
     move: Callable[[str, Place], Awaitable[Transferred]],
-    progress: Progress | None,
+    report: Callable[[int], None],
 ) -> list[Transferred | RaftosError]:
     """Transfer files concurrently. Returns a result for each, or an error that names its path."""
-    done_bytes = 0
 
     async def one(path: str, place: Place) -> Transferred | RaftosError:
-        nonlocal done_bytes
         try:
             moved = await move(path, place)
         except RaftosError as error:
             return error_for(error.code, f"{path!r}: {error.message}", error.leader)
         except OSError as error:
             return RaftosError(f"{error.strerror or error}: {error.filename or path}")
-        done_bytes += moved.size_bytes
-        if progress:
-            progress(done_bytes, 0)
+        report(moved.size_bytes)
         return moved
 
     return await asyncio.gather(*(one(path, place) for path, place in items))

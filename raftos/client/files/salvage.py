@@ -116,6 +116,8 @@ def _read(file: Path, extent: _Extent) -> Chunk:
 async def drop_lost(core: Core, files: RemoteFiles) -> list[LostVersion]:
     """Delete the file versions whose contents are lost; implements `AsyncFiles.drop_lost`."""
     checked = await files.fsck()
+    if checked.lost and checked.restoring:
+        raise Unavailable("nothing was dropped: a restore is still sending contents; wait until it has ended")
     if checked.lost and checked.down:
         raise Unavailable(
             f"nothing was dropped: members that are down may have the contents ({', '.join(checked.down)}); "

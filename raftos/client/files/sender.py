@@ -230,8 +230,11 @@ class Sender:
 
     async def _store(self, group: int, contents: Sequence[memoryview]) -> None:
         """Store small chunks, several per request."""
-        coroutines = [self._core.ask(STORE, Store(group, batch)) for batch in _batches(contents)]
-        await _run_all(coroutines)
+        batches = _batches(contents)
+        for start in range(0, len(batches), FLIGHTS):
+            await _run_all(
+                [self._core.ask(STORE, Store(group, each)) for each in batches[start : start + FLIGHTS]]
+            )
 
     def _dispatch(self) -> None:
         """Start requests for the queued chunks, up to FLIGHTS; the rest stay queued for a later batch."""
@@ -272,12 +275,23 @@ class Sender:
         """Send the chunks that have too few replicas, and return the bytes sent for each."""
         answer = await self._core.ask(LACKING, FindLacking(group, list(contents)))
         missing = {name: contents[name] for name in answer.hashes}
+        await self._store_all(group, missing)
+        return {name: len(data) for name, data in missing.items()}
+
+    async def store(self, chunks: Sequence[Chunk], groups: Sequence[int]) -> None:
+        """Like `send`, for chunks that are known to be missing."""
+        by_group: defaultdict[int, dict[bytes, memoryview]] = defaultdict(dict)
+        for chunk, group in zip(chunks, groups, strict=True):
+            by_group[group][chunk.name] = chunk.data
+        for group, missing in by_group.items():
+            await self._store_all(group, missing)
+
+    async def _store_all(self, group: int, missing: dict[bytes, memoryview]) -> None:
         small = [data for data in missing.values() if len(data) <= SMALL_BYTES]
         large = {name: data for name, data in missing.items() if len(data) > SMALL_BYTES}
         await _run_all(
             [self._store(group, small), *(self._put(group, name, data) for name, data in large.items())]
         )
-        return {name: len(data) for name, data in missing.items()}
 
     async def _put(self, group: int, name: bytes, data: memoryview) -> None:
         """Upload one chunk with failover. Retrying is safe, because storing a chunk is idempotent."""
@@ -326,7 +340,7 @@ def _batches(contents: Sequence[memoryview]) -> list[list[bytes]]:
     batches: list[list[bytes]] = []
     free_bytes = 0
     for data in contents:
-        if len(data) > free_bytes:
+        if len(data) > free_bytes or len(batches[-1]) == MAX_CHUNKS:
             batches.append([])
             free_bytes = MAX_BATCH_BYTES
         batches[-1].append(bytes(data))

@@ -85,6 +85,7 @@ _TABLE: dict[str, Rule] = {
     "files.walk": Rule(answer=files.walk_folder),
     "files.uploads": Rule(answer=files.list_uploads),
     "files.groups files.stores": PUBLIC,
+    "files.get_many": PUBLIC,  # It opens each file as the caller.
     "inodes.change inodes.mkdir inodes.save inodes.unlink inodes.lock": needs("write", "files", "path"),
     "inodes.write": Rule(lambda who, request: who.grants.require("write", "files", request.save.path)),
     "inodes.rename": Rule(files.check_both_paths),

@@ -10,10 +10,10 @@ from raftos.levels import LEVEL
 from raftos.member.policy.rules import Rule
 from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
-from raftos.state.domains import files, inodes, kv
+from raftos.state.domains import chat, files, inodes, kv
 
-SIMPLE = frozenset({kv.Put, kv.Increment, kv.Delete, kv.Touch, kv.Txn})
-"""Commands that are not rewritten, prepared or audited, and name no task, upload or secret."""
+SIMPLE = frozenset({kv.Put, kv.Increment, kv.Delete, kv.Touch, kv.Txn, chat.Post})
+"""Commands that are not prepared or audited, and name no task, upload or secret. Only a post is signed."""
 
 Value = TypeVar("Value")
 

@@ -18,7 +18,7 @@ import structlog
 from raftos.backup.passphrase import read_passphrase
 from raftos.backup.repository import Repository, open_target
 from raftos.backup.restore import export_state
-from raftos.backup.results import REVOCATIONS
+from raftos.backup.results import REVOCATIONS, periodically
 from raftos.client.backup import AsyncBackup
 from raftos.client.contexts import Target
 from raftos.client.core import Core
@@ -86,7 +86,12 @@ async def _send(restore: Restore, folder: Folder, access: Target, seeds: int) ->
         if folder.restore_problem == _NOT_JOINED:
             folder.restore_problem = None
         await AsyncBackup(core).restore_contents(
-            restore.target, passphrase=read_passphrase(restore.passphrase_file), paused=restore.paused
+            restore.target,
+            passphrase=read_passphrase(restore.passphrase_file),
+            paused=restore.paused,
+            progress=periodically(
+                lambda done, total: _log.info("restoring", done_bytes=done, total_bytes=total)
+            ),
         )
     finally:
         await core.close()

@@ -43,6 +43,7 @@ from raftos.state.domains.chat.types import (
 )
 from raftos.state.fulltext import STEP_BYTES, FoldedText, FullText, until
 from raftos.state.limits import MAX_INTEGER, shown
+from raftos.state.row_buffer import RowBuffer
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _TEXTS = "SELECT revision AS id, room AS part, sequence AS place, text FROM chat_messages WHERE text <> ''"
@@ -69,6 +70,7 @@ _NEXT = """
     posted_ms = ?2, oldest_ms = iif(last = trimmed, ?2, oldest_ms)
     WHERE room = ?1 AND NOT archived AND last >= ?3
 """
+_SET_LAST = "UPDATE chat_rooms SET last = ?2, posted_ms = ?3 WHERE number = ?1"
 _POST = "INSERT INTO chat_messages VALUES (?, ?, ?, ?, ?, ?, NULL, ?)"
 _POST_WITH_LOGIN = "INSERT INTO chat_messages VALUES (?, ?, ?, ?, ?, ?, NULL, ?, ?)"
 _SET_LOGIN = "UPDATE chat_messages SET login = ? WHERE revision = ?"
@@ -182,6 +184,25 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
     context.counts[STATE_BYTES] += ROW_BYTES + len(sender.encode()) + len(text.encode())
     context.emit(MessagePosted(room, sequence, sender))
     return Ok(Posted(room, sequence, context.revision))
+
+
+def buffer_post(rows: RowBuffer, command: Post, context: Context) -> Ok | None:
+    """Post through the write buffer; return None if `apply_post` must run, as it must in an empty room."""
+    room, sender, text, known = command.room, command.sender, command.text, rows.known[_SET_LAST]
+    if (row := known.get(room)) is None:
+        row = context.run(ROOM_BY_NAME, (room,)).fetchone()
+        _, last, trimmed, archived, *_ = row or (0, 0, 0, True)
+        if archived or last == trimmed or context.level < POLICIES_SINCE:
+            return None
+    number, sequence, revision, time_ms = row[0], row[1] + 1, context.revision, context.time_ms
+    if (command.reply_to or 0) >= sequence:
+        return None
+    known[room] = rows.dirty[_SET_LAST][room] = number, sequence, time_ms
+    message = revision, number, sequence, sender, time_ms, command.reply_to, text, command.login or None
+    rows.dirty[_POST_WITH_LOGIN][revision] = message
+    context.counts[STATE_BYTES] += ROW_BYTES + len(sender.encode()) + len(text.encode())
+    context.emit(MessagePosted(room, sequence, sender))
+    return Ok(Posted(room, sequence, revision))
 
 
 def _post_rejection(db: sqlite3.Connection, command: Post) -> Rejected:

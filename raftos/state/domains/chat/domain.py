@@ -22,6 +22,7 @@ from raftos.state.domains.chat.apply import (
     apply_set_retention,
     apply_sweep,
     apply_trim,
+    buffer_post,
     indexes,
 )
 from raftos.state.domains.chat.queries import due, history, list_rooms, markers, search
@@ -155,6 +156,7 @@ DOMAIN = Domain(
         Trim: apply_trim,
         Index: apply_index,
     },
+    buffered={apply_post: buffer_post},
     queries={Rooms: list_rooms, History: history, Markers: markers, Search: search},
     answers=ANSWERS,
     events=(
