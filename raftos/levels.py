@@ -257,6 +257,9 @@ OWN_NAMES_SINCE = 6
 INCREMENT_SINCE = 6
 """A key can be incremented, and a put can expect a revision."""
 
+LATE_CLAIMS_SINCE = 6
+"""A member can store small chunks first, and then claim and commit them in one log entry."""
+
 SPELLINGS_SINCE = 6
 """Chat search folds the variants of Arabic letters, and ignores zero-width characters."""
 

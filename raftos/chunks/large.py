@@ -180,7 +180,14 @@ class Large:
         return self._folder / text[:2] / f"{text}{suffix}"
 
     def _existing_path(self, name: bytes) -> Path | None:
-        return next((path for suffix in ("", PACKED) if (path := self._path(name, suffix)).exists()), None)
+        text = name.hex()
+        for suffix in ("", PACKED):
+            try:  # Every missing small chunk is looked up here too, and a Path costs more than the call.
+                os.stat(f"{self._folder}/{text[:2]}/{text}{suffix}")  # noqa: PTH116
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            return self._path(name, suffix)
+        return None
 
 
 def _make_folders(*folders: Path) -> None:

@@ -19,7 +19,7 @@ is short of space gets no groups from rebalancing.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
@@ -107,10 +107,12 @@ def plan(view: View) -> list[Command]:
             for group in (*report.rejected, *(_overdue(report) if member in full else ()))
         ),
     )
-    return [*_plan_placement(situation), *_plan_withdrawals(view)]
+    # Missing chunks can only delay a move, and differ in every round during uploads.
+    places = _plan_placement(replace(situation, lacking=frozenset())) and _plan_placement(situation)
+    return [*places, *_plan_withdrawals(view)]
 
 
-@lru_cache(maxsize=1)
+@lru_cache(maxsize=2)
 def _plan_placement(situation: Situation) -> tuple[Place, ...]:
     """Plan changes of replica nodes: repairs, or else rebalancing. Cached, as the input rarely changes."""
     known = {group.group: group for group in situation.groups}

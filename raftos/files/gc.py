@@ -16,6 +16,10 @@ This order makes a concurrent upload safe. An upload commits its claim on a chun
 chunk or sends it. If the claim commits before step 2, the chunk stays. Otherwise the upload's check comes
 after step 1, so it does not count on this replica. `tests/simulation/system/test_files.py` runs these races.
 
+**Late claims.** A member may also store new small chunks first, and claim them with their commit. So if this
+disk has received any since its last fence, or before a restart, the collector commits `files.fence` and
+repeats step 2. A claim before the fence is then seen, and one after it is rejected.
+
 **A restored state may be older than the disk**, and not know the newer files. So if the chunks were written
 under another cluster or member id, as after a restore or a recovery, only purged chunks are deleted for seven
 days.
@@ -83,6 +87,7 @@ class GarbageCollector:
         self._released: set[bytes] = set()
         self._purged: set[bytes] = set()
         self._former: set[int] = set()
+        self._fenced_writes = -1
         self._change = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -180,13 +185,20 @@ class GarbageCollector:
         with self._store.leaving(names) as marked:
             if not marked:
                 return set()
-            response = await self._groups.ask(files.Needed(b"".join(marked)), fresh=True)
-            needed = {chunk.hash: chunk.group for chunk in response.items}
+            writes = self._store.small_writes
+            is_fenced, needed = writes == self._fenced_writes, await self._needed(marked)
             deletable = marked - needed.keys()
             deletable |= await self._held_by_others(needed)
+            if deletable and not is_fenced and await self._groups.fence():
+                self._fenced_writes = writes
+                deletable -= {name for name, _ in (await self._needed(marked)).items() - needed.items()}
             if deletable:
                 await self._store.remove(deletable)
             return deletable
+
+    async def _needed(self, names: Collection[bytes]) -> dict[bytes, int]:
+        response = await self._groups.ask(files.Needed(b"".join(names)), fresh=True)
+        return {chunk.hash: chunk.group for chunk in response.items}
 
     async def _held_by_others(self, needed: Mapping[bytes, int]) -> set[bytes]:
         """The hashes of the needed chunks that are fully replicated on other members.

@@ -105,6 +105,12 @@ class Groups:
             self._last_answers[type(query)] = key, result
         return result
 
+    async def fence(self) -> bool:
+        """Commit `files.fence`; False at a feature level that needs none. Raises RaftosError."""
+        if is_needed := self._member.machine.level >= files.Fence.since:
+            await self._member.submit_own(files.Fence(), time.monotonic() + TIMEOUT_S)
+        return is_needed
+
     def only_chunk(self, piece: files.Piece) -> bytes | None:
         """The chunk hash of a piece of a file, if the piece has exactly one chunk. Raises NotReady."""
         return self._member.read_now(lambda db: only_chunk(db, piece))

@@ -347,8 +347,9 @@ class Files:
     async def _read(self, request: verbs.ReadStore, _who: Identity, _deadline: float) -> verbs.Contained:
         verbs.check_hashes(request.hashes)
         found: list[bytes] = []
+        stored = await self.store.on_disk(request.hashes)  # During a restore, nearly all are missing.
         async with self.store.to_members.buffer() as buffer:
-            for count, name in enumerate(request.hashes, 1):
+            for count, name in enumerate(filter(stored.__contains__, request.hashes), 1):
                 if count % PEEKS_PER_TURN == 0:
                     await asyncio.sleep(0)
                 with suppress(Missing, Damaged):

@@ -83,6 +83,10 @@ class QuorumWriter:
         if chunks:
             await self._keep(group, chunks[0][0][0], lambda member: self._peers.keep_small(member, chunks))
 
+    async def keep_small_on(self, holders: files.GroupHolders, chunks: Sequence[Chunk]) -> None:
+        """Store small chunks on a majority of these replica nodes, which may be outdated."""
+        await self._keep_on(holders, chunks[0][0][0], lambda member: self._peers.keep_small(member, chunks))
+
     async def _keep(self, group: int, turn: int, send: Callable[[str], Awaitable[None]]) -> None:
         until_s = time.monotonic() + REPLACE_S
         while True:

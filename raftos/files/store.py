@@ -96,7 +96,7 @@ class Store:
             "to_members": self.to_members,
             "small_reads": self.small_reads,
         }
-        self.open_spools = 0
+        self.open_spools = self.small_writes = 0
         self._folder = folder
         self.tiered = TieredDisk(folder, buffers, floor_bytes, cold) if cold and cold.is_in_use else None
         self.disk = self.tiered or Disk(folder, buffers, floor_bytes)
@@ -142,6 +142,7 @@ class Store:
     async def keep_small(self, chunks: Sequence[tuple[bytes, Content]]) -> None:
         """Durably store a batch of small chunks."""
         await self._wait_until_unmarked({name for name, _ in chunks})
+        self.small_writes += 1
         with _disk_errors():
             await asyncio.wrap_future(await self.run(self.disk.keep_small, chunks))
 

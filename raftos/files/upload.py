@@ -19,7 +19,7 @@ import posixpath
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import NamedTuple, TypeGuard, TypeVar
 
@@ -28,17 +28,19 @@ import msgspec
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.files.bundler import Bundler, Chunk, Short
-from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
+from raftos.errors import InvalidInput, NoQuorum, NotFound, NotReady, OutcomeUnknown, RaftosError, Unavailable
 from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.replication import QuorumWriter
 from raftos.files.spool import Fill, Receiver
 from raftos.files.store import Store
 from raftos.member.member import Member
+from raftos.member.requests.proposer import Write
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import check_room
 from raftos.state.command import Command, Ok, decode_result, new_request_id
 from raftos.state.domains import files
+from raftos.state.domains.files.apply_bundles import are_new
 
 COMMIT_TIMEOUT_S = 30.0
 """How long an upload's command is retried while there is no leader or its outcome is unknown."""
@@ -95,7 +97,8 @@ class Uploads:
         self._abandoning: set[asyncio.Task[object]] = set()
         self._chosen: dict[int, tuple[float, int]] = {}
         """For each replication factor, the placement group used for small files, as (expiry time, number)."""
-        self._bundler = Bundler(self)
+        self._bundler = _MemberBundler(self)
+        self._choosing = asyncio.Lock()
         self._short = asyncio.Semaphore(MAX_CONCURRENT_SMALL)
 
     async def receive(self, who: Identity, request: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
@@ -161,9 +164,32 @@ class Uploads:
         policy = await self._groups.ask_cached(files.Policy(posixpath.dirname(path)))
         until_s, group = self._chosen.get(policy.copies, (0.0, 0))
         if time.monotonic() >= until_s:
-            group = await choose(self._groups, policy.copies)
-            self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
+            async with self._choosing:  # Concurrent choices would split the bundles.
+                until_s, group = self._chosen.get(policy.copies, (0.0, 0))
+                if time.monotonic() >= until_s:
+                    group = await choose(self._groups, policy.copies)
+                    self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
         return group
+
+    async def commit_new(
+        self, who: Identity, chunks: Sequence[Chunk], claim: files.ClaimMany, commit: files.CommitMany
+    ) -> files.WrittenMany | None:
+        """Store new chunks, then claim and commit them in one log entry. None if they need a claim first."""
+        member = self._member
+        if member.machine.level < files.ClaimStored.since or not member.read_now(
+            lambda db: are_new(db, claim.hashes)
+        ):
+            return None
+        fences, holders = member.machine.tallies[files.FENCES], await self._groups.of(claim.group)
+        try:
+            await self._quorum_writer.keep_small_on(holders, chunks)
+        except RaftosError:
+            return None
+        late = files.ClaimStored(**msgspec.structs.asdict(claim), fences=fences, placement=holders.revision)
+        claims = [(new_request_id(member.consensus.cluster_time_ms()), late)]
+        with suppress(NotFound):  # The claim was rejected.
+            return await self.submit(who, commit, files.WrittenMany, claims=claims)
+        return None
 
     async def spread(self, chunks: Sequence[Chunk], claimed: files.ClaimedMany) -> list[int]:
         """Store the chunks that a quorum of replica nodes lacks, and return the bytes sent for each."""
@@ -232,7 +258,12 @@ class Uploads:
         return await self.submit(who, command, files.Written)
 
     async def submit(
-        self, who: Identity, command: Command, answer: type[Value], request_id: bytes = b""
+        self,
+        who: Identity,
+        command: Command,
+        answer: type[Value],
+        request_id: bytes = b"",
+        claims: Sequence[Write] = (),
     ) -> Value:
         """Commit a command, retrying under one request id until its outcome is known."""
         if isinstance(command, files.ClaimMany):
@@ -245,7 +276,7 @@ class Uploads:
         while True:
             timeout_s = self._member.config.request_timeout_ms / 1000
             deadline = min(until, time.monotonic() + timeout_s)
-            [outcome] = await self._member.submit(who, [(request_id, command)], deadline)
+            [outcome] = await self._member.writes.submit(who, [(request_id, command)], deadline, claims)
             if isinstance(outcome, bytes):
                 found = decode_result(outcome)
                 assert isinstance(found, Ok)
@@ -284,6 +315,18 @@ class Uploads:
         for task in self._abandoning:
             task.cancel()
         await self._bundler.close()
+
+
+class _MemberBundler(Bundler):
+    _transport: Uploads
+
+    async def _store_and_commit(
+        self, who: Identity, chunks: Sequence[Chunk], claim: files.ClaimMany, commit: files.CommitMany
+    ) -> tuple[files.WrittenMany, Sequence[int]]:
+        if (written := await self._transport.commit_new(who, chunks, claim, commit)) is None:
+            return await super()._store_and_commit(who, chunks, claim, commit)
+        unsent = dict(zip(claim.hashes, claim.sizes, strict=True))
+        return written, [unsent.pop(name, 0) for name in claim.hashes]
 
 
 def _check_declared(request: UploadRequest, size_bytes: int, sha256: str) -> None:

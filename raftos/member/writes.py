@@ -74,10 +74,13 @@ class WritePath:
         self.settle: Settle | None = None
         """Ensures that an upload's chunks have enough replicas before its file is committed."""
 
-    async def submit(self, who: Identity, writes: Sequence[Write], deadline: float) -> list[Outcome]:
+    async def submit(
+        self, who: Identity, writes: Sequence[Write], deadline: float, claims: Sequence[Write] = ()
+    ) -> list[Outcome]:
         """Authorize, validate and commit commands. Return each one's encoded `Ok` or error, in order.
 
         Each command comes with its request id, or with None to have one generated (`proposer.py`).
+        `claims` are this member's own, for chunks that it has just stored. They precede the commands.
         """
         batch = await self._admit_all(who, writes, deadline)
         rejected, others = batch.refused, batch.others
@@ -90,12 +93,13 @@ class WritePath:
         if self._disk_guard.is_rejecting and who is not MEMBER:
             rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected
             batch.refused = rejected
-        if batch.uploads and self.settle:
+        if batch.uploads and self.settle and not claims:
             rejected |= await settle_uploads(self.settle, batch.uploads, writes, deadline)
         accepted = batch.accepted()
-        outcomes = in_order(
-            rejected, await self._proposer.propose(who, accepted, deadline) if accepted else []
+        proposed = (
+            await self._proposer.propose(who, [*claims, *accepted], deadline) if accepted or claims else []
         )
+        outcomes = in_order(rejected, proposed[len(claims) :])
         for index in sorted({*others, *rejected}):
             (_, command), outcome = writes[index], outcomes[index]
             self.done(

@@ -3,7 +3,8 @@
 Each bundle needs two log entries: a claim, which registers its chunks, and a commit. A file is sent
 immediately if no bundle from its queue is in flight. To save log entries, later files wait until their queue
 holds as many files as are in flight, or ENOUGH. More bundles overlap if they take long
-(`common/pipeline.py`). Each file gets its own result or error.
+(`common/pipeline.py`). With many writers, a bundle also lingers until it has half of them.
+Each file gets its own result or error.
 
 Clients and members both use this class; their `BundleTransport` commits the commands and stores the chunks.
 """
@@ -37,6 +38,7 @@ from raftos.state.domains.files import (
 
 FLIGHTS = 4
 ENOUGH = 32
+MIN_LINGERING, LINGER_S = 8, 0.03
 INTERVAL_S = 0.01
 """The round trip that allows one more bundle in flight. A bundle costs as much CPU as several log entries."""
 BUNDLE_BYTES = 3 * 1024 * 1024
@@ -90,7 +92,9 @@ class Bundler:
         queue.
         """
         self._depth = PipelineDepth(FLIGHTS, INTERVAL_S)
-        self._in_flight_bytes = 0
+        self._in_flight_bytes = self._writers = 0
+        self._sent_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
         self._dispatch_scheduled = False
 
     async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
@@ -118,7 +122,7 @@ class Bundler:
             if self._depth.should_fill(len(self._flights)):
                 in_flight = sum(self._flights.values(), in_flight)
             due = (key for key, queue in self._queues.items() if len(queue) >= min(in_flight[key], ENOUGH))
-            if (key := next(due, None)) is None:
+            if (key := next(due, None)) is None or self._lingers(len(self._queues[key])):
                 return
             queue = self._queues.pop(key)
             taken = _take_bundle(queue)
@@ -131,6 +135,23 @@ class Bundler:
                 size_bytes = sum(len(each.short.chunk.data) for each in taken)
                 self._in_flight_bytes += size_bytes
                 flight.add_done_callback(partial(self._on_flight_done, size_bytes))
+
+    def _lingers(self, queued: int) -> bool:
+        """Wait briefly for half of the recent concurrent writers. A few writers never wait."""
+        now_s, writers = time.monotonic(), queued + sum(each.total() for each in self._flights.values())
+        if writers >= self._writers or now_s > self._sent_s + 4 * LINGER_S:
+            self._writers = writers
+        if self._writers >= MIN_LINGERING and queued < min(self._writers // 2, ENOUGH):
+            if (left_s := self._sent_s + LINGER_S - now_s) > 0:
+                self._timer = self._timer or asyncio.get_running_loop().call_later(left_s + 0.001, self._wake)
+                return True
+            self._writers = max(writers, self._writers * 3 // 4)
+        self._sent_s = now_s
+        return False
+
+    def _wake(self) -> None:
+        self._timer = None
+        self._dispatch()
 
     def _on_flight_done(self, size_bytes: int, flight: asyncio.Task[None]) -> None:
         self._in_flight_bytes -= size_bytes
@@ -173,17 +194,22 @@ class Bundler:
         """
         chunks = [each.chunk for each in files]
         names, sizes = tuple(each.name for each in chunks), tuple(len(each.data) for each in chunks)
-        claimed = await self._transport.submit(who, ClaimMany(upload, group, names, sizes), ClaimedMany)
-        sent = await self._transport.spread(chunks, claimed)
         items = tuple(
             Bundled(each.path, place, len(each.chunk.data), each.sha256, each.expect_version, each.headers)
             for place, each in enumerate(files)
         )
-        written = await self._transport.submit(who, CommitMany(upload, items), WrittenMany)
+        claim, commit = ClaimMany(upload, group, names, sizes), CommitMany(upload, items)
+        written, sent = await self._store_and_commit(who, chunks, claim, commit)
         return [
             error_for(result.code, result.message) if result.code else (result.version, sent_bytes)
             for result, sent_bytes in zip(written.items, sent, strict=True)
         ]
+
+    async def _store_and_commit(
+        self, who: Any, chunks: Sequence[Chunk], claim: ClaimMany, commit: CommitMany
+    ) -> tuple[WrittenMany, Sequence[int]]:
+        sent = await self._transport.spread(chunks, await self._transport.submit(who, claim, ClaimedMany))
+        return await self._transport.submit(who, commit, WrittenMany), sent
 
 
 def _take_bundle(queue: deque[_Waiting]) -> list[_Waiting]:

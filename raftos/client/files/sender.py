@@ -232,9 +232,8 @@ class Sender:
         """Store small chunks, several per request."""
         batches = _batches(contents)
         for start in range(0, len(batches), FLIGHTS):
-            await _run_all(
-                [self._core.ask(STORE, Store(group, each)) for each in batches[start : start + FLIGHTS]]
-            )
+            asks = [self._core.ask(STORE, Store(group, each)) for each in batches[start : start + FLIGHTS]]
+            await _run_all(asks)
 
     def _dispatch(self) -> None:
         """Start requests for the queued chunks, up to FLIGHTS; the rest stay queued for a later batch."""

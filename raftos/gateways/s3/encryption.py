@@ -7,6 +7,7 @@ cold tier that is not encrypted too.
 from __future__ import annotations
 
 import sqlite3
+from weakref import WeakKeyDictionary
 
 from raftos.gateways.s3.call import ENCRYPTION, Call
 from raftos.gateways.s3.errors import not_implemented
@@ -16,13 +17,19 @@ from raftos.state.domains.agents.domain import with_id
 DETECTED_SINCE = 4
 """Older versions cannot encrypt, and report whatever labels they are given."""
 
+_unencrypted_at = WeakKeyDictionary[object, int]()
+"""The applied index at which a member last found the cluster unencrypted."""
+
 
 def confirm(call: Call) -> str:
     """Return the response's header line, if any. Raises S3Error if the requested encryption is missing."""
     member, requested = call.space.member, call.header(ENCRYPTION)
     if requested not in {None, "AES256"}:
         raise not_implemented(f"{ENCRYPTION} supports only AES256")
-    plain = member.read_now(lambda db: _first_unencrypted(db, member.monitor.member_ids()))
+    if not requested and _unencrypted_at.get(member) == member.machine.applied_index:
+        return ""
+    if plain := member.read_now(lambda db: _first_unencrypted(db, member.monitor.member_ids())):
+        _unencrypted_at[member] = member.machine.applied_index
     if plain and requested:
         raise not_implemented(
             f"{ENCRYPTION} needs `raftos encryption enable` on every member, including {plain}"

@@ -125,6 +125,7 @@ CASES = [
     *(denied(f"files.{verb}", path=OWN_FILE, to=FILE) for verb in ("move", "copy", "restore")),
     *(filtered(f"files.{verb}", path=path) for verb in ("list", "walk", "stat") for path in ("/", "/shared")),
     *map(filtered, ["files.uploads", "files.groups", "files.stores"]),
+    filtered("files.get_many", paths=[FILE, OWN_FILE]),
     filtered("files.walk", prefix=f"{FOLDER[1:]}/"),
     denied("files.remove", path="/shared", recursive=True),
     denied("files.commit", upload=NEW_UPLOAD, path=FILE, size_bytes=1, sha256=SHA256),

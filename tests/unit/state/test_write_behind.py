@@ -12,7 +12,7 @@ from raftos.consensus.saves import SAVE_INTERVAL_S, SaveSchedule
 from raftos.errors import InvalidInput, NotFound, NotReady, StartupError
 from raftos.rpc.base import MEMBER
 from raftos.state import events, reader, row_buffer, storage, writer
-from raftos.state.domains import kv
+from raftos.state.domains import chat, kv
 from raftos.state.machine import CannotApply
 from tests.unit.api.harness import run
 from tests.unit.enabling import enabled
@@ -28,6 +28,15 @@ def refuse_commits(action, verb, *_):
 
 def any_command(rng):
     key, value = rng.choice(["a", "é", "lock/a"]), rng.randbytes(rng.randrange(4))
+    if rng.random() < 0.4:
+        post = chat.Post("r", "ann", key, rng.choice([None, None, rng.randint(1, 9)]), "ann")
+        others = [
+            chat.Create("r", keep_ms=1000),
+            chat.Redact("r", 2, "ann"),
+            chat.Archive("r"),
+            chat.Delete("r"),
+        ]
+        return rng.choices([post, *others], [30, 9, 2, 1, 2])[0]
     if rng.random() < 0.3:
         return rng.choice([kv.Increment("a", rng.randrange(-99, 99)), kv.Put("a", b"9", ttl_ms=50)])
     if rng.random() < 0.7:
@@ -105,6 +114,17 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
     late.machine.check()
     assert late.rows() == plain.rows()
     assert (told, late.machine.state_hash) == (expected, plain.machine.state_hash)
+
+
+def test_post_to_a_recent_room_runs_no_statement(feeders):
+    state, statements = feeders(), []
+    enabled(state.machine).write_behind = True
+    state.do(chat.Create("r"), *[chat.Post("r", "ann", "early")] * 2)
+    state.machine._db.set_trace_callback(statements.append)
+    state.do(chat.Post("r", "ann", "late"))
+    assert not statements
+    assert [each.sequence for each in state.machine.local_reader().query(chat.Search("late")).items] == [3]
+    state.machine.check()
 
 
 def test_counter_expires_although_it_keeps_changing(feeder):

@@ -8,16 +8,21 @@ inserted in one batch.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterable
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import released_text, reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import Content, add_to, check_target, encode_headers
 from raftos.state.domains.files.bundle_types import (
+    FENCES,
     Bundled,
     ClaimedMany,
     ClaimMany,
+    ClaimStored,
     CommitMany,
+    Fence,
+    Fenced,
     Made,
     WrittenMany,
     folders_above,
@@ -71,6 +76,30 @@ def apply_claim_many(db: sqlite3.Connection, command: ClaimMany, context: Contex
     found = claim_chunks(db, command.hashes, command.sizes, command.group, context)
     groups, stored = zip(*[found[name] for name in command.hashes], strict=True)
     return Ok(ClaimedMany(list(groups), list(stored)))
+
+
+def are_new(db: sqlite3.Connection, hashes: Iterable[bytes]) -> bool:
+    return not any(
+        db.execute("SELECT 1 FROM file_chunks WHERE hash = ?", (each,)).fetchone() for each in hashes
+    )
+
+
+def apply_claim_stored(db: sqlite3.Connection, command: ClaimStored, context: Context) -> Result:
+    placement = db.execute("SELECT revision FROM file_groups WHERE number = ?", (command.group,)).fetchone()
+    if (
+        command.fences != context.counts[FENCES]
+        or placement != (command.placement,)
+        or not are_new(db, command.hashes)
+    ):
+        return Rejected(
+            "conflict", "the stored chunks may be gone or misplaced; claim them, and store them again"
+        )
+    return apply_claim_many(db, command, context)
+
+
+def apply_fence(_db: sqlite3.Connection, _command: Fence, context: Context) -> Result:
+    context.counts[FENCES] += 1
+    return Ok(Fenced(context.counts[FENCES]))
 
 
 def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Context) -> Result:

@@ -14,7 +14,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import FILES_SINCE
+from raftos.levels import FILES_SINCE, LATE_CLAIMS_SINCE
 from raftos.state.command import Answers, Command, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.files.chunk_types import Group, Upload, check_upload
@@ -88,6 +88,39 @@ class ClaimMany(Command, frozen=True, tag="files.claim_many"):
                     limit=CHUNK_BYTES,
                 )
             )
+
+
+FENCES = "files.fences"
+"""The name of the counter of `files.fence` commands."""
+
+
+class ClaimStored(ClaimMany, frozen=True, tag="files.claim_stored"):
+    """Claim new chunks that a member has already stored on a majority of a placement group.
+
+    Rejected with `conflict` if a chunk is known, or after a fence or a change of that group.
+    """
+
+    since: ClassVar[int] = LATE_CLAIMS_SINCE
+    internal: ClassVar[bool] = True
+
+    fences: Annotated[int, described("The number of fences before the chunks were stored.")]
+    placement: Annotated[int, described("The revision of the group's replica nodes at that time.")]
+
+
+class Fence(Command, frozen=True, tag="files.fence"):
+    """Reject the later claims of all chunks stored so far, so that unclaimed ones can be deleted."""
+
+    since: ClassVar[int] = LATE_CLAIMS_SINCE
+    internal: ClassVar[bool] = True
+
+    def validate(self) -> None:
+        """It has no fields."""
+
+
+class Fenced(msgspec.Struct, frozen=True):
+    """The number of fences so far."""
+
+    fences: int
 
 
 class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -173,5 +206,5 @@ class WrittenMany(msgspec.Struct, frozen=True):
     items: list[Made]
 
 
-ANSWERS: Answers = {ClaimMany: ClaimedMany, CommitMany: WrittenMany}
+ANSWERS: Answers = {ClaimMany: ClaimedMany, ClaimStored: ClaimedMany, Fence: Fenced, CommitMany: WrittenMany}
 """The response type of each command for batched uploads."""

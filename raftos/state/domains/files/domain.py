@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import FILES_SINCE
+from raftos.levels import FILES_SINCE, LATE_CLAIMS_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.files.apply import (
     apply_commit,
@@ -17,7 +17,12 @@ from raftos.state.domains.files.apply import (
     apply_restore,
     apply_set,
 )
-from raftos.state.domains.files.apply_bundles import apply_claim_many, apply_commit_many
+from raftos.state.domains.files.apply_bundles import (
+    apply_claim_many,
+    apply_claim_stored,
+    apply_commit_many,
+    apply_fence,
+)
 from raftos.state.domains.files.apply_multipart import apply_begin, apply_join, apply_part
 from raftos.state.domains.files.apply_placement import apply_enroll, apply_place, apply_withdraw, list_stores
 from raftos.state.domains.files.attribute_types import SetAttributes
@@ -30,7 +35,7 @@ from raftos.state.domains.files.buckets import (
     get_rules,
     rules_bytes,
 )
-from raftos.state.domains.files.bundle_types import ClaimMany, CommitMany
+from raftos.state.domains.files.bundle_types import FENCES, ClaimMany, ClaimStored, CommitMany, Fence
 from raftos.state.domains.files.charges import check_charges
 from raftos.state.domains.files.chunk_sizes import sizes_bytes
 from raftos.state.domains.files.chunk_types import (
@@ -278,6 +283,8 @@ DOMAIN = Domain(
         Abandon: apply_abandon,
         Commit: apply_commit,
         ClaimMany: apply_claim_many,
+        ClaimStored: apply_claim_stored,
+        Fence: apply_fence,
         CommitMany: apply_commit_many,
         Mkdir: apply_mkdir,
         Move: apply_move,
@@ -330,12 +337,13 @@ DOMAIN = Domain(
         ChunksPurged,
         GroupsPlaced,
     ),
-    tallies={OLD_BYTES: Tally(since=FILES_SINCE)},
+    tallies={OLD_BYTES: Tally(since=FILES_SINCE), FENCES: Tally(since=LATE_CLAIMS_SINCE)},
     kept_bytes=kept_bytes,
     grows={
         each: lambda _: True
         for each in (Claim, ClaimMany, Commit, CommitMany, Mkdir, Copy, Begin, Part, Join, SetAttributes)
     }
+    | {ClaimStored: lambda _: True}
     | {SetTags: lambda command: bool(command.tags), SetRules: lambda command: bool(command.cors)},
     due=due,
     check=check,
