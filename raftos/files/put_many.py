@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from io import BytesIO
 
 from raftos.errors import RaftosError
@@ -19,6 +20,9 @@ async def put_many(
 ) -> files.WrittenMany:
     check_count("files", len(request.files), 1, files.MAX_BUNDLED)
     member.rate_limiter.charge(who, len(request.files) - 1)
+    with suppress(RaftosError):  # Choose one group first: concurrent choices would split the bundle.
+        files.check_file(request.files[0].path)
+        await uploads.group_for(request.files[0].path)
     return files.WrittenMany(await asyncio.gather(*(_put(uploads, who, each) for each in request.files)))
 
 

@@ -98,7 +98,6 @@ class Uploads:
         self._chosen: dict[int, tuple[float, int]] = {}
         """For each replication factor, the placement group used for small files, as (expiry time, number)."""
         self._bundler = _MemberBundler(self)
-        self._choosing = asyncio.Lock()
         self._short = asyncio.Semaphore(MAX_CONCURRENT_SMALL)
 
     async def receive(self, who: Identity, request: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
@@ -164,11 +163,11 @@ class Uploads:
         policy = await self._groups.ask_cached(files.Policy(posixpath.dirname(path)))
         until_s, group = self._chosen.get(policy.copies, (0.0, 0))
         if time.monotonic() >= until_s:
-            async with self._choosing:  # Concurrent choices would split the bundles.
-                until_s, group = self._chosen.get(policy.copies, (0.0, 0))
-                if time.monotonic() >= until_s:
-                    group = await choose(self._groups, policy.copies)
-                    self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
+            # Concurrent uploads keep a recent group meanwhile, and so stay in one bundle.
+            if time.monotonic() < until_s + SAME_GROUP_S and until_s:
+                self._chosen[policy.copies] = (time.monotonic() + RETRY_S, group)
+            group = await choose(self._groups, policy.copies)
+            self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
         return group
 
     async def commit_new(

@@ -27,9 +27,10 @@ def after_storing(api, action):
 
 def test_new_small_file_takes_one_log_entry(tmp_path):
     async def scenario(api, _admin):
-        before = len(api.cluster.entries)
         assert (await api.request("PUT", URL, b"new")).status == 200
-        assert len(api.cluster.entries) == before + 1
+        assert [b"files.commit_many" in each for each in api.cluster.entries if b"files.claim" in each] == [
+            True
+        ]
 
     run(tmp_path, scenario)
 
@@ -114,6 +115,7 @@ def test_small_files_are_downloaded_in_batches_with_their_own_errors(tmp_path):
 
 def test_nothing_is_dropped_while_a_restore_runs(tmp_path):
     async def scenario(api, admin):
+        await api.member.register()
         await admin.files.put("/a", b"late")
         with api.files.store.leaving([name_of(b"late")]) as marked:
             await api.files.store.remove(marked)
@@ -131,7 +133,7 @@ def test_every_post_of_a_batch_is_signed(tmp_path):
         await admin.chat.create("r")
         post = {"type": "chat.post", "room": "r", "sender": "bob", "login": "bob", "text": "x"}
         token = await personal(admin, policies=())
-        await api.post("/v1/batch", {"items": [{"command": post}] * 3}, authorization=f"Bearer {token}")
+        await api.post("/v1/batch", {"requests": [{"command": post}] * 3}, authorization=f"Bearer {token}")
         assert [(each.sender, each.login) async for each in admin.chat.history("r")] == [("ann", "ann")] * 3
 
     run(tmp_path, scenario)
