@@ -132,8 +132,12 @@ def test_every_post_of_a_batch_is_signed(tmp_path):
     async def scenario(api, admin):
         await admin.chat.create("r")
         post = {"type": "chat.post", "room": "r", "sender": "bob", "login": "bob", "text": "x"}
-        token = await personal(admin, policies=())
-        await api.post("/v1/batch", {"requests": [{"command": post}] * 3}, authorization=f"Bearer {token}")
+        await admin.access.set_policy("room", write=["chat:r"])
+        token = await personal(admin, policies=["room"])
+        response = await api.post(
+            "/v1/batch", {"items": [{"command": post}] * 3}, authorization=f"Bearer {token}"
+        )
+        assert b"error" not in response.body, response.body
         assert [(each.sender, each.login) async for each in admin.chat.history("r")] == [("ann", "ann")] * 3
 
     run(tmp_path, scenario)
