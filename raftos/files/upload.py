@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.client.files.bundler import Bundler, Chunk, Short
+from raftos.client.files.bundler import ENOUGH, Bundler, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotFound, NotReady, OutcomeUnknown, RaftosError, Unavailable
 from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
@@ -53,6 +53,8 @@ CLAIM_WAIT_S = 0.1
 RETRY_S = 0.1
 MAX_CONCURRENT_SMALL = 512
 """Maximum small files being stored concurrently."""
+MIN_LINGERING, LINGER_S = 8, 0.03
+"""From this many concurrent writers, a bundle waits up to this long for more files."""
 SAME_GROUP_S = 2.0
 """How long small files keep going to the same placement group, so that they can be batched."""
 
@@ -317,7 +319,28 @@ class Uploads:
 
 
 class _MemberBundler(Bundler):
+    """Bundles files that arrive one by one, as from S3 clients."""
+
     _transport: Uploads
+    _writers, _sent_s = 0, 0.0
+    _timer: asyncio.TimerHandle | None = None
+
+    def _lingers(self, queued: int) -> bool:
+        """Wait briefly for half of the recent concurrent writers. A few writers never wait."""
+        now_s, writers = time.monotonic(), queued + sum(each.total() for each in self._flights.values())
+        if writers >= self._writers or now_s > self._sent_s + 4 * LINGER_S:
+            self._writers = writers
+        if self._writers >= MIN_LINGERING and queued < min(self._writers // 2, ENOUGH):
+            if (left_s := self._sent_s + LINGER_S - now_s) > 0:
+                self._timer = self._timer or asyncio.get_running_loop().call_later(left_s + 0.001, self._wake)
+                return True
+            self._writers = max(writers, self._writers * 3 // 4)
+        self._sent_s = now_s
+        return False
+
+    def _wake(self) -> None:
+        self._timer = None
+        self._dispatch()
 
     async def _store_and_commit(
         self, who: Identity, chunks: Sequence[Chunk], claim: files.ClaimMany, commit: files.CommitMany

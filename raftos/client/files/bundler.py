@@ -3,8 +3,7 @@
 Each bundle needs two log entries: a claim, which registers its chunks, and a commit. A file is sent
 immediately if no bundle from its queue is in flight. To save log entries, later files wait until their queue
 holds as many files as are in flight, or ENOUGH. More bundles overlap if they take long
-(`common/pipeline.py`). With many writers, a bundle also lingers until it has half of them.
-Each file gets its own result or error.
+(`common/pipeline.py`). Each file gets its own result or error.
 
 Clients and members both use this class; their `BundleTransport` commits the commands and stores the chunks.
 """
@@ -38,7 +37,6 @@ from raftos.state.domains.files import (
 
 FLIGHTS = 4
 ENOUGH = 32
-MIN_LINGERING, LINGER_S = 8, 0.03
 INTERVAL_S = 0.01
 """The round trip that allows one more bundle in flight. A bundle costs as much CPU as several log entries."""
 BUNDLE_BYTES = 3 * 1024 * 1024
@@ -92,9 +90,7 @@ class Bundler:
         queue.
         """
         self._depth = PipelineDepth(FLIGHTS, INTERVAL_S)
-        self._in_flight_bytes = self._writers = 0
-        self._sent_s = 0.0
-        self._timer: asyncio.TimerHandle | None = None
+        self._in_flight_bytes = 0
         self._dispatch_scheduled = False
 
     async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
@@ -137,21 +133,8 @@ class Bundler:
                 flight.add_done_callback(partial(self._on_flight_done, size_bytes))
 
     def _lingers(self, queued: int) -> bool:
-        """Wait briefly for half of the recent concurrent writers. A few writers never wait."""
-        now_s, writers = time.monotonic(), queued + sum(each.total() for each in self._flights.values())
-        if writers >= self._writers or now_s > self._sent_s + 4 * LINGER_S:
-            self._writers = writers
-        if self._writers >= MIN_LINGERING and queued < min(self._writers // 2, ENOUGH):
-            if (left_s := self._sent_s + LINGER_S - now_s) > 0:
-                self._timer = self._timer or asyncio.get_running_loop().call_later(left_s + 0.001, self._wake)
-                return True
-            self._writers = max(writers, self._writers * 3 // 4)
-        self._sent_s = now_s
+        """Whether a bundle that is due should wait for more files."""
         return False
-
-    def _wake(self) -> None:
-        self._timer = None
-        self._dispatch()
 
     def _on_flight_done(self, size_bytes: int, flight: asyncio.Task[None]) -> None:
         self._in_flight_bytes -= size_bytes

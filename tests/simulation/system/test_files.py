@@ -22,8 +22,9 @@ async def store(cluster, client, path):
 
 async def purge(client, path):
     """Purge a deleted file, and wait until the client's member has released its chunks."""
+    before = (await client.kv.page()).revision
     await client.files.purge(path)
-    async with client.events(["files.purged"], since=0) as events:
+    async with client.events(["files.purged"], since=before) as events:
         await anext(events)
 
 
@@ -56,6 +57,11 @@ def test_lagging_member_keeps_a_chunk_that_was_claimed_again():
     async def scenario(cluster):
         lagging = cluster.followers()[0]
         async with cluster.client(cluster.leader()) as client:
+            # The first collection commits a fence, which would make the member catch up.
+            first = await store(cluster, client, "/first")
+            await client.files.rm("/first")
+            await client.files.purge("/first")
+            await cluster.until("a collection", lambda: not durable_replicas(cluster, first))
             content = await store(cluster, client, "/a")
             await client.files.rm("/a")
             with cluster.network.delayed(cluster.members, [lagging], 0.4, PEER_PORT):

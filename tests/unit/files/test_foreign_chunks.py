@@ -18,6 +18,9 @@ class Others:
     def __init__(self, holders, having):
         self._holders, self._having = tuple(holders), having
 
+    async def fence(self):
+        return True
+
     async def ask(self, query, **_):
         if isinstance(query, files.Needed):
             return files.NeededChunks([files.NeededChunk(NAME, 2, True)])
