@@ -63,8 +63,6 @@ class Downloads:
 
     async def read_small(self, opened: files.Opened) -> bytes:
         """The whole content of a small file. Raises Unavailable."""
-        if (content := self.peek(opened)) is not None:
-            return content
         content = b""
         async with self._store.small_reads.buffer() as buffer:
             async for place in self.places(opened, 0, opened.size_bytes):

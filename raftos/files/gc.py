@@ -155,9 +155,10 @@ class GarbageCollector:
                     names = list(islice(self._purged, BATCH_CHUNKS))
                     await self.collect(names)
                     self._purged.difference_update(names)
-                while self._released and time.time() >= self._spared_until_s:
-                    names = [self._released.pop() for _ in range(min(BATCH_CHUNKS, len(self._released)))]
-                    await self.collect(names)
+                # Chunks that are released meanwhile wait for the next round, and share its fence.
+                for _ in range(0, len(self._released), BATCH_CHUNKS):
+                    if time.time() >= self._spared_until_s:
+                        await self._collect_released()
                 for group in list(self._former) if time.time() >= self._spared_until_s else ():
                     if await self._vacate(group):
                         self._former.discard(group)
@@ -165,8 +166,16 @@ class GarbageCollector:
                 _log.info("garbage collection failed; retrying later", reason=error.message)
             except Exception:  # noqa: BLE001 - the hourly disk scan finds the chunks again
                 _log.exception("garbage collection failed unexpectedly")
-            if self._former or self._purged:
+            if self._former or self._purged or self._released:
                 await asyncio.sleep(RETRY_S)
+
+    async def _collect_released(self) -> None:
+        names = [self._released.pop() for _ in range(min(BATCH_CHUNKS, len(self._released)))]
+        try:
+            await self.collect(names)
+        except RaftosError:
+            self._released.update(names)
+            raise
 
     async def _vacate(self, group: int) -> bool:
         """Delete this disk's chunks of a placement group that has moved away; return whether none remain."""

@@ -41,6 +41,7 @@ from raftos.rpc.chunks import check_room
 from raftos.state.command import Command, Ok, decode_result, new_request_id
 from raftos.state.domains import files
 from raftos.state.domains.files.apply_bundles import are_new
+from raftos.state.tally import STATE_BYTES
 
 COMMIT_TIMEOUT_S = 30.0
 """How long an upload's command is retried while there is no leader or its outcome is unknown."""
@@ -180,6 +181,9 @@ class Uploads:
         if member.machine.level < files.ClaimStored.since or not member.read_now(
             lambda db: are_new(db, claim.hashes)
         ):
+            return None
+        # No event would release the chunks of a rejected claim.
+        if member.machine.tallies[STATE_BYTES] >= member.machine.limits[STATE_BYTES] or member.not_ready():
             return None
         fences, holders = member.machine.tallies[files.FENCES], await self._groups.of(claim.group)
         try:
@@ -327,6 +331,8 @@ class _MemberBundler(Bundler):
 
     def _lingers(self, queued: int) -> bool:
         """Wait briefly for half of the recent concurrent writers. A few writers never wait."""
+        if len({*self._queues}.union(*self._flights.values())) > 1:
+            return False  # One principal's queue would delay the others.
         now_s, writers = time.monotonic(), queued + sum(each.total() for each in self._flights.values())
         if writers >= self._writers or now_s > self._sent_s + 4 * LINGER_S:
             self._writers = writers

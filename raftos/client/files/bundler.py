@@ -191,7 +191,8 @@ class Bundler:
     async def _store_and_commit(
         self, who: Any, chunks: Sequence[Chunk], claim: ClaimMany, commit: CommitMany
     ) -> tuple[WrittenMany, Sequence[int]]:
-        sent = await self._transport.spread(chunks, await self._transport.submit(who, claim, ClaimedMany))
+        claimed = await self._transport.submit(who, claim, ClaimedMany)
+        sent = await self._transport.spread(chunks, claimed)
         return await self._transport.submit(who, commit, WrittenMany), sent
 
 

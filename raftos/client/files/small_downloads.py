@@ -26,10 +26,13 @@ async def download_small(
     """Return the files that were written. `report` gets the size of each."""
     done: dict[Item, Downloaded] = {}
     starts, writing = iter(range(0, len(items), MAX_READ_FILES)), asyncio.Lock()
+    has_ended = False
 
     def write(batch: Sequence[Item], found: dict[str, ReadFile]) -> None:
         for path, to in batch:
-            if (file := found.get(path)) and file.sha256 == sha256(file.content).hexdigest():
+            if has_ended:
+                return
+            if (file := found.get(path)) and file.sha256 in {"", sha256(file.content).hexdigest()}:
                 with suppress(OSError, RaftosError):
                     to.parent.mkdir(parents=True, exist_ok=True)
                     with placed(to, Attributes.from_headers(file.headers) if preserve else None) as local:
@@ -50,6 +53,7 @@ async def download_small(
     try:
         await asyncio.gather(*workers)
     finally:
+        has_ended = True
         for worker in workers:
             worker.cancel()
     return done

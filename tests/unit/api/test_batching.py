@@ -74,6 +74,31 @@ def test_chunk_that_is_claimed_just_before_the_fence_stays(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_upload_into_a_full_state_stores_nothing(tmp_path):
+    async def scenario(api, admin):
+        await admin.kv.put("k", bytes(1 << 20))
+        await admin.quota.set("state.bytes", 1 << 20)
+        assert (await api.request("PUT", URL, b"new")).status == 507
+        assert not await api.files.store.on_disk([name_of(b"new")])
+
+    run(tmp_path, scenario)
+
+
+def test_collection_is_repeated_after_a_failed_fence(tmp_path):
+    async def scenario(api, _admin):
+        async def fail_once():
+            del api.files.groups.fence
+            raise Unavailable("no leader")
+
+        api.files.groups.fence = fail_once
+        await api.files.store.keep_small([(name := name_of(b"x"), b"x")])
+        api.files.gc.release([name])
+        await asyncio.sleep(5)
+        assert not await api.files.store.on_disk([name])
+
+    run(tmp_path, scenario)
+
+
 def test_late_claim_needs_new_chunks_on_the_current_replica_nodes(tmp_path):
     async def scenario(api, _admin):
         def claim(placement):
