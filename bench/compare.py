@@ -24,6 +24,7 @@ import msgspec
 from bench import growth
 from bench.compute.tasks import measured
 from bench.consensus import distance
+from bench.data import jetstream
 from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
 from bench.harness.figures import (
@@ -297,6 +298,7 @@ PARTS = {
     "transfers": lambda folders, plan: distance.transfers(folders.fresh, plan.file_bytes),
     "tls": tls,
     "chat": chat,
+    "jetstream": lambda folders, plan: jetstream.rows(folders.fresh, plan.rounds, 2 * plan.load_seconds),
     "failovers": failovers,
     "starts": cold_starts,
     "footprints": footprints,
@@ -307,7 +309,7 @@ PARTS = {
     "restore": lambda folders, plan: restore.rows(folders.fresh, plan.file_bytes),
     "tasks": tasks,
 }
-WITHOUT_ETCD = {"restore", "files", "growth", "s3", "seaweedfs", "tasks", "tls"}
+WITHOUT_ETCD = {"jetstream", "restore", "files", "growth", "s3", "seaweedfs", "tasks", "tls"}
 
 
 def etcd_version() -> str:
@@ -333,6 +335,9 @@ def main() -> int:
         return 2
     if "seaweedfs" in chosen and shutil.which("weed") is None:
         say("missing: weed; install the package seaweedfs from conda-forge, and put it on PATH")
+        return 2
+    if "jetstream" in chosen and shutil.which("nats-server") is None:
+        say("missing: nats-server; on Debian: apt-get install nats-server")
         return 2
     root = Path(tempfile.mkdtemp(prefix="raftos-bench-", dir=arguments.dir))
     measured_on = machine(*[etcd_version()] * needs_etcd)
