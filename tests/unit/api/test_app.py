@@ -374,6 +374,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
             "access.set_password",
         "audit.note", "audit.trim", "access.revoke_agent",
         "files.enroll", "files.withdraw", "files.place", "files.expire", "files.replicate",
+        "files.claim_stored", "files.fence",
         "files.expire_file",
         "etcd.expire", "etcd.trim", "tasks.cancel_revoked", "tasks.restart_group",
         "services.launch", "services.mark", "services.mark_external", "services.retire", "services.reap",

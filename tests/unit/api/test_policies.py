@@ -332,8 +332,9 @@ def test_every_write_of_a_batch_is_checked(tmp_path):
 
 
 def test_simple_commands_need_none_of_the_checks_they_skip():
+    signed = roles.SIGNED.keys() - {"chat.post"}  # The short path signs a post itself; see test_batching.py.
     for kind in SIMPLE:
-        assert tag_of(kind) not in {*roles.AUDITED, *roles.OWNED, *roles.SIGNED}
+        assert tag_of(kind) not in {*roles.AUDITED, *roles.OWNED, *signed}
         assert not {"origin", "spec"}.intersection(kind.__struct_fields__)
 
 
