@@ -29,6 +29,7 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import SupervisorClient
 from raftos.agent.volumes import VolumeStore
+from raftos.common.timers import coalesced
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
 from raftos.launcher.layout import V3_LABEL
 from raftos.levels import (
@@ -187,7 +188,7 @@ class Heartbeats:
                 if left_s <= 0 and self._attempts.running:
                     urgent.create_task(self._send_heartbeat(urgent=True))
                     left_s = URGENT_INTERVAL_S
-                await asyncio.sleep(left_s if left_s > 0 else URGENT_CHECK_S)
+                await asyncio.sleep(left_s if left_s > 0 else coalesced(URGENT_CHECK_S))
 
     async def _send_heartbeat(self, *, urgent: bool = False) -> None:
         """Send one heartbeat and apply its response. The latest regular heartbeat schedules the next."""

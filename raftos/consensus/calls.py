@@ -43,6 +43,10 @@ class Calls:
         self._open: set[asyncio.Future[Any]] = set()
         self._closed = False
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._open
+
     def new(self) -> asyncio.Future[Any]:
         """Create a call's future. Raises NotReady if the member is stopping, as it would never complete."""
         if self._closed:

@@ -54,7 +54,9 @@ from raftos.state.machine import Applying, CannotApply
 from raftos.state.storage import Checkpointing
 
 _LEADERLESS_TICK_S = 0.01
-"""The tick interval while no leader is known. With a leader, the driver ticks twice per heartbeat."""
+"""The tick interval while no leader is known. With a leader, a busy driver ticks twice per heartbeat."""
+_MAX_IDLE_TICK_S = 0.5
+_TIMER_RESOLUTION_S = 0.002
 _MAX_STEP_S = 0.02
 """The longest time spent applying entries before yielding to the event loop, so heartbeats are not late."""
 _RETRY_S = 0.25
@@ -97,7 +99,7 @@ class Driver:
         self._loop: asyncio.AbstractEventLoop
         self._disk: Disk
         self._removals: Removals
-        self._writing = False
+        self._writing = self._was_idle = False
         self._saves = SaveSchedule(self._machine)
         self._troubles = Troubles()
         self._unapplied: list[tuple[int, bytes]] = []
@@ -326,18 +328,27 @@ class Driver:
         except Exception as failure:  # noqa: BLE001 - any bug must stop the member
             self._fail(failure)
         self._schedule_step()
-        self._schedule_tick()
+        self._loop.call_soon(self._schedule_tick)  # After the step, which may send heartbeats.
 
     def _schedule_tick(self) -> None:
         """Schedule the next tick, unless one is due sooner: flapping connections must not postpone it."""
         interval_s = self._timings.heartbeat_s / 2
         has_leader = self._replica.core.leader is not None
+        self._was_idle = self._is_idle()
+        if self._was_idle:
+            idle_s = self._replica.idle_until + _TIMER_RESOLUTION_S - time.monotonic()
+            interval_s = max(interval_s, min(idle_s, _MAX_IDLE_TICK_S))
         due = self._loop.time() + (interval_s if has_leader else min(interval_s, _LEADERLESS_TICK_S))
         if self._stopped or (self._timer is not None and self._timer.when() <= due):
             return
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._loop.call_at(due, self._tick)
+
+    def _is_idle(self) -> bool:
+        """Whether only heartbeats and the election timeout need a tick."""
+        is_settled = self._machine.saved_index == self._journal.last_index and not self._writing
+        return is_settled and self._calls.is_empty and self._replica.core.leader is not None
 
     def _schedule_step(self) -> None:
         if not self._step_scheduled and not self._stopped:
@@ -367,6 +378,8 @@ class Driver:
             self._leave(self._replica.core.expelled)
         self._notify_role_change()
         self._schedule_commit_notice()
+        if self._was_idle and not self._is_idle():
+            self._schedule_tick()
 
     def _schedule_commit_notice(self) -> None:
         if self._replica.replication.has_unannounced_commit and not self._waking:

@@ -4,7 +4,7 @@ Each round gathers a view, runs every planner and submits the resulting commands
 of the view, so a failed round needs no cleanup: the next one proposes whatever is still needed. No exception
 ends the loop.
 
-A round starts `interval_s` after the previous one ended, so rounds never pile up on a slow cluster. It starts
+A round starts about `interval_s` after the last one ended, so none pile up on a slow cluster. It starts
 sooner on `wake`, and while the search index catches up. Losing leadership cancels the current round; its
 commands may or may not commit, which is safe because they are conditional.
 """
@@ -18,6 +18,7 @@ from traceback import format_exc
 
 import structlog
 
+from raftos.common.timers import coalesced
 from raftos.control import chunk_placement, expiry, liveness, membership, upgrade
 from raftos.control.view import View
 from raftos.errors import RaftosError
@@ -111,7 +112,7 @@ class ControlLoop:
             commands = await self._round(int((clock() - began_s) * 1000))
             steps = [command for command in commands if isinstance(command, chat.Index)]
             is_catching_up = len(steps) == MAX_STEPS and steps != previous
-            pause_s = min(CATCH_UP_S, self._interval_s) if is_catching_up else self._interval_s
+            pause_s = min(CATCH_UP_S, self._interval_s) if is_catching_up else coalesced(self._interval_s)
             previous = steps
 
     async def _round(self, leading_ms: int) -> list[Command]:

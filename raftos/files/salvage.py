@@ -11,6 +11,7 @@ from pathlib import Path
 
 import structlog
 
+from raftos.common.timers import coalesced
 from raftos.errors import RaftosError
 from raftos.files.fsck import Fsck
 from raftos.files.peers import INSPECT_S
@@ -37,7 +38,7 @@ class SalvageWorker:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(coalesced(POLL_S))
             try:
                 await self.step()
             except (RaftosError, OSError, sqlite3.Error) as error:

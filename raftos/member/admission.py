@@ -21,6 +21,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 
 from raftos.common.fair_queue import WAIT_BUCKETS_S, FairQueue
 from raftos.common.histogram import Histogram
+from raftos.common.timers import coalesced
 from raftos.consensus.base import Consensus
 from raftos.errors import NoQuorum, Overloaded, RaftosError, Unavailable
 from raftos.rpc.base import MEMBER, Identity
@@ -107,7 +108,7 @@ class AdmissionControl:
         """Measure the event loop's lag, and adapt the limit on writes to it, until cancelled."""
         counted_s = time.monotonic()
         while True:
-            interval_s = BUSY_PROBE_S if any(self._operations) else IDLE_PROBE_S
+            interval_s = BUSY_PROBE_S if any(self._operations) else coalesced(IDLE_PROBE_S)
             due_s = time.monotonic() + interval_s
             await asyncio.sleep(interval_s)
             now_s = time.monotonic()

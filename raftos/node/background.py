@@ -35,6 +35,7 @@ import msgspec
 import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
+from raftos.common.timers import coalesced
 from raftos.consensus.base import Role
 from raftos.control import job_expiry, lifecycle, upgrade
 from raftos.control.loop import ControlLoop
@@ -88,6 +89,7 @@ class Background:
         self._probe = probe
         self._heard = LastHeard()
         self._places = PlacementGroupCache()
+        self._scans: dict[type, tuple[int, Query, Any]] = {}
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
         self._checkpointed_index = member.machine.applied_index
@@ -134,6 +136,7 @@ class Background:
 
     def _follow_role(self, role: Role, _term: int) -> None:
         self._heard.forget()
+        self._scans.clear()
         self._member.monitor.lag_tracker.forget()
         self._control.on_role(leading=role == Role.LEADER)
 
@@ -212,7 +215,7 @@ class Background:
     async def _view(self, leading_ms: int) -> View:
         now_s = time.monotonic()
         view = await gather(
-            self._query,
+            self._cached_query,
             self._member.reads.due,
             lambda member_id: self._heard.ms_ago(member_id, now_s),
             now_ms=self._member.consensus.cluster_time_ms(),
@@ -221,10 +224,18 @@ class Background:
             removed=self._member.consensus.status().removed,
             configuration=self._member.monitor.member_ids(),
             places=self._places,
-            reports=self._member.monitor.stores(),
+            reports=self._member.monitor.stores(self._member.report_store()),
         )
         is_held = bool(upgrade.plan(view)) and await self._member.upgrades.is_held()
         return msgspec.structs.replace(view, is_level_held=is_held)
+
+    async def _cached_query(self, query: Query) -> Any:
+        """Reuse the result of a scan until the next entry is applied. It must not depend on the time."""
+        index = self._member.machine.applied_index
+        cached = self._scans.get(type(query))
+        if query.point or cached is None or cached[:2] != (index, query):
+            cached = self._scans[type(query)] = index, query, await self._query(query)
+        return cached[2]
 
     async def _query(self, query: Query) -> Any:
         [result] = await self._member.query(MEMBER, [query], "stale", self._deadline())
@@ -244,7 +255,7 @@ class Background:
 
 async def _every(interval_s: float, job: Callable[[], Awaitable[None]]) -> None:
     while True:
-        await asyncio.sleep(interval_s)
+        await asyncio.sleep(coalesced(interval_s))
         try:
             await job()
         except Exception:  # noqa: BLE001 - a failed job is logged, and runs again at its next interval

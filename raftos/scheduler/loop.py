@@ -27,6 +27,7 @@ import msgspec
 import structlog
 from prometheus_client import Metric
 
+from raftos.common.timers import coalesced
 from raftos.consensus.base import Role
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
 from raftos.levels import LEVEL
@@ -63,7 +64,7 @@ AWAITING_RESTORE = (
     "the restore to finish: `raftos backup restore TARGET --contents-only`, or after --paused, "
     "`raftos quota set tasks.scheduling 1`"
 )
-TICK_S = 0.2
+TICK_S, IDLE_TICK_S = 0.2, 0.25
 LIVENESS_S = 0.05
 """The minimum interval between checks for unresponsive nodes, because each check visits every node."""
 EXPLAIN_S = 1.0
@@ -111,7 +112,7 @@ class SchedulerTerm:
                     continue
                 step = self._round
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(TICK_S):
+                    async with asyncio.timeout(TICK_S if self._cache.queues else coalesced(IDLE_TICK_S)):
                         await self._wakeup.wait()
                 self._wakeup.clear()
         finally:

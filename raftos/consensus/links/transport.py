@@ -40,6 +40,7 @@ import msgspec
 import structlog
 
 from raftos.common.lookup import wait_until_resolved
+from raftos.common.timers import coalesced
 from raftos.config import EVERYWHERE, split_address
 from raftos.consensus.configuration import MAX_ADDRESS_LENGTH, check_member_id
 from raftos.consensus.links.handshake import (
@@ -320,7 +321,8 @@ class Transport:
         # If this timer fired late, the process was stalled and peers' data may still be unread, so the delay
         # does not count towards their timeouts.
         self._links.keep_alive(now_s, paused_s=max(0.0, now_s - self._sweep_due_s))
-        self._sweep_due_s = now_s + min(self._settings.ping_after_s, self._settings.silent_after_s) / 4
+        interval_s = min(self._settings.ping_after_s, self._settings.silent_after_s) / 4
+        self._sweep_due_s = now_s + coalesced(interval_s)
         self._sweeper = loop.call_at(self._sweep_due_s, self._sweep)
 
 

@@ -434,6 +434,10 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         """The index of the next entry to send to `peer` (Raft's nextIndex)."""
         return int(self._SyncObj__raftNextIndex.get(self._node(peer), self._log.last_index + 1))
 
+    def heartbeat_at(self) -> float:
+        """The first tick after this time sends the leader's heartbeats."""
+        return self._SyncObj__newAppendEntriesTime
+
     def sent(self, peer: str, last_index: int) -> None:
         """Record that `peer` was sent all entries up to `last_index`."""
         self._SyncObj__raftNextIndex[self._node(peer)] = last_index + 1

@@ -311,7 +311,7 @@ class Replica:
             core.engine.observe_term(now, core.term + 1)
 
     def tick(self, now: float) -> None:
-        """Advance the timers. Call at least ten times per election timeout."""
+        """Advance the timers. Call at least ten times per election timeout, or at `idle_until`."""
         core = self.core
         core.now = now
         self._tick_needed = True
@@ -327,6 +327,14 @@ class Replica:
         self._check_removed()
 
     # Methods that act on the events received so far, and return the resulting messages and entries.
+
+    @property
+    def idle_until(self) -> float:
+        """When the next tick is needed, if no call is pending and every entry is applied."""
+        core = self.core
+        if core.is_leader:
+            return core.engine.heartbeat_at()
+        return self.elections.leader_contact_at + core.timings.election_s
 
     def step(self, now: float) -> None:
         """Process the inputs received since the last step: commit, propose, serve reads and replicate."""

@@ -13,6 +13,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
+from raftos.common.timers import coalesced
 from raftos.consensus.base import Consensus
 from raftos.errors import NoSpace, RaftosError
 from raftos.member.requests.proposer import Write
@@ -20,6 +21,7 @@ from raftos.state.machine import Machine
 
 NOTICE = b"disk"
 MEASURE_S, MEASURE_LOW_S = 0.25, 0.02
+MEASURE_AMPLE_S, AMPLE_BYTES = 1.0, 16 << 30
 REPEAT_S = 1.0
 NOTICE_VALID_S = 5.0
 _FULL = b"full"
@@ -79,7 +81,9 @@ class DiskGuard:
                     await self.receive(own_id, content := _FULL if is_full else b"")
                     for peer in self._consensus.status().connected:
                         notices.create_task(self._notify(peer, content))
-                await asyncio.sleep(MEASURE_LOW_S if space and space.is_low else MEASURE_S)
+                is_ample = space and space.free_bytes - space.reserve_bytes > AMPLE_BYTES
+                pause_s = coalesced(MEASURE_AMPLE_S if is_ample else MEASURE_S)
+                await asyncio.sleep(MEASURE_LOW_S if space and space.is_low else pause_s)
 
     async def _notify(self, peer: str, content: bytes) -> None:
         with suppress(RaftosError, TimeoutError):  # The notice is repeated, or expires.

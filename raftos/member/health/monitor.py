@@ -106,11 +106,11 @@ class ClusterMonitor:
         half_ms = int((time.monotonic() - sent_s) * 500) + 1
         return Reading(report, report.wall_ms - sent_ms - half_ms, half_ms)
 
-    def stores(self) -> dict[str, StoreReport]:
+    def stores(self, own_store: StoreReport | None) -> dict[str, StoreReport]:
         """On the leader, return the chunk store reports from the last poll, by member id."""
         own = self._config.member_id
         found = {each: reading.report.store for each, reading in self.lag_tracker.readings.items()}
-        return {each: store for each, store in {**found, own: self._report().store}.items() if store}
+        return {each: store for each, store in {**found, own: own_store}.items() if store}
 
     # Status and alarms.
 

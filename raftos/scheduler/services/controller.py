@@ -14,6 +14,7 @@ import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
+from raftos.common.timers import coalesced
 from raftos.errors import RaftosError
 from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
@@ -78,7 +79,7 @@ class ServiceController:
             await asyncio.sleep(PAUSE_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(
-                    LOCKED_TICK_S if any(each.is_locked for each in self._services) else TICK_S
+                    LOCKED_TICK_S if any(each.is_locked for each in self._services) else coalesced(TICK_S)
                 ):
                     await self._woken.wait()
 
