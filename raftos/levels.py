@@ -260,6 +260,9 @@ INCREMENT_SINCE = 6
 LATE_CLAIMS_SINCE = 6
 """A member can store small chunks first, and then claim and commit them in one log entry."""
 
+ASSIGN_NEW_SINCE = 6
+"""`tasks.assign_new` starts tasks in the entry that submits them."""
+
 SPELLINGS_SINCE = 6
 """Chat search folds the variants of Arabic letters, and ignores zero-width characters."""
 

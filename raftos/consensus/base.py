@@ -83,6 +83,7 @@ class Snapshot(Protocol):
     def __exit__(self, *_: object) -> None: ...
 
 
+ExtendEntry = Callable[[int, Sequence[bytes]], list[bytes]]
 Handler = Callable[[str, bytes], Awaitable[bytes]]
 
 
@@ -131,6 +132,12 @@ class Consensus(Protocol):
 
     def on_role(self, listener: Callable[[Role, int], None]) -> None:
         """Call `listener(role, term)` on the event loop whenever the role or the term changes."""
+
+    def on_entry(self, extend: ExtendEntry) -> None:
+        """Let the leader add `extend(index, requests)` to the end of each entry. It must not raise.
+
+        The added requests are not retried, and their results are discarded.
+        """
 
     def on_applied(self, listener: Callable[[int], None]) -> None:
         """Call `listener(applied_index)` on the event loop after entries were applied."""

@@ -24,7 +24,7 @@ import structlog
 
 from raftos.config import Config
 from raftos.consensus.addresses import PeerAddresses
-from raftos.consensus.base import Expelled, Handler, Role, Status
+from raftos.consensus.base import Expelled, ExtendEntry, Handler, Role, Status
 from raftos.consensus.calls import Calls, Handover, chunks, merge_results
 from raftos.consensus.configuration import Change, encode
 from raftos.consensus.disk import Disk, Removals
@@ -106,6 +106,7 @@ class Driver:
         self._step_scheduled = self._running = self._waking = self._stopped = self._started = False
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Handler | None = None
+        self._extend_entry: ExtendEntry = lambda *_: []
         self._calls = Calls()
         self._router: CallRouter
         self._worker: Worker
@@ -133,6 +134,7 @@ class Driver:
             timings=self._timings,
         )
         self._replica.set_trouble(time.monotonic(), self._troubles.most_severe)
+        self._replica.proposals.extend_entry = self._extend_entry
         self._transport = Transport(
             member_id=config.member_id,
             cluster_id=config.cluster_id,
@@ -249,6 +251,9 @@ class Driver:
 
     def on_role(self, listener: Callable[[Role, int], None]) -> None:
         self._role_listeners.append(listener)
+
+    def on_entry(self, extend: ExtendEntry) -> None:
+        self._extend_entry = extend
 
     def on_applied(self, listener: Callable[[int], None]) -> None:
         self._applied_listeners.append(listener)

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self
 
-from raftos.consensus.base import Handler, Role, Status
+from raftos.consensus.base import ExtendEntry, Handler, Role, Status
 from raftos.consensus.configuration import Add, Change, Configuration, Peer, Remove, Standing, apply_change
 from raftos.consensus.snapshots.format import Header, encoded
 from raftos.consensus.sync_times import SyncTimes
@@ -115,9 +115,11 @@ class MemoryCluster:
 
     def commit(self, requests: Sequence[bytes], time_ms: int) -> list[bytes]:
         """Append one entry, apply it on every reachable member, and return its results."""
-        self.entries.append(encode_entry(time_ms, requests))
+        leader = self.members.get(self.leader_id or "")
+        added = leader.extend_entry(leader.machine.applied_index + 1, requests) if leader else []
+        self.entries.append(encode_entry(time_ms, [*requests, *added]))
         results = [self.members[name].apply(self.entries) for name in self.reachable()]
-        return results[0]
+        return results[0][: len(requests)]
 
 
 class MemoryConsensus:
@@ -137,6 +139,7 @@ class MemoryConsensus:
         self._first_index = machine.applied_index
         self.handler: Handler | None = None
         self._role_listeners: list[Callable[[Role, int], None]] = []
+        self.extend_entry: ExtendEntry = lambda *_: []
         self._applied_listeners: list[Callable[[int], None]] = []
         self.cluster.admit(self)
 
@@ -196,6 +199,9 @@ class MemoryConsensus:
 
     def on_role(self, listener: Callable[[Role, int], None]) -> None:
         self._role_listeners.append(listener)
+
+    def on_entry(self, extend: ExtendEntry) -> None:
+        self.extend_entry = extend
 
     def on_applied(self, listener: Callable[[int], None]) -> None:
         self._applied_listeners.append(listener)

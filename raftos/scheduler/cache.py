@@ -35,6 +35,7 @@ from raftos.state.domains.tasks import (
     rank_of,
     task_of,
 )
+from raftos.state.domains.tasks.assign_new import NewTask
 from raftos.state.domains.tasks.lifecycle import PARKED_MS
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
@@ -64,6 +65,8 @@ class SchedulerCache:
         """Those of the last round of placement, by node."""
         self.placing: dict[asyncio.Task[bool], list[Assignment]] = {}
         """The placement rounds whose `tasks.Assign` command is in flight."""
+        self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}
+        """The tasks and nodes of the `tasks.AssignNew` commands in flight, by log index."""
         self.nodes: dict[str, Node] = {}
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""

@@ -40,6 +40,7 @@ from raftos.scheduler import metrics, placement, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.commits import HeartbeatCommits
 from raftos.scheduler.environment import with_environment
+from raftos.scheduler.fast_path import FastPath
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.controller import ServiceController
@@ -89,6 +90,7 @@ class SchedulerTerm:
         self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
         self._commits: HeartbeatCommits | None = None
+        self._fast_path: FastPath | None = None
         self._secrets = SecretGate(member)
         self._triggers: TriggerController | None = None
         self._services: ServiceController | None = None
@@ -161,6 +163,7 @@ class SchedulerTerm:
         for batch in early:
             if batch.last_revision > revision:
                 self._follow_one(batch)
+        self._fast_path = FastPath(member, cache, self._term)
         self._triggers = TriggerController(member, self._term, self._submit)
         self._services = ServiceController(member, self._agents, self._term, self._submit)
         _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
@@ -247,7 +250,7 @@ class SchedulerTerm:
 
     def _place(self, now_ms: int) -> None:
         """Submit new assignments without waiting for earlier rounds to commit."""
-        if len(self._cache.placing) < MAX_ROUNDS_IN_FLIGHT:
+        if len(self._cache.placing) < MAX_ROUNDS_IN_FLIGHT and not self._cache.placing_new:
             in_flight = chain.from_iterable(self._cache.placing.values())
             assignments = placement.plan(self._cache, now_ms, under_way=in_flight)
             if assignments:
@@ -255,6 +258,18 @@ class SchedulerTerm:
                 task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
                 self._cache.placing[task] = assignments
                 task.add_done_callback(self._on_placed)
+
+    def extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
+        try:
+            if self._fast_path and self._services and self._services.has_planned:
+                return self._fast_path.extend(index, requests)
+        except Exception:  # noqa: BLE001 - must not stop the member; a planning round places the tasks
+            _log.error("tasks: placing new tasks failed", traceback=format_exc())
+        return []
+
+    def applied(self, index: int) -> None:
+        if self._fast_path and self._fast_path.applied(index) and self._cache.demand_queues:
+            self._wakeup.set()
 
     def _on_placed(self, task: asyncio.Task[bool]) -> None:
         del self._cache.placing[task]
@@ -395,6 +410,8 @@ class Scheduler:
         self._current: SchedulerTerm | None = None
         self._task: asyncio.Task[None] | None = None
         member.consensus.on_role(self._follow_role)
+        member.consensus.on_entry(self._extend_entry)
+        member.consensus.on_applied(self._applied)
         member.machine.on_events(self._follow)
         member.agent_relay.led_by(self._answer, self._machines)
         member.agent_relay.metrics = self._metrics
@@ -429,6 +446,13 @@ class Scheduler:
     def _follow(self, batches: Sequence[events.EventBatch]) -> None:
         if self._current is not None:
             self._current.follow(batches)
+
+    def _extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
+        return self._current.extend_entry(index, requests) if self._current else []
+
+    def _applied(self, index: int) -> None:
+        if self._current is not None:
+            self._current.applied(index)
 
     async def _answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
         if self._current is None:

@@ -39,12 +39,13 @@ import msgspec
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, can_take, count_fitting, fits, matches
 from raftos.scheduler.nodes import Ranked
-from raftos.scheduler.queues import DemandKey, Queue, Shape
+from raftos.scheduler.queues import DemandKey, Queue, Shape, key_of
 from raftos.scheduler.reservations import Reservations
 from raftos.scheduler.shares import add_needs
 from raftos.scheduler.turns import Turns
 from raftos.state.domains.agents import PRIVATE_UIDS
 from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand
+from raftos.state.domains.tasks.assign_new import NewTask
 
 MAX_PLACED = 1_000
 """Maximum tasks placed per round; more would delay the other commands in the same log entry."""
@@ -82,6 +83,17 @@ def plan(
             most -= round_.place_ahead(queue, min(round_.placeable(queue), most))
     cache.reservations = dict(round_.reserved)
     return round_.assignments()
+
+
+def plan_new(
+    cache: SchedulerCache, now_ms: int, tasks: list[NewTask], in_flight: Iterable[tuple[NewTask, str]]
+) -> list[tuple[NewTask, str]]:
+    """Choose nodes for tasks that are not in the cache yet. Empty unless all of them can start."""
+    round_ = _Round(cache, now_ms, ())
+    for task, node in in_flight:
+        round_.charge_new(task, node)
+    placed = [(task, name) for task in tasks if (name := round_.place_new(task))]
+    return placed if len(placed) == len(tasks) else []
 
 
 def _times_ahead(queue: Queue) -> int:
@@ -335,6 +347,19 @@ class _Round:
             self._full_private.add(shape)
         more, is_short = self._place_as(queue, queue.demand, count - placed)
         return placed + more, is_short
+
+    def place_new(self, task: NewTask) -> str | None:
+        queue = Queue(0, task.demand, key_of(task.principal, task.demand), self._now_ms, waits=False)
+        aside: list[Ranked] = []
+        if name := self._node_for(queue, 0, task.demand, aside) if self._allowance(queue) else None:
+            self.charge_new(task, name)
+        for entry in aside:
+            heapq.heappush(self._ranking, entry)
+        return name
+
+    def charge_new(self, task: NewTask, node: str) -> None:
+        self._use(node, task.demand, 1)
+        add_needs(self.turns.held(task.principal), task.demand, 1)
 
     def _place_as(self, queue: Queue, demand: Demand, count: int) -> tuple[int, bool]:
         aside: list[Ranked] = []

@@ -38,9 +38,10 @@ class Owner(NamedTuple):
 def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
     if (kept := submission_of_task(db, submission << NUMBER_BITS)) is None:
         return Owner()
-    is_sensitive = bool(kept.spec.access or kept.spec.has_launcher_token or kept.spec.secret_names)
     limit_ms = math.inf if kept.service else (kept.spec.time_limit_ms or math.inf) + kept.spec.stop_timeout_ms
-    return Owner(kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL, is_sensitive, limit_ms)
+    return Owner(
+        kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL, kept.spec.is_sensitive, limit_ms
+    )
 
 
 class Share(msgspec.Struct):
@@ -59,6 +60,11 @@ class Share(msgspec.Struct):
         elapsed_ms = max(0, now_ms - self.used_ms)
         decay: float = 0.5 ** (elapsed_ms / HALF_LIFE_MS)
         return self.used * decay + self.held.get("cpu", 0) * elapsed_ms
+
+    def read_policies(self, db: sqlite3.Connection, principal: str, level: int) -> None:
+        limits = limits_of(db, principal, level)
+        self.limits = {name: limits[name] for name in LIMITED_RESOURCES if name in limits}
+        self.has_grant = level < TEAMS_SINCE or _has_grant(db, principal)
 
     def hold(self, demand: Demand, times: int, now_ms: int) -> None:
         if now_ms > self.used_ms:
@@ -128,9 +134,7 @@ class Shares(dict[str, Share]):
         level = enabled_level(db)
         for principal in self._unread if changes == self._changes else self:
             if (share := self[principal]).submissions:
-                limits = limits_of(db, principal, level)
-                share.limits = {name: limits[name] for name in LIMITED_RESOURCES if name in limits}
-                share.has_grant = level < TEAMS_SINCE or _has_grant(db, principal)
+                share.read_policies(db, principal, level)
         self._unread, self._changes = set(), changes
 
 

@@ -164,6 +164,12 @@ _RENEWAL_TAGS = tuple(_encode("type") + _encode(tag) for tag in RENEWALS)
 _TAG_OFFSET = len(_encode((bytes(REQUEST_ID_BYTES), {})))
 
 
+def with_tag(requests: Sequence[bytes], tag: str) -> list[bytes]:
+    """The requests with this command, which must have at most 15 fields."""
+    prefix = _encode("type") + _encode(tag)
+    return [request for request in requests if request.startswith(prefix, _TAG_OFFSET)]
+
+
 def are_renewals(requests: Sequence[bytes]) -> bool:
     return all(request.startswith(_RENEWAL_TAGS, _TAG_OFFSET) for request in requests)
 

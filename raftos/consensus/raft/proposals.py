@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from raftos.common.pipeline import PipelineDepth
+from raftos.consensus.base import ExtendEntry
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import MAX_ENTRY_BYTES
 from raftos.consensus.raft.guard import REGULAR
@@ -92,6 +93,7 @@ class Proposals:
         self._forwarded_to: str | None = None
         self._forward_id = 0
         self._next_expiry = math.inf
+        self.extend_entry: ExtendEntry = lambda *_: []
         self.paused = False
         """True during a leadership transfer, when no new entries are proposed."""
         self.stamp: tuple[int, int] | None = None
@@ -154,7 +156,9 @@ class Proposals:
         core = self._core
         while self._pending and self._should_append():
             batch = self._next_batch()
-            payload = encode_entry(time_ms, batch.requests(), wall_ms)
+            requests = batch.requests()
+            requests += self.extend_entry(core.journal.last_index + 1, requests)
+            payload = encode_entry(time_ms, requests, wall_ms)
             self._in_flight[core.engine.propose(core.now, payload)] = batch
 
     def _should_append(self) -> bool:
@@ -219,7 +223,7 @@ class Proposals:
         batch = self._in_flight.pop(index, None)
         if batch is not None:
             self._entry_depth.record(batch.sent_at, self._core.now, batch.count)
-            self._finish(batch.proposals, results)
+            self._finish(batch.proposals, results[: batch.count])
 
     def _finish(self, batch: list[_Proposal], results: list[bytes]) -> None:
         start = 0

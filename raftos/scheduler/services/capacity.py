@@ -105,6 +105,8 @@ class Capacity:
                 free.update(each.footprint.demand.needs)
         for hold in cache.holds.get(node.name, {}).values():
             free.subtract(hold.demand.needs)
+        for new, name in chain.from_iterable(cache.placing_new.values()):
+            free.subtract(new.demand.needs if name == node.name else {})
         for given in chain.from_iterable(cache.placing.values()):
             for task in given.tasks if given.node == node.name else ():
                 if task not in cache.places and (queue := cache.queues.get(task >> NUMBER_BITS)):

@@ -17,7 +17,7 @@ from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
-from raftos.state.domains.access import principals
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.defaults import PAUSES
@@ -127,8 +127,7 @@ def apply_submit(
     spec, number, now = command.spec, context.revision, context.time_ms
     if origin is not None:
         origin = principals.bind(db, origin, context)
-        if principals.needs_isolation(db, origin):
-            spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
+        spec = with_isolation(db, spec, origin)
     kept = Kept(
         spec,
         admission.capped(command.priority),
@@ -158,6 +157,12 @@ def apply_submit(
     waits = bool(waits_for)
     context.emit(TasksSubmitted(str(number), 1 if is_array else 0, count, waits, demand_of(kept)))
     return Ok(Submitted(str(number), count))
+
+
+def with_isolation(db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> Spec:
+    if origin is None or not principals.needs_isolation(db, origin):
+        return spec
+    return msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
 
 
 def _pauses(spec: Spec, context: Context) -> bool:

@@ -17,6 +17,7 @@ from raftos.state.domains.tasks.apply import (
     apply_start,
     apply_submit,
 )
+from raftos.state.domains.tasks.assign_new import AssignNew, apply_assign_new
 from raftos.state.domains.tasks.defaults import PAUSES, apply_set_defaults, get_defaults
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
@@ -184,6 +185,7 @@ DOMAIN = Domain(
         Cancel: apply_cancel,
         Retry: apply_retry,
         Assign: apply_assign,
+        AssignNew: apply_assign_new,
         Recall: apply_recall,
         Start: apply_start,
         Finish: apply_finish,
@@ -204,7 +206,7 @@ DOMAIN = Domain(
         GetDefinition: get_definition,
         GetDefaults: get_defaults,
     },
-    answers={**ANSWERS, **SUMMARY_ANSWERS, CancelRevoked: Done, RestartGroup: Done},
+    answers={**ANSWERS, **SUMMARY_ANSWERS, CancelRevoked: Done, RestartGroup: Done, AssignNew: Done},
     events=(
         TasksSubmitted,
         TasksReleased,

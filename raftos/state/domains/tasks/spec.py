@@ -242,6 +242,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         return self.launcher_token and len(self.argv) > 1 and bool(_MANIFEST.fullmatch(self.argv[1]))
 
     @property
+    def is_sensitive(self) -> bool:
+        """Whether its tasks get secrets or credentials."""
+        return bool(self.access or self.has_launcher_token or self.secret_names)
+
+    @property
     def secret_names(self) -> list[str]:
         """The secrets of its variables and files, sorted."""
         return sorted({*self.secrets.values(), *self.secret_files.values()})

@@ -1,0 +1,78 @@
+"""Places single tasks before their submission is in the log, so that one entry submits and starts them.
+
+This needs no order by priority or fair share, because it happens only if no other task waits and all tasks of
+the entry fit. The state machine checks the plan, and otherwise leaves the tasks to a planning round.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from itertools import chain
+
+import msgspec
+
+from raftos.member.member import Member
+from raftos.scheduler import placement
+from raftos.scheduler.cache import SchedulerCache
+from raftos.state.command import RequestIds, encode_request, with_tag
+from raftos.state.domains.access import CHANGES
+from raftos.state.domains.tasks import Submit
+from raftos.state.domains.tasks.apply import with_isolation
+from raftos.state.domains.tasks.assign_new import AssignNew, NewTask, new_task
+from raftos.state.domains.tasks.lifecycle import Kept
+
+MAX_TASKS = 64
+MAX_ENTRY_BYTES = 256 * 1024
+
+_decode = msgspec.msgpack.Decoder(tuple[bytes, Submit]).decode
+
+
+class FastPath:
+    def __init__(self, member: Member, cache: SchedulerCache, term: int) -> None:
+        self._member, self._cache, self._term = member, cache, term
+        self._ids = RequestIds()
+        self._unplaced_index = self._applied_index = 0
+        """Until the entry at the first is applied, its tasks wait without being in the cache."""
+
+    def extend(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
+        """The requests to add to the entry at `index`. Raises NotReady."""
+        if not (submits := with_tag(requests, "tasks.submit")):
+            return []
+        member, cache = self._member, self._cache
+        before, self._unplaced_index = self._unplaced_index, index
+        if before > self._applied_index or cache.demand_queues or cache.ahead or cache.holds:
+            return []
+        is_large = len(submits) > MAX_TASKS or sum(map(len, requests)) > MAX_ENTRY_BYTES
+        if is_large or member.machine.level < AssignNew.since or member.machine.is_applying:
+            return []
+        now_ms = member.consensus.cluster_time_ms()
+        if not (tasks := member.read_now(lambda db: self._read(db, submits))):
+            return []
+        in_flight = chain.from_iterable(cache.placing_new.values())
+        if not (placed := placement.plan_new(cache, now_ms, tasks, in_flight)):
+            return []
+        self._unplaced_index, cache.placing_new[index] = before, placed
+        command = AssignNew(self._term, member.machine.tallies[CHANGES], tuple(placed))
+        return [encode_request(self._ids.mint(now_ms), command)]
+
+    def applied(self, index: int) -> bool:
+        """Forget the plans up to `index`, whose outcome is in the cache; return whether there were any."""
+        self._applied_index = index
+        done = [each for each in self._cache.placing_new if each <= index]
+        for each in done:
+            del self._cache.placing_new[each]
+        return bool(done)
+
+    def _read(self, db: sqlite3.Connection, submits: Sequence[bytes]) -> list[NewTask]:
+        """Describe the tasks, and update their owners' limits. Empty unless all can take this path."""
+        tasks = []
+        for _, submit in map(_decode, submits):
+            origin, is_array = submit.origin or None, bool(submit.count or submit.items)
+            spec = with_isolation(db, submit.spec, origin)
+            if (task := new_task(Kept(spec, after=submit.after, array=is_array, origin=origin))) is None:
+                return []
+            tasks.append(task)
+        for principal in {task.principal for task in tasks}:
+            self._cache.shares[principal].read_policies(db, principal, self._member.machine.level)
+        return tasks
