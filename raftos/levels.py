@@ -32,6 +32,7 @@ never falls.
 |       |         | `on_disconnect` of tasks, and its cluster-wide default                            |
 |       |         | volume transfers, volume names and task keys per owner, usage of one node,        |
 |       |         | inodes and file locks, `kv.increment`, spelling variants in chat search           |
+|       |         | late claims of chunks, assignment in the entry of the submission                  |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.

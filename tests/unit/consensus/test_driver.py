@@ -517,3 +517,43 @@ async def _configurations(logs: Sequence[MutableMapping[str, Any]], count: int) 
             if len(voters) >= count:
                 return voters
             await asyncio.sleep(0.01)
+
+
+async def test_added_requests_share_the_entry_and_have_no_result(tmp_path):
+    indexes = []
+
+    class Extending(Driver):
+        async def start(self):
+            self.on_entry(lambda index, _: indexes.append(index) or puts(self, 2))
+            await super().start()
+
+    async with leading(tmp_path, Extending) as (driver, machine):
+        before = machine.revision
+        assert len(await driver.propose(puts(driver, 1), time.monotonic() + 30)) == 1
+        assert (indexes, machine.revision) == ([machine.applied_index], before + 3)
+
+
+async def test_idle_follower_ticks_only_for_its_deadlines(tmp_path):
+    parts = opened(tmp_path)
+    driver = CountingDriver(config(tmp_path, others=("m2", "m3"), heartbeat_ms=100), (bytes(32),), parts)
+    await driver.start()
+    driver.linked("m2", 1)
+
+    async def count_ticks():
+        before = driver.looks
+        for _ in range(10):
+            driver.received("m2", 1, [messages.encode(entry(2, 2))])
+            await asyncio.sleep(0.06)
+        return driver.looks - before
+
+    try:
+        async with asyncio.timeout(30):
+            while await count_ticks() > 2:
+                pass
+            # The leader falls silent, and nothing but a tick can notice.
+            while driver.status().leader_id:  # noqa: ASYNC110 - there is no event to wait for
+                await asyncio.sleep(0.05)
+        assert not driver.failed.done()
+    finally:
+        await driver.stop()
+        parts.machine.close()
