@@ -352,6 +352,8 @@ class Driver:
 
     def _is_idle(self) -> bool:
         """Whether only heartbeats and the election timeout need a tick."""
+        if self.snapshot_manager.snapshot_transfer.is_downloading:  # Ticks pace its rate limit.
+            return False
         is_settled = self._machine.saved_index == self._journal.last_index and not self._writing
         return is_settled and self._calls.is_empty and self._replica.core.leader is not None
 

@@ -15,7 +15,7 @@ import msgspec
 from raftos.member.member import Member
 from raftos.scheduler import placement
 from raftos.scheduler.cache import SchedulerCache
-from raftos.state.command import RequestIds, encode_request, with_tag
+from raftos.state.command import RequestIds, encode_request, tag_filter
 from raftos.state.domains.access import CHANGES
 from raftos.state.domains.tasks import Submit
 from raftos.state.domains.tasks.apply import with_isolation
@@ -25,6 +25,12 @@ from raftos.state.domains.tasks.lifecycle import Kept
 MAX_TASKS = 64
 MAX_ENTRY_BYTES = 256 * 1024
 
+_submits = tag_filter("tasks.submit")
+_queueing = tag_filter(
+    "tasks.submit", "tasks.extend", "tasks.retry", "tasks.recall", "tasks.lose", "tasks.restart_group",
+    "tasks.settle", "sessions.open", "services.launch", "services.run_before", "transfers.advance",
+    "triggers.advance", "triggers.fire",
+)  # fmt: skip
 _decode = msgspec.msgpack.Decoder(tuple[bytes, Submit]).decode
 
 
@@ -32,21 +38,25 @@ class FastPath:
     def __init__(self, member: Member, cache: SchedulerCache, term: int) -> None:
         self._member, self._cache, self._term = member, cache, term
         self._ids = RequestIds()
-        self._unplaced_index = self._applied_index = 0
-        """Until the entry at the first is applied, its tasks wait without being in the cache."""
+        self._unplaced_index = 0
+        """Until this entry is applied, its tasks wait without being in the cache."""
 
     def extend(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
         """The requests to add to the entry at `index`. Raises NotReady."""
-        if not (submits := with_tag(requests, "tasks.submit")):
+        if not (submits := _queueing(requests)):
             return []
         member, cache = self._member, self._cache
         before, self._unplaced_index = self._unplaced_index, index
-        if before > self._applied_index or cache.demand_queues or cache.ahead or cache.holds:
+        if before > member.machine.applied_index or _submits(submits) != submits:
             return []
         is_large = len(submits) > MAX_TASKS or sum(map(len, requests)) > MAX_ENTRY_BYTES
         if is_large or member.machine.level < AssignNew.since or member.machine.is_applying:
             return []
         now_ms = member.consensus.cluster_time_ms()
+        is_retry_due = cache.resting and cache.resting[0][0] <= now_ms
+        if is_retry_due or cache.demand_queues or cache.placing or cache.ahead or cache.holds:
+            return []
+        self.applied(member.machine.applied_index)  # An entry can be built before the listeners are called.
         if not (tasks := member.read_now(lambda db: self._read(db, submits))):
             return []
         in_flight = chain.from_iterable(cache.placing_new.values())
@@ -58,7 +68,6 @@ class FastPath:
 
     def applied(self, index: int) -> bool:
         """Forget the plans up to `index`, whose outcome is in the cache; return whether there were any."""
-        self._applied_index = index
         done = [each for each in self._cache.placing_new if each <= index]
         for each in done:
             del self._cache.placing_new[each]

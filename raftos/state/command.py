@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
@@ -164,10 +164,10 @@ _RENEWAL_TAGS = tuple(_encode("type") + _encode(tag) for tag in RENEWALS)
 _TAG_OFFSET = len(_encode((bytes(REQUEST_ID_BYTES), {})))
 
 
-def with_tag(requests: Sequence[bytes], tag: str) -> list[bytes]:
-    """The requests with this command, which must have at most 15 fields."""
-    prefix = _encode("type") + _encode(tag)
-    return [request for request in requests if request.startswith(prefix, _TAG_OFFSET)]
+def tag_filter(*tags: str) -> Callable[[Sequence[bytes]], list[bytes]]:
+    """A function that selects the requests with these commands, which must have at most 15 fields."""
+    prefixes = tuple(_encode("type") + _encode(tag) for tag in tags)
+    return lambda requests: [each for each in requests if each.startswith(prefixes, _TAG_OFFSET)]
 
 
 def are_renewals(requests: Sequence[bytes]) -> bool:

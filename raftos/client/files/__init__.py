@@ -69,6 +69,8 @@ from raftos.state.domains.files import (
     Mkdir,
     Move,
     Moved,
+    Open,
+    Opened,
     Purge,
     Purged,
     Remove,
@@ -96,6 +98,7 @@ Place = TypeVar("Place")
 Transferred = TypeVar("Transferred", Uploaded, Downloaded)
 
 
+_decode_opened = msgspec.msgpack.Decoder(Opened).decode
 _decode_status = msgspec.msgpack.Decoder(Status).decode
 _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 _decode_versions = msgspec.msgpack.Decoder(Versions).decode
@@ -188,7 +191,7 @@ class AsyncFiles:
         if isinstance(to, str | Path):
             attributes = None
             if preserve:
-                opened = await AsyncReading(self._core, path, version).opened()
+                opened = await self._core.query(Open(path, version), _decode_opened)
                 version, attributes = opened.version, Attributes.from_headers(opened.headers)
             with placed(Path(to), attributes) as file:
                 return await Download(self._core, path, version, file.write, progress).run()

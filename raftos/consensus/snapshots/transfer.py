@@ -147,6 +147,10 @@ class SnapshotTransfer:
 
     # The follower's side: downloading a snapshot.
 
+    @property
+    def is_downloading(self) -> bool:
+        return self._fetch is not None
+
     def offered(self, now: float, offer: Offer) -> None:
         """Start, resume or restart a download in response to the leader's offer."""
         self._now = now

@@ -16,7 +16,7 @@ import pytest
 from raftos.client import AsyncClient, Client
 from raftos.client.blocking import Background
 from raftos.client.files import handles
-from raftos.errors import Conflict, InvalidInput, Unreachable
+from raftos.errors import Conflict, InvalidInput, NotFound, Unreachable
 from raftos.state.domains.files import CHUNK_BYTES
 from tests.unit.client.test_sync import run
 
@@ -28,6 +28,12 @@ def files(file_cluster):
     with Client() as client:
         client.files.put("/a", b"line 1\n")
         yield client.files
+
+
+def test_missing_source_of_a_download_is_no_local_error(files, tmp_path):
+    with pytest.raises(NotFound) as caught:
+        files.get("/missing", tmp_path / "missing", preserve=True)
+    assert not isinstance(caught.value, OSError)
 
 
 def test_unknown_modes_and_options_change_nothing(files):

@@ -550,6 +550,8 @@ async def test_idle_follower_ticks_only_for_its_deadlines(tmp_path):
         async with asyncio.timeout(30):
             while await count_ticks() > 2:
                 pass
+            with patch.object(type(driver.snapshot_manager.snapshot_transfer), "is_downloading", True):
+                assert await count_ticks() > 5
             # The leader falls silent, and nothing but a tick can notice.
             while driver.status().leader_id:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.05)

@@ -10,7 +10,7 @@ from raftos.scheduler.loop import Scheduler
 from raftos.state.command import RequestIds, encode_request
 from raftos.state.domains import agents, quota
 from raftos.state.domains.access import AttachPolicy, Origin, PolicyLimits, PutUser, SetLimits, SetPolicy
-from raftos.state.domains.tasks import RUNNING, Spec, Submit
+from raftos.state.domains.tasks import RUNNING, Retry, Spec, Submit
 from raftos.state.tally import DEFAULTS, SCHEDULING, Tally
 from tests.unit.api.harness import Api
 from tests.unit.scheduler.test_loop import until
@@ -80,6 +80,7 @@ async def test_one_entry_submits_and_starts_tasks_on_the_least_used_nodes(tmp_pa
         [ONE, Submit(TRUE, count=1)],
         [Submit(Spec(("true",), ports=("http",)))],
         [Submit(Spec(("true",), secrets={"KEY": "key"}))],
+        [Retry("1"), ONE],
         [agents.Drain("a"), ONE],
         [quota.Set(SCHEDULING, 0), ONE],
         [SetLimits("lab", PolicyLimits(cpu=1000)), ANNS, ANNS],
