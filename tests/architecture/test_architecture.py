@@ -44,8 +44,8 @@ MAY_IMPORT = {
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
-        "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "rpc",
-        "package", "backup", "encryption", "scheduler", "security", *FOUNDATION,
+        "common.timers", "agent", "client", "api", "gateways", "files", "control", "member", "consensus",
+        "state", "rpc", "package", "backup", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
     "fsspec": {"client", "state.domains", "errors"},
@@ -54,8 +54,8 @@ MAY_IMPORT = {
     "common.redaction": set(),
     "probes": {"config", "state.domains"},
     "agent": {
-        "probes", "launcher.api", "launcher.layout", "client", "rpc", "state", "common.durable", "levels",
-        "config", "common.system", "errors",
+        "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
+        "common.durable", "levels", "config", "common.system", "errors",
     },
     "client": {
         "bundled.catalog", "bundled.dask_tls", "launcher.layout",
@@ -80,35 +80,41 @@ MAY_IMPORT = {
     "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
     "api.http": {"config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors"},
     "files": {
-        "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "common.durable",
-        "errors",
+        "common.timers", "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys",
+        "common.durable", "errors",
     },
     "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
+    "scheduler.fast_path": {"scheduler", "member", "state"},
     "scheduler.environment": {"launcher.layout", "scheduler", "member", "state", "errors"},
-    "scheduler.services.controller": {"scheduler", "probes", "member", "rpc", "state", "errors"},
+    "scheduler.services.controller": {
+        "common.timers", "scheduler", "probes", "member", "rpc", "state", "errors",
+    },
     "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "levels", "errors"},
     "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
-    "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
-    "control": {"launcher.layout", "rpc", "state", "levels", "config", "errors"},
+    "scheduler.loop": {
+        "common.timers", "scheduler", "member", "consensus", "rpc", "state", "levels", "errors",
+    },
+    "control": {"common.timers", "launcher.layout", "rpc", "state", "levels", "config", "errors"},
     "member.handlers.workload_signer": {
         "member", "security.certificates", "state", "rpc", "levels", "errors",
     },
     "member.handlers.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
     "member": {
-        "member.health.monitor", "member.health.alarms", "member.health.reports",
-        "member.handlers.trigger_sources",
-        "member.requests.proposer", "member.requests.batcher", "member.health.quarantine",
-        "member.handlers.beacons", "member.admission",
-        "launcher.layout", "ledger", "security.keys", "security.passwords", "security.jwt",
-        "consensus", "state", "rpc", "levels", "config", "errors",
+        "common.timers", "member.health.monitor", "member.health.alarms", "member.health.reports",
+        "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
+        "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
+        "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
+        "levels", "config", "errors",
     },
     "member.health.monitor": {
         "member.health.alarms", "member.health.reports", "consensus", "state", "rpc", "config", "errors"
     },
     "member.health.alarms": {"member.health.reports", "rpc", "state", "config", "errors"},
     "member.health.reports": {"consensus.base", "rpc", "state.space", "levels"},
-    "member.admission": {"common.fair_queue", "common.histogram", "consensus.base", "rpc", "errors"},
+    "member.admission": {
+        "common.timers", "common.fair_queue", "common.histogram", "consensus.base", "rpc", "errors",
+    },
     "member.requests.proposer": {
         "member.admission", "member.requests.batcher", "consensus.base", "rpc", "state", "errors"
     },
@@ -118,7 +124,8 @@ MAY_IMPORT = {
     "rpc": {*VOCABULARY, "common.redaction", "levels", "errors"},
     "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
     "consensus.links": {
-        "common.lookup", "consensus", "state", "security.tls", "security.acceptor", *FOUNDATION,
+        "common.timers", "common.lookup", "consensus", "state", "security.tls", "security.acceptor",
+        *FOUNDATION,
     },
     "consensus.raft": {
         "consensus.base", "consensus.configuration", "consensus.journal", "common.pipeline", "state.command",
@@ -154,6 +161,7 @@ MAY_IMPORT = {
     "common.histogram": set(),
     "common.fair_queue": {"common.histogram", "errors"},
     "common.home": set(),
+    "common.timers": set(),
     "common.limits": set(),  # Every part may import it.
     "common.lookup": set(),
     "common.system": set(),
@@ -169,7 +177,8 @@ DOMAIN_FILES = (
     "charges", "retention", "purge", "metering", "admission", "lifecycle",
     "defaults", "backups", "status", "locks",
     "naming", "owners", "groups", "losses", "replication", "runs", "apply", "attributes", "steps",
-    "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "walk",
+    "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "assign_new",
+    "walk",
     "summaries", "buckets", "domain",
 )  # fmt: skip
 

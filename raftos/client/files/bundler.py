@@ -17,10 +17,11 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from raftos.common.pipeline import PipelineDepth
-from raftos.errors import RaftosError, error_for
+from raftos.errors import NotReady, OutcomeUnknown, RaftosError, error_for
 from raftos.state.command import Command
 from raftos.state.domains.files import (
     MAX_BUNDLED,
@@ -105,7 +106,10 @@ class Bundler:
         return await waiting.done
 
     async def close(self) -> None:
-        """Drop the queued files and cancel the uploads in flight. Call it only when no caller is waiting."""
+        """Drop the queued files and cancel the uploads in flight. Their callers get Unavailable."""
+        for each in chain.from_iterable(self._queues.values()):
+            if not each.done.done():
+                each.done.set_exception(NotReady("the write was not applied, because of a shutdown"))
         self._queues.clear()
         for flight in self._flights:
             flight.cancel()
@@ -147,6 +151,8 @@ class Bundler:
             outcomes = await self._write(upload, group, who, [each.short for each in taken])
         except BaseException as error:  # Pass the error to the caller of each file.
             failure = error if isinstance(error, RaftosError) else RaftosError(f"the write failed: {error!r}")
+            if isinstance(error, asyncio.CancelledError):
+                failure = OutcomeUnknown("a shutdown interrupted the write; it may or may not be applied")
             for each in taken:
                 if not each.done.done():
                     each.done.set_exception(type(failure)(failure.message, leader=failure.leader))

@@ -74,6 +74,22 @@ def test_chunk_that_is_claimed_just_before_the_fence_stays(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_upload_that_a_shutdown_interrupts_is_retryable(tmp_path):
+    async def scenario(api, _admin):
+        async def hang():
+            stored.set()
+            await asyncio.Event().wait()
+
+        stored = asyncio.Event()
+        after_storing(api, hang)
+        upload = asyncio.create_task(api.request("PUT", URL, b"new"))
+        await stored.wait()
+        await api.files.uploads._bundler.close()
+        assert b"outcome_unknown" in (await upload).body
+
+    run(tmp_path, scenario)
+
+
 def test_upload_into_a_full_state_stores_nothing(tmp_path):
     async def scenario(api, admin):
         await admin.kv.put("k", bytes(1 << 20))
