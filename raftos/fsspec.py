@@ -277,7 +277,10 @@ class _Layers(FileProxy):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             return self.close()
-        self._inner.discard()
-        with suppress(ValueError):
-            self._file.close()
+        self._inner.autocommit = False  # gzip can close only over an open file.
+        try:
+            with suppress(Exception):  # The block's own error is raised.
+                self._file.close()
+        finally:
+            self._inner.discard()
         return None

@@ -153,7 +153,8 @@ class Heartbeats:
         """Send heartbeats until cancelled, or until the supervisor's task fails."""
         # Wait only briefly for the node's address: slow DNS must not delay lease renewals.
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._looked_up.wait(), ADDRESS_WAIT_S)
+            async with asyncio.timeout(ADDRESS_WAIT_S):
+                await self._looked_up.wait()
         while True:
             self._due.clear()
             spawn(self._send_heartbeat(), self._in_flight)

@@ -43,7 +43,8 @@ async def run(argv: Sequence[str], timeout_s: float) -> str:
         with suppress(OSError):
             process = await starting
             _kill_group(process.pid)
-            await asyncio.wait_for(process.communicate(), KILL_TIMEOUT_S)
+            async with asyncio.timeout(KILL_TIMEOUT_S):
+                await process.communicate()
         raise
     return _checked(argv, process.returncode, output, errors)
 

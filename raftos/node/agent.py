@@ -111,7 +111,8 @@ async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
     draining = asyncio.create_task(agent.heartbeats.drain())
     try:
         with suppress(TimeoutError):
-            await asyncio.wait_for(first_of(draining, stop.wait()), timeout_s)
+            async with asyncio.timeout(timeout_s):
+                await first_of(draining, stop.wait())
     finally:
         draining.cancel()
     if agent.running:

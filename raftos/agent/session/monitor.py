@@ -58,7 +58,8 @@ class SessionMonitor:
                 self.forget(run)
 
     async def _sample(self) -> None:
-        pids = await asyncio.wait_for(self._supervisor.pids(), CHECK_S)
+        async with asyncio.timeout(CHECK_S):
+            pids = await self._supervisor.pids()
         used = await asyncio.to_thread(cpu_ms, {pid: run for pid, run in pids.items() if run in self.running})
         # Samples are not matched to device numbers, so any busy or unmeasured GPU counts.
         ratios = [gpu.utilization_ratio for gpu in self._gpus.latest] or [None]

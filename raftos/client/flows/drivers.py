@@ -79,7 +79,8 @@ class Drivers:
         for driver in (drivers := await self.active(record)):
             with suppress(Conflict, TimeoutError):
                 await self._tasks.cancel(driver.id)
-                await asyncio.wait_for(self._tasks.wait(driver.id), STOP_S)
+                async with asyncio.timeout(STOP_S):
+                    await self._tasks.wait(driver.id)
         may_have_grown = drivers or (record.driver and not all(step.is_submitted for step in record.steps))
         steps = await self.find_steps(f"flow/{record.manifest}/") if may_have_grown else []
         for task in (each for each in steps if each.state in ACTIVE):

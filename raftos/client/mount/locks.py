@@ -274,7 +274,8 @@ class Locks:
                     raise failure(errno.EDEADLK)
             self._waiting[lock.owner] = blocker
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._released.wait(), pause_s)
+            async with asyncio.timeout(pause_s):
+                await self._released.wait()
         self._waiting.pop(lock.owner, None)
 
     async def release(self, file: OpenFile, remaining: Callable[[list[Held]], list[Held]]) -> None:

@@ -119,7 +119,8 @@ class AsyncSessions:
         tasks = AsyncTasks(self._core)
         with suppress(Conflict, TimeoutError):
             await tasks.cancel(session)
-            await asyncio.wait_for(tasks.wait(session), CLOSE_S)
+            async with asyncio.timeout(CLOSE_S):
+                await tasks.wait(session)
         return await self.show(session)
 
     async def attach(

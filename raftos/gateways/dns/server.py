@@ -65,8 +65,11 @@ class _Server:
         self._streams.add(writer)
         try:
             with suppress(OSError, asyncio.IncompleteReadError):
-                while is_admitted and await asyncio.wait_for(self._exchange(reader, writer), IDLE_S):
-                    pass
+                while is_admitted:
+                    async with asyncio.timeout(IDLE_S):
+                        if not await self._exchange(reader, writer):
+                            return
+                    await asyncio.sleep(0)  # Pipelined queries would otherwise never yield.
         finally:
             self._streams.discard(writer)
             writer.transport.abort()
