@@ -173,13 +173,10 @@ DOMAIN_FILES = (
     "blocks", "spec", "instance", "settings", "list_types", "attribute_types", "bucket_types", "chunk_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
-    "chunk_sizes", "contents", "history",
-    "charges", "retention", "purge", "metering", "admission", "lifecycle",
-    "defaults", "backups", "status", "locks",
-    "naming", "owners", "groups", "losses", "replication", "runs", "apply", "attributes", "steps",
-    "contracts", "drop", "apply_multipart", "apply_bundles", "apply_placement", "queries", "assign_new",
-    "walk",
-    "summaries", "buckets", "domain",
+    "chunk_sizes", "contents", "history", "charges", "retention", "purge", "metering", "admission",
+    "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
+    "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
+    "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 
 # The domains that each domain may use, where one command has to check or change both atomically.
