@@ -6,6 +6,8 @@
         client.kv.put("greeting", "hello")
 
 The daemon imports this package too, so the client classes are imported lazily.
+
+PYTEST_DONT_REWRITE: without this marker, pytest warns if a plugin's package was imported before it starts.
 """
 
 from __future__ import annotations

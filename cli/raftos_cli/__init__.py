@@ -1,1 +1,4 @@
-"""The `raftos` command line."""
+"""The `raftos` command line.
+
+PYTEST_DONT_REWRITE, for the same reason as in `raftos`.
+"""

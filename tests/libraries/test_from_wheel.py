@@ -31,3 +31,10 @@ def test_application(project, tmp_path, file):
     variables = {"RAFTOS_HOME": tmp_path, "RAFTOS_ENDPOINTS": "127.0.0.1:1", "RAFTOS_CONTEXT": "production"}
     assert " passed" in shell(f"{OFFLINE} .venv/bin/pytest -q -n 2 {file}", project, **variables)
     assert (list(tmp_path.iterdir()), contexts.read_text()) == ([contexts], "the user's own")
+
+
+@pytest.mark.parametrize("package", ["raftos", "raftos_cli"])
+def test_plugin_does_not_warn_a_program_that_calls_pytest(project, package):
+    (project / "test_sum.py").write_text("def test_sum(): assert 1 + 1 == 2")
+    program = f"import {package}, pytest; exit(pytest.main(['-q', '-Werror', 'test_sum.py']))"
+    assert "1 passed" in shell(f'.venv/bin/python -c "{program}"', project)
