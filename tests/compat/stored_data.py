@@ -35,6 +35,13 @@ LEVEL_5_COMMANDS = (
     "ledger transfer mint lab 500 --id grant",
 )
 LEVEL_5_QUERIES = ("secrets/list", "access/policies", "ledger/history?name=lab")
+LEVEL_6_COMMANDS = (
+    "kv increment app/counter --by 7",
+    "task defaults --on-disconnect pause",
+    "fs set /docs --retained-quota 1GB",
+    "backup status --max-age 36h",
+)
+LEVEL_6_QUERIES = ("tasks/defaults", "files/policy?path=/docs", "inodes/list?path=/docs", "cluster/backup")
 SECRET_NAME, SECRET_VALUE = "db/password", "a test secret"
 
 
@@ -69,6 +76,7 @@ def write(release, home):
 
     routes = json.loads(Api(home).get("/openapi.json"))["paths"]
     has_files, has_level_5 = "/v1/files/log" in routes, "/v1/volumes/list" in routes
+    has_level_6 = "/v1/inodes/list" in routes
     for line in ("kv put app/a 1", "kv put app/gone 1", "chat create room", "chat send room first"):
         cli(line)
     if has_files:
@@ -79,7 +87,7 @@ def write(release, home):
         cli("token create --role user --name program")
     if has_level_5:
         cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
-        for line in LEVEL_5_COMMANDS:
+        for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6:
             cli(line)
     cli("dev kill 3")
     for line in (
@@ -103,6 +111,7 @@ def write(release, home):
     endpoints = [node["endpoint"] for node in json.loads(cli("dev status -o json"))["nodes"]]
     api = Api(home, sorted(endpoints).index(endpoints[0]))
     queries = QUERIES + LEVEL_2_QUERIES * has_files + LEVEL_5_QUERIES * has_level_5
+    queries += LEVEL_6_QUERIES * has_level_6
     expected = {query: api.query(query) for query in queries}
     cli("dev kill 2")
     cli("dev stop")

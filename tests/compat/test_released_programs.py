@@ -70,7 +70,7 @@ def run_examples(release, sdk, home):
     docs = release.source / "docs"
     pages = [release.source / "README.md", *sorted(docs.glob("*.md")), *sorted(docs.glob("howto/*.md"))]
     examples = [block for page in pages for block in blocks(page, "python")]
-    assert len(examples) >= 20
+    assert len(examples) >= 16  # The shortest released manual has this many.
     for block in examples:
         with program(sdk, block.text, home) as process:
             output, _ = process.communicate(timeout=60)
