@@ -104,7 +104,8 @@ class Driver:
         self._troubles = Troubles()
         self._unapplied: list[tuple[int, bytes]] = []
         self._step_scheduled = self._running = self._waking = self._stopped = self._started = False
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Handle | None = None
+        self._tick_due = 0.0  # uvloop's handle has no `when()` if the time had passed already.
         self._handler: Handler | None = None
         self._extend_entry: ExtendEntry = lambda *_: []
         self._calls = Calls()
@@ -344,11 +345,11 @@ class Driver:
             idle_s = self._replica.idle_until + _TIMER_RESOLUTION_S - time.monotonic()
             interval_s = max(interval_s, min(idle_s, _MAX_IDLE_TICK_S))
         due = self._loop.time() + (interval_s if has_leader else min(interval_s, _LEADERLESS_TICK_S))
-        if self._stopped or (self._timer is not None and self._timer.when() <= due):
+        if self._stopped or (self._timer is not None and self._tick_due <= due):
             return
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_at(due, self._tick)
+        self._timer, self._tick_due = self._loop.call_at(due, self._tick), due
 
     def _is_idle(self) -> bool:
         """Whether only heartbeats and the election timeout need a tick."""

@@ -15,6 +15,7 @@ from unittest.mock import patch
 import msgspec
 import pytest
 import structlog
+import uvloop
 
 from raftos.config import Config, Voter
 from raftos.consensus import disk
@@ -228,6 +229,30 @@ def test_flapping_links_do_not_delay_ticks(tmp_path: Path) -> None:
             assert driver.looks - before >= 10
 
     run(scenario())
+
+
+def test_tick_that_is_overdue_when_scheduled_is_kept(tmp_path):
+    """For a time in the past, uvloop returns a handle without `when()`."""
+
+    class PreemptedLoop(uvloop.Loop):
+        def call_at(self, _when, *args, **options):
+            return super().call_at(self.time(), *args, **options)
+
+    async def scenario():
+        parts = opened(tmp_path)
+        driver = CountingDriver(config(tmp_path), (bytes(32),), parts)
+        with patch.object(driver, "_tick"):
+            await driver.start()
+        try:
+            driver._schedule_tick()
+            driver._schedule_tick()
+            await asyncio.sleep(0)
+            assert driver.looks == 1
+        finally:
+            await driver.stop()
+            parts.machine.close()
+
+    uvloop.run(scenario(), loop_factory=PreemptedLoop)
 
 
 @pytest.mark.parametrize("failure", [RuntimeError("half way"), msgspec.ValidationError("half way")])
