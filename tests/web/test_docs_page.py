@@ -30,19 +30,23 @@ class Visit:
 
     def open(self) -> None:
         page = self.page
+        page.set_default_timeout(90_000)  # Swagger UI takes seconds of CPU to resolve some 300 operations.
         page.on("request", lambda request: self.asked.append(request.url))
         page.on("console", lambda message: self.complaints.append(message.text))
         page.on("pageerror", lambda error: self.complaints.append(str(error)))
         page.goto(f"{self.endpoint}/docs")
-        page.locator(".opblock").first.wait_for(timeout=90_000)  # It renders some 300 operations.
+        page.locator(".opblock").first.wait_for()
+
+    def show(self, tag: str) -> None:
+        """Filter by tag, because Swagger UI renders only the operations in the viewport."""
+        self.page.fill(".operation-filter-input", tag)
 
 
 @pytest.fixture
 def visit(home: Path) -> Iterator[Visit]:
     """The `/docs` page of the first member, freshly loaded."""
     member = json.loads(printed("raftos dev status -o json", home))["nodes"][0]
-    # Swagger UI renders only the operations in the viewport.
-    with browser.page(height=24_000) as page:
+    with browser.page() as page:
         visit = Visit(page, member["endpoint"])
         visit.open()
         yield visit
@@ -50,6 +54,9 @@ def visit(home: Path) -> Iterator[Visit]:
 
 def test_page_shows_the_api_without_external_requests(visit: Visit) -> None:
     """Every request goes to the member itself, and the browser logs no errors."""
+    visit.page.set_viewport_size({"width": 1280, "height": 24_000})
+    for path in ("/v1/kv/put", "/v1/status", "/livez"):
+        visit.page.locator(f'[data-path="{path}"]').first.wait_for()
     shown = visit.page.locator(".opblock-summary-path").all_text_contents()
     assert {path.replace("\u200b", "") for path in shown} >= {"/v1/kv/put", "/v1/status", "/livez"}
     elsewhere = [url for url in visit.asked if not url.startswith((f"{visit.endpoint}/", "data:"))]
@@ -60,6 +67,7 @@ def test_page_shows_the_api_without_external_requests(visit: Visit) -> None:
 def test_try_it_out_sends_a_real_request(visit: Visit, home: Path) -> None:
     """A write sent from the page is visible to other clients, and the page shows the real response."""
     browser.authorize(visit.page, printed("raftos token show", home))
+    visit.show("kv")
     operation = browser.try_out(visit.page, "kv", "kv_put")
     answer = operation.locator(".live-responses-table .response")
     assert answer.locator(".response-col_status").text_content() == "200"
@@ -70,6 +78,7 @@ def test_try_it_out_sends_a_real_request(visit: Visit, home: Path) -> None:
 
 def test_request_without_a_token_gets_401(visit: Visit) -> None:
     """The page can be viewed without a token, but requests need one."""
+    visit.show("kv")
     operation = browser.try_out(visit.page, "kv", "kv_list")
     answer = operation.locator(".live-responses-table .response")
     assert answer.locator(".response-col_status").text_content() == "401"
