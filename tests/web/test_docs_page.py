@@ -40,6 +40,8 @@ class Visit:
     def show(self, tag: str) -> None:
         """Filter by tag, because Swagger UI renders only the operations in the viewport."""
         self.page.fill(".operation-filter-input", tag)
+        # The filter is debounced. A click is lost if the list moves while the button is down.
+        self.page.locator(f'.opblock-tag:not([data-tag="{tag}"])').first.wait_for(state="detached")
 
 
 @pytest.fixture
