@@ -39,6 +39,7 @@ MAX_UNKNOWN_PERCENT = 0.1
 MIN_RECOVERY = 0.7
 """The rate after the load against that of a control cluster, which has had no load."""
 RECOVERY_S, PROBE_S, PROBE_TURNS, PROBE_IN_FLIGHT = 2.0, 0.2, 6, 64
+QUIET_S, QUIET_TRIES = 1.5, 40
 Access = tuple[list[str], str]
 FAILURES = (RaftosError, RuntimeError, OSError, subprocess.SubprocessError)
 
@@ -170,6 +171,18 @@ def new_stage(stack: ExitStack, folder: Path, pids: list[int], url: str, given: 
     return Stage(folder, pids, url, given.seconds, given.scale, given.client_python)
 
 
+def wait_until_quiet(client: Client) -> None:
+    """Wait for a new cluster to assign its placement groups, since a write would queue behind those syncs."""
+    previous = None
+    for _ in range(QUIET_TRIES):
+        indexes = [node.applied_index for node in client.status().nodes]
+        if indexes == previous:
+            return
+        previous = indexes
+        time.sleep(QUIET_S)
+    raise TimeoutError(f"the idle cluster still writes log entries after {QUIET_TRIES * QUIET_S:g} s")
+
+
 def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> Run:
     with closing(Raftos(folder, given.member_python)) as cluster, ExitStack() as stack:
         cluster.set_variable("RAFTOS_ETCD_OPEN", "true")
@@ -188,6 +201,7 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
         }  # fmt: skip
         holder = stack.enter_context(Client(endpoints, token=token))
         observer = stack.enter_context(Client(endpoints, token=token, timeout_s=60))
+        wait_until_quiet(observer)
         lock = stack.enter_context(holder.lock("bystander"))
         term = observer.status().term
         scenario.load(stage)
