@@ -139,7 +139,8 @@ def rclone_flood(stage: Stage, transfers: int) -> None:
     """Upload objects of 16 KiB. Only the failures that remain after rclone's retries are counted."""
     assert stage.raftos
     (source := stage.folder / "objects").mkdir()
-    for number in range(stage.scaled(int(1_000 * stage.seconds))):
+    count = stage.scaled(int(1_000 * stage.seconds))
+    for number in range(count):
         (source / str(number)).write_bytes(os.urandom(16 * 1024))
     keys = json.loads(stage.raftos.cli("token", "show", "--s3", "-o", "json"))
     environment = {
@@ -152,6 +153,7 @@ def rclone_flood(stage: Stage, transfers: int) -> None:
     }
     command = ["rclone", "copy", str(source), ":s3:load", f"--transfers={stage.scaled(transfers)}", "-v"]
     command += [f"--max-duration={stage.seconds}s", "--cutoff-mode=soft", "--retries=1", "--use-json-log"]
+    command.append(f"--max-backlog={count}")  # rclone 1.60 hangs if its backlog is full at the cutoff.
     with stage.measured():
         done = subprocess.run(
             command, env=environment, capture_output=True, check=False, timeout=stage.seconds + OVERTIME_S
