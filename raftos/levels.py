@@ -33,15 +33,16 @@ never falls.
 |       |         | volume transfers, volume names and task keys per owner, usage of one node,        |
 |       |         | inodes and file locks, `kv.increment`, spelling variants in chat search           |
 |       |         | late claims of chunks, assignment in the entry of the submission                  |
+| 7     | 0.6.0   | one process for each identity                                                     |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-VERSION = "0.5.0"
+VERSION = "0.6.0"
 """The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
 
-LEVEL = 6
+LEVEL = 7
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1
