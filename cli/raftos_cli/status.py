@@ -136,7 +136,8 @@ def status_of(client: Client, run: Invocation) -> tuple[Value, RaftosError | Non
         value: Value = msgspec.to_builtins(client.status())
     except Unavailable as error:
         return _unreachable(run), error
-    value["alarms"] = [{"node": None, **alarm} for alarm in value["alarms"]]
+    for kind in ("alarms", "warnings"):
+        value[kind] = [{"node": None, **alarm} for alarm in value[kind]]
     return value, None
 
 
@@ -156,6 +157,7 @@ def _unreachable(run: Invocation) -> Value:
         "nodes": nodes,
         "alarms": [],
         "level": None,
+        "warnings": [],
     }
 
 
@@ -192,6 +194,7 @@ def remarks(value: Value) -> list[str]:
     if value["term"] is None:
         return []
     messages = [_alarm_message(alarm) for alarm in value["alarms"]]
+    messages += [f"Warning: {_alarm_message(each)}" for each in value.get("warnings", ())]
     messages += skew(value)
     messages += [message for node in value["nodes"] if (message := _incomplete_join(node))]
     if value["leader"] is None:

@@ -109,6 +109,7 @@ class Member:
         self.submit, self.submit_own = writes.submit, writes.submit_own
         self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, reads, writes)
         self.report_store: Callable[[], StoreReport | None] = lambda: None
+        self.warning_sources: list[Callable[[], Sequence[Alarm]]] = []
         self.restore_problem: Callable[[], str | None] = lambda: None
         """Returns why a restore from backup has not finished yet, or None."""
         self.beacons = beacons.Beacons(config.member_id, consensus)
@@ -242,6 +243,7 @@ class Member:
             disk=self.machine.space.latest,
             is_overloaded=self.admission.is_overloaded,
             busiest=self.admission.busiest(),
+            warnings=tuple(each for source in self.warning_sources for each in source()),
         )
 
     def _machines(self, *, is_leader: bool) -> Machines:

@@ -117,6 +117,7 @@ class Status(msgspec.Struct, frozen=True):
     nodes: list[Node]
     alarms: list[Alarm] = []
     level: Annotated[int, described("The feature level that the cluster has enabled.")] = FIRST_LEVEL
+    warnings: Annotated[list[Alarm], described("Like alarms, but they do not fail a health check.")] = []
 
 
 STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")

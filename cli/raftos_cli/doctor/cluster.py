@@ -117,12 +117,13 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
         if node.state in {"down", "unreachable"}:
             remedy = f"start it, or if its host is gone run `raftos node remove {shlex.quote(node.name)}`"
             yield Finding("problem", f"node {node.name}", f"it is {node.state}", remedy)
-    for alarm in status.alarms:
+    for alarm in (*status.alarms, *status.warnings):
         if alarm.alarm != "DOWN":
             text, _, remedy = alarm.message.partition("; ")
             remedy = remedy or f"see {alarm.alarm} in docs/operations/alarms.md"
             subject = f"{alarm.alarm} {alarm.node or ''}".strip()
-            yield Finding("note" if alarm.alarm in _NAMED_BELOW else "problem", subject, text, remedy)
+            is_note = alarm.alarm in _NAMED_BELOW or alarm in status.warnings
+            yield Finding("note" if is_note else "problem", subject, text, remedy)
     if not status.alarms:
         yield Finding("ok", "alarms", "none about disks, clocks, shared uids or anything else")
     for message in skew(msgspec.to_builtins(status)):

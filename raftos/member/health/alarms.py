@@ -28,6 +28,9 @@ The leader's service controller raises `SERVICE_DOWN` while a service has had no
 Its trigger controller raises `TRIGGER_FAILED` while a trigger has failed, is stuck or is suspended.
 `BACKUP_OVERDUE` is raised while no backup has completed within the maximum age, if one is set.
 
+Any alarm fails `status --check`, so a new condition in which a cluster can still work is a **warning**
+instead: see `Member.warning_sources` and `Machines.warnings`.
+
 Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
 status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
 which the leader keeps (`LagTracker`) and shares in its report.
@@ -123,6 +126,12 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
 def raised(inputs: AlarmInputs) -> list[Alarm]:
     """Return all active alarms, the most severe kinds first."""
     return [alarm for rule in RULES for alarm in rule(inputs)]
+
+
+def warnings(inputs: AlarmInputs) -> list[Alarm]:
+    """Return the conditions that do not fail a health check. Equal ones from several members appear once."""
+    found = [each for _, report in inputs.reports() for each in (*report.warnings, *report.machines.warnings)]
+    return list(dict.fromkeys(found))
 
 
 def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:

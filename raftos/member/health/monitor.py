@@ -25,7 +25,7 @@ from raftos.config import Config
 from raftos.consensus import base
 from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import UNDECODABLE, RaftosError, Unavailable
-from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised
+from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised, warnings
 from raftos.member.health.reports import (
     Judgement,
     Reading,
@@ -138,6 +138,14 @@ class ClusterMonitor:
             for agent in agents()
             if agent.id not in known and not agent.endpoint
         ]
+        inputs = self._alarm_inputs(
+            records,
+            readings,
+            voters=self._consensus.status().voters,
+            clock=newest.leader_id if leader and newest.leader_id else self._config.member_id,
+            lagging=leader.lagging if leader else {},
+            failing=leader.machines.failing if leader else {},
+        )
         return Status(
             cluster=self._config.cluster,
             leader=self._names(records).get(newest.leader_id, newest.leader_id) if newest.leader_id else None,
@@ -147,16 +155,8 @@ class ClusterMonitor:
                 msgspec.structs.replace(node, forecast=forecasts.get(node.name))
                 for node in sorted(nodes, key=lambda node: node.name) + others
             ],
-            alarms=raised(
-                self._alarm_inputs(
-                    records,
-                    readings,
-                    voters=self._consensus.status().voters,
-                    clock=newest.leader_id if leader and newest.leader_id else self._config.member_id,
-                    lagging=leader.lagging if leader else {},
-                    failing=leader.machines.failing if leader else {},
-                )
-            ),
+            alarms=raised(inputs),
+            warnings=warnings(inputs),
             level=self._machine.level,
         )
 

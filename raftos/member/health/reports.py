@@ -42,6 +42,8 @@ class Machines(msgspec.Struct, frozen=True):
     """Alarms raised by the scheduler."""
     forecasts: dict[str, LoadForecast] = {}
     """Load forecasts, by node name."""
+    warnings: tuple[Alarm, ...] = ()
+    """The scheduler's entries for `Status.warnings`."""
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,6 +90,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Whether its state comes from an unverified snapshot. Older versions do not know."""
     journal_damage: str | None = None
     """Damage that the running member has found in its journal, and that would prevent its next start."""
+    warnings: tuple[Alarm, ...] = ()
+    """This member's entries for `Status.warnings`."""
 
     @property
     def is_independent(self) -> bool:

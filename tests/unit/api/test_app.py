@@ -262,7 +262,16 @@ def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> Non
         await api.member.register()
         api.cluster.cut("id-n3")
         status = (await api.get("/v1/status")).json
-        assert list(status) == ["cluster", "leader", "term", "commit_index", "nodes", "alarms", "level"]
+        assert list(status) == [
+            "cluster",
+            "leader",
+            "term",
+            "commit_index",
+            "nodes",
+            "alarms",
+            "level",
+            "warnings",
+        ]
         assert [alarm["alarm"] for alarm in status["alarms"]] == ["NO_SPARE"]
         assert (status["cluster"], status["leader"]) == ("test", "n1")
         rows = [
