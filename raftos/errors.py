@@ -40,6 +40,12 @@ from typing import ClassVar, Final
 
 import msgspec
 
+REJOIN_ADVICE = (
+    "its host may still hold the only copies of file contents, volumes and homes: `raftos start --rejoin` "
+    "there (with seeds, add --offline) keeps them, and lets it rejoin under a new id"
+)
+"""The next step for a member that was removed, or cannot keep its id."""
+
 
 class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
     """The JSON form of an error, as `{"error": ErrorBody}`."""

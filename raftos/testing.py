@@ -19,15 +19,12 @@ from typing import Any, Self, TypeVar
 
 from raftos.client import Client
 from raftos.client.arguments import Duration, seconds
+from raftos.dev import startup
+from raftos.dev.cluster import POLL_S, DevCluster, Member
+from raftos.dev.place import DEFAULT, MAX_MEMBERS, Place
 from raftos.errors import InvalidInput, NotReady, StartupError
-from raftos_cli.dev import startup
-from raftos_cli.dev.cluster import POLL_S, DevCluster, Member
-from raftos_cli.dev.commands import MAX_MEMBERS
-from raftos_cli.dev.location import DEFAULT, Place
 
-_WATCHDOG = (
-    'read _ || { "$0" -c "from raftos_cli.entry import main; main()" dev stop --purge && rm -r "$1"; }'
-)
+_WATCHDOG = 'read _ || { "$0" -c "from raftos.testing import _stop_abandoned as s; s()" && rm -r "$1"; }'
 """Stops the members if the test process dies."""
 _EMPTY = dict.fromkeys(
     ("RAFTOS_CONTEXT", "RAFTOS_ENDPOINTS", "RAFTOS_SECRET_FILE", "RAFTOS_TOKEN", "RAFTOS_TOKEN_FILE"), ""
@@ -63,6 +60,11 @@ def _variables(variables: dict[str, str]) -> Iterator[None]:
     finally:
         _environments.remove(variables)
         _replace_variables(_environments[-1] if len(_environments) > 1 else _environments.pop())
+
+
+def _stop_abandoned() -> None:
+    dev = Place(DEFAULT).current()
+    dev.stop(dev.machines)
 
 
 class Cluster:

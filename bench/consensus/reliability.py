@@ -26,7 +26,7 @@ from bench.harness.figures import HEAD, Row, line, machine, median, parse_when_i
 from bench.harness.members import Members, started, wait
 from bench.harness.raftos_cluster import Raftos
 from bench.harness.timeline import Strain
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 
 FULL_LOAD = 256
 CATCH_UP_LOAD = 64

@@ -19,9 +19,9 @@ import psutil
 from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
+from raftos.dev.cluster import DevCluster
+from raftos.dev.startup import has_caught_up
 from raftos_cli.dev import faults
-from raftos_cli.dev.cluster import DevCluster
-from raftos_cli.dev.startup import has_caught_up
 
 KEYS, IN_FLIGHT, ROUNDS, REPEATS = 20_000, 64, 10, 3
 

@@ -1,6 +1,6 @@
 """A three-member cluster with custom settings, for `bench.consensus.reliability`.
 
-It reuses the files, ports and process tracking of `raftos dev` (`raftos_cli.dev.cluster`), and adds the
+It reuses the files, ports and process tracking of `raftos dev` (`raftos.dev.cluster`), and adds the
 settings, load clients, and parsing of the members' logs and status.
 """
 
@@ -24,8 +24,8 @@ from bench.harness.timeline import Strain
 from raftos import Client, config
 from raftos.common.durable import write_json
 from raftos.consensus.snapshots import Header, read_header
-from raftos_cli.dev.cluster import DevCluster, Member
-from raftos_cli.dev.startup import Leader, Status, bring_up, is_ready, probe
+from raftos.dev.cluster import DevCluster, Member
+from raftos.dev.startup import Leader, Status, bring_up, is_ready, probe
 
 START_S = 60.0
 WAIT_S = 900.0

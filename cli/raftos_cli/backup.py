@@ -13,13 +13,13 @@ import click
 from raftos.backup.passphrase import PASSPHRASE, read_passphrase
 from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
 from raftos.common.portable import require_linux
+from raftos.dev.place import MAX_MEMBERS
 from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos_cli.common.base import Duration, Group, Invocation, WholeNumber, duration_text, pass_invocation
 from raftos_cli.common.follow import local_time, timestamp
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
-from raftos_cli.dev.commands import MAX_MEMBERS
 from raftos_cli.snapshot import RESUME, paused_option
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from raftos.encryption import convert, fscrypt
 from raftos.encryption.key_source import source_of
 from raftos.encryption.storage import NodeStorage
 from raftos.errors import NotFound
+from raftos.host.home import CONFIG
 from raftos_cli.common.base import Group, Invocation, pass_invocation
-from raftos_cli.common.member_dir import CONFIG
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.start import default_folder
 from raftos_cli.status import encryption_of, fetch_status

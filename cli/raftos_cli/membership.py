@@ -18,21 +18,21 @@ import click
 
 from raftos.common.durable import write_file
 from raftos.config.env import read_overrides
-from raftos.errors import Conflict, NotFound
+from raftos.errors import REJOIN_ADVICE, Conflict, NotFound
+from raftos.host.address import own_address
+from raftos.host.home import Home
 from raftos.security import keys
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.connect import (
     endpoint_of,
     given_token,
-    own_address,
     plan_join,
     ports_from,
     save_context,
     token_file_option,
     token_option,
 )
-from raftos_cli.common.member_dir import Home
 from raftos_cli.start import default_folder, host_name, print_member, run_daemon
 
 INVITATION_TTL_S = 3600
@@ -225,5 +225,6 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
     run.output.data(result, lambda: None)
     ended = "is still shutting down" if home.is_in_use() else "has stopped"
     run.output.say(
-        f"{config.name} left the cluster {config.cluster!r} and {ended}; its data is in {home.data}."
+        f"{config.name} left the cluster {config.cluster!r} and {ended}; its data is in {home.data}. "
+        f"Note that {REJOIN_ADVICE}."
     )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import Denied, NotFound, RaftosError
+from raftos.errors import REJOIN_ADVICE, Denied, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
@@ -152,8 +152,8 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     """Permanently remove the node NAME.
 
     A member's files are first replicated to other members, and a leader transfers leadership. Its daemon then
-    stops; the host can rejoin with a new id and the same name. Rejected if the remaining members could not
-    form a quorum.
+    stops; `raftos start --rejoin` brings it back with its volumes. Rejected if the remaining members could
+    not form a quorum.
 
     An agent can be removed once it is down; its token is revoked.
     """
@@ -172,11 +172,12 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
             done = msgspec.to_builtins(client.members.remove(name, force=force))
+            advice = f" Note that {REJOIN_ADVICE}."
         except NotFound as error:
-            done = _remove_agent(client, name, error)
+            done, advice = _remove_agent(client, name, error), ""
     run.output.data(done, lambda: None)
     outcome = "was removed from the cluster" if done["changed"] else "was already removed"
-    run.output.say(f"{done['name']} {outcome}.")
+    run.output.say(f"{done['name']} {outcome}.{advice}")
 
 
 def _volumes_on(run: Invocation, name: str) -> str:

@@ -10,13 +10,13 @@ import click
 
 from raftos.backup.results import REVOCATIONS
 from raftos.common.portable import require_linux
+from raftos.dev.place import MAX_MEMBERS
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import progress_bar, readable_size
-from raftos_cli.dev.commands import MAX_MEMBERS
 
 SAVE_TIMEOUT_S = 60.0
 NO_CONTENTS = "A snapshot has no file contents; `raftos backup create` saves them too."

@@ -20,20 +20,19 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 import msgspec
 
-from raftos.backup.rejoin import CONFIG_RESTORED, REQUEST_FILE, VOLUMES, restore_config
 from raftos.common.durable import write_file
 from raftos.common.home import home
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
 from raftos.config.env import read_overrides
 from raftos.errors import InvalidInput, RaftosError, Unauthorized, Unavailable
+from raftos.host.home import Home, Role
+from raftos.host.retained import CONFIG_RESTORED, REQUEST_FILE, SEAT, VOLUMES, restore_config
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import plan_join, renew_admin_contexts
-from raftos_cli.common.member_dir import Home, Role, force_remove
 from raftos_cli.seed_options import restore_of, seeds_options, start_of
 
 if TYPE_CHECKING:
-    from raftos.client import Client
     from raftos.client.contexts import Target
 
 JOIN_TOKEN_ID = "join-token-id"  # noqa: S105 - a file name
@@ -153,7 +152,7 @@ def start(
 def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:
     if not is_valid:
         raise InvalidInput("--offline needs --rejoin, and takes no option but --data-dir")
-    if not (home.folder / "seat.json").exists():
+    if not (home.folder / SEAT).exists():
         raise InvalidInput(f"{home.folder} contains no member that was started with --seeds; omit --offline")
     with home.exclusively():
         home.check_not_in_use()
@@ -299,10 +298,7 @@ def _begin_rejoin(
     if config is None:
         raise InvalidInput(f"{home.folder} contains no member to rejoin")
     home.check_not_in_use()
-    with _client(run, through) as client:
-        client.members.show()  # The tasks keep running if the cluster is unavailable.
-        home.stop_tasks()
-        force_remove(client, config.member_id)
+    home.retire(_target(run, through), config.member_id, config.name, run.timeout_s)
     volumes = Path(config.data_dir, VOLUMES)
     if volumes.exists() and volumes.resolve() != (home.data / VOLUMES).resolve():
         run.output.warn(f"the data directory becomes {home.data}; move {volumes} to {home.data / VOLUMES}")
@@ -315,21 +311,24 @@ def _endpoint(run: Invocation, through: tuple[str, ...]) -> str:
     return contexts.resolve(list(through or run.endpoints) or None, run.context).endpoints[0]
 
 
-def _client(run: Invocation, through: tuple[str, ...]) -> Client:
-    """Return a client for the cluster to join. Raises InvalidInput if no token is configured."""
-    from raftos.client import Client, contexts
+def _target(run: Invocation, through: tuple[str, ...]) -> Target:
+    """Return the cluster to join. Raises InvalidInput if no token is configured."""
+    from raftos.client import contexts
 
     endpoints = list(through or run.endpoints) or None
-    if not contexts.resolve(endpoints, run.context).token:
+    if not (target := contexts.resolve(endpoints, run.context)).token:
         raise InvalidInput(
             "no token is configured for that cluster; set RAFTOS_TOKEN, or name a context with --context"
         )
     require_joinable(endpoints, run.context, run.timeout_s)
-    return Client(endpoints, context=run.context, timeout_s=run.timeout_s)
+    return target
 
 
 def _finish(run: Invocation, home: Home, through: tuple[str, ...]) -> Config:
-    with _client(run, through) as client:
+    from raftos.client import Client
+
+    _target(run, through)
+    with Client(list(through or run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
         config = home.finish(client)
     home.discard_plan()
     run.output.say(f"{config.name} joined the cluster {config.cluster!r}.")

@@ -27,10 +27,10 @@ _LAST_GUARD = "sh\0-c\0\nread -r _\n"
 """How the command line of the last guard begins, in every release."""
 
 
-def stop_tasks(data: Path) -> None:
+def stop_tasks(data: Path) -> bool:
     """Give the tasks of a data directory their stop timeout, then kill what is left. Blocks.
 
-    Raises Conflict, which names the processes that still run.
+    Returns whether a task was running. Raises Conflict, which names the processes that still run.
     """
     folder = data / "agent"
     # The record is searched as text, since it may be damaged.
@@ -41,7 +41,8 @@ def stop_tasks(data: Path) -> None:
     guard = procfs.read(f"{folder}/lock")
     if not supervisors and guard.isdigit() and _SUPERVISOR.search(procfs.read(f"/proc/{guard}/cmdline")):
         marks.clear()  # This is a copy of another node's directory.
-    left = _with_descendants([*supervisors, *_task_processes(folder, marks)])
+    tasks = list(_task_processes(folder, marks))
+    left = _with_descendants([*supervisors, *tasks])
     if denied := [each for each in left if not _signal(each.pid, 0)]:
         raise _still_running(data, denied)
     last_guards: list[procfs.ProcessStat] = []
@@ -63,6 +64,7 @@ def stop_tasks(data: Path) -> None:
             procfs.kill_exact(each.pid, each.started_ticks)
         time.sleep(POLL_S)
     _wait_until_unlocked(folder / "lock")
+    return bool(tasks)
 
 
 def _is_supervisor(pid: int, folder: Path) -> bool:

@@ -23,7 +23,7 @@ from typing import Annotated
 
 import msgspec
 
-from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound, StartupError
+from raftos.errors import REJOIN_ADVICE, Conflict, InvalidInput, LimitReached, NotFound, StartupError
 
 CONFIGURATION = 16
 """The first byte of a log entry's payload if that entry holds a Raft configuration.
@@ -154,7 +154,7 @@ def _add(current: Configuration, add: Add) -> Configuration:
     if add.standing == Standing.VOTER:
         raise InvalidInput("a new member joins as a learner, or as one that votes once it has caught up")
     if add.id in current.removed:
-        raise Conflict(f"member {add.id} was removed; let the machine join under a new id, with empty data")
+        raise Conflict(f"member {add.id} was removed; {REJOIN_ADVICE}")
     if current.peer(add.id) is not None:
         return current
     check(add)

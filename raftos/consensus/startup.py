@@ -32,7 +32,7 @@ from raftos.consensus.journal.journal import SEGMENT_BYTES
 from raftos.consensus.journal.writer import GROWTH_BYTES
 from raftos.consensus.snapshots import CorruptSnapshot, SnapshotFailed, SnapshotStore, Stored
 from raftos.consensus.snapshots.manager import extract, require_readable
-from raftos.errors import UNDECODABLE, StartupError
+from raftos.errors import REJOIN_ADVICE, UNDECODABLE, StartupError
 from raftos.state import db_files
 from raftos.state.machine import Machine
 from raftos.state.storage import StateIncomplete, stored_format
@@ -185,8 +185,7 @@ def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, 
     if newest is None or newest.header.index < min_index:
         raise LogLost(
             f"the log begins after entry {min_index}, but the state ends at {machine.applied_index} and no "
-            "snapshot covers the gap; remove this member and let it rejoin under a new id with an empty "
-            "data directory"
+            f"snapshot covers the gap; {REJOIN_ADVICE}"
         )
     log.info("restoring the state from the newest snapshot", index=newest.header.index)
     with _restoring():
@@ -224,6 +223,5 @@ def _require_complete_log(journal: Journal, machine: Machine) -> None:
     if journal.last_index < machine.applied_index:
         raise LogLost(
             f"the journal ends at entry {journal.last_index}, but the state has applied "
-            f"{machine.applied_index}: log entries are missing; remove this member and let it "
-            "rejoin under a new id with an empty data directory"
+            f"{machine.applied_index}: log entries are missing; {REJOIN_ADVICE}"
         )

@@ -24,7 +24,7 @@ from raftos.common.durable import make_folder, write_file
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import Config
 from raftos.consensus.base import Expelled
-from raftos.errors import UNDECODABLE, InvalidInput, StartupError
+from raftos.errors import REJOIN_ADVICE, UNDECODABLE, InvalidInput, StartupError
 from raftos.levels import BASE_FORMAT, FIRST_LEVEL, unreadable
 from raftos.security.keys import administrator, pin_of
 
@@ -149,8 +149,7 @@ class DataDirectory:
     def _check_identity(self) -> None:
         if (self.path / REMOVED).exists():
             raise Expelled(
-                f"the member whose data is in {self.path} was removed from the cluster; let the machine join "
-                "again under a new id, with an empty data directory"
+                f"the member whose data is in {self.path} was removed from the cluster; {REJOIN_ADVICE}"
             )
         found = self._read_identity()
         if found is None:
@@ -177,6 +176,6 @@ class DataDirectory:
             return None
         except (OSError, *UNDECODABLE) as error:
             raise StartupError(
-                f"cannot read {self.path / 'identity.json'}: {error}; repair or restore that file, or let "
-                "this member rejoin under a new id with an empty data directory"
+                f"cannot read {self.path / 'identity.json'}: {error}; repair or restore that file. Otherwise "
+                f"{REJOIN_ADVICE}"
             ) from error

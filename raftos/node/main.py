@@ -38,7 +38,6 @@ from raftos.agent.supervisor_client import stop_supervisor
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
-from raftos.backup.rejoin import CONFIG_RESTORED, restore_config
 from raftos.client import lan
 from raftos.client.contexts import Target
 from raftos.common.documents import warn_about_repeated_keys
@@ -55,6 +54,7 @@ from raftos.encryption.storage import NodeStorage, unlock_node
 from raftos.errors import Fault, RaftosError, StartupError
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
+from raftos.host.retained import CONFIG_RESTORED, restore_config
 from raftos.member.auth.audit import Audit
 from raftos.member.auth.credentials import Credentials
 from raftos.member.health.quarantine import Quarantine

@@ -295,5 +295,6 @@ def _warning(config: Config) -> str:
         "Acknowledged writes that this member has not received are lost permanently; all that it received\n"
         "are committed, acknowledged or not. All other members are removed, and must rejoin under a\n"
         f"new id{known}. Make sure that none of them is still running.\n"
+        "`raftos start --rejoin` brings one back with its file contents, volumes and homes.\n"
         f"Type the cluster's name, {config.cluster}, to continue: "
     )

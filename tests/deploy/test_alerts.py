@@ -15,8 +15,8 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
+from raftos.host.ports import LOOPBACK, hold_port
 from raftos.member.health import alarms
-from raftos_cli.common.ports import LOOPBACK, hold_port
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.cluster.harness.growing import Growing
 from tests.deploy.manifests import DEPLOY

@@ -16,9 +16,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftos import Client
+from raftos.dev.startup import refresh_context
 from raftos.state.space import file_bytes
 from raftos_cli.dev import faults
-from raftos_cli.dev.startup import refresh_context
 from tests.cluster.harness.daemons import running_cluster, wait_until
 
 SLOTS, KEPT_MESSAGES, MAX_GROWTH = 200, 2_000, 1.25

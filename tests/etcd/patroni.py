@@ -23,7 +23,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from raftos_cli.common.ports import hold_port
+from raftos.host.ports import hold_port
 from tests.cluster.harness.daemons import Cluster, running_cluster
 
 POSTGRES = "postgres"

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from raftos_cli.common.ports import hold_port
+from raftos.host.ports import hold_port
 from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.etcd.sides import Side, debians_etcd, text
 

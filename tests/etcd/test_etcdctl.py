@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from raftos.gateways.etcd import errors
+from raftos.host.ports import hold_port
 from raftos.state.domains import etcd
-from raftos_cli.common.ports import hold_port
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.etcd.sides import debians_etcd
 

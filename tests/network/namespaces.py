@@ -28,7 +28,7 @@ from functools import cache
 from pathlib import Path
 from typing import Self, TypeVar
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.lines import Address, Exchange, Line, listening
 

@@ -16,7 +16,7 @@ from functools import partial
 
 import pytest
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.faults import MEANWHILE, PROCESS_FAULTS, Arena, Fault, inject_all, together
 from tests.network.namespaces import NetworkCluster, made_in

@@ -5,7 +5,6 @@ The token can be read from a file, because command-line arguments are visible in
 
 from __future__ import annotations
 
-import socket
 from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlsplit
 
@@ -14,20 +13,19 @@ from msgspec import structs
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import API_PORT, PEER_PORT, is_loopback, with_port
-from raftos.errors import Conflict, Unauthorized, Unreachable
+from raftos.errors import Conflict, Unauthorized
+from raftos.host.address import own_address
+from raftos.host.ports import LOOPBACK
 from raftos.security import keys
-from raftos_cli.common.ports import LOOPBACK
 
 if TYPE_CHECKING:
     from raftos.client.contexts import Context
-    from raftos_cli.common.member_dir import Home, Role
+    from raftos.host.home import Home, Role
 
 token_option = click.option("--token", metavar="T", help="The token to authenticate with.")
 token_file_option = click.option(
     "--token-file", type=click.File("rb"), metavar="FILE", help="Read the token from this file; - is stdin."
 )
-_ROUTE_PROBE = "192.0.2.1"
-"""An unassigned address (RFC 5737) used to look up the default route. No packet is sent to it."""
 
 
 def given_token(token: str | None, file: BinaryIO | None) -> keys.Credential:
@@ -45,22 +43,6 @@ def given_token(token: str | None, file: BinaryIO | None) -> keys.Credential:
 def endpoint_of(host: str, *, tls: bool) -> str:
     """Expand a host such as `db1` to `https://db1:4001`. A full URL is returned unchanged."""
     return host if "://" in host else f"{'https' if tls else 'http'}://{with_port(host, API_PORT)}"
-
-
-def own_address(towards: str = _ROUTE_PROBE) -> str:
-    """Return this host's source address on the route to `towards`, or its first address without a route.
-
-    Raises Unreachable if the name cannot be resolved.
-    """
-    try:
-        family, kind, _, _, address = socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0])
-    except socket.gaierror as error:
-        raise Unreachable(f"cannot resolve {towards}: {error.strerror}") from error
-    except OSError:
-        return _first_address()
 
 
 def ports_from(port: int | None) -> tuple[int, int]:
@@ -83,16 +65,6 @@ def plan_join(
     else:
         api_port, peer_port = ports_from(port)
         home.begin(name, role, tls=tls, host=host, port=api_port, peer_port=peer_port)
-
-
-def _first_address() -> str:
-    import psutil
-
-    for name, addresses in sorted(psutil.net_if_addrs().items()):
-        for each in addresses:
-            if name != "lo" and each.family == socket.AF_INET:
-                return str(each.address)
-    return LOOPBACK
 
 
 def renew_admin_contexts(home: Home) -> None:

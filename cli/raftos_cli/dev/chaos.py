@@ -29,7 +29,7 @@ from raftos_cli.dev.members import require_running
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos_cli.dev.cluster import DevCluster
+    from raftos.dev.cluster import DevCluster
 
 MIN_MEMBERS = 3
 REST_S = (0.5, 2.0)

@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftos.dev.place import MAX_MEMBERS, check_not_running
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Group, Invocation, ParamType, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, print_table
-from raftos_cli.dev.location import Place, check_not_running, locked_cluster
+from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
-    from raftos_cli.dev.cluster import DevCluster, Member
+    from raftos.dev.cluster import DevCluster, Member
 
 START_TIMEOUT_S = 30.0
-MAX_MEMBERS = 9
 
 dev = Group(
     "dev",
@@ -58,7 +58,7 @@ class Number(ParamType[int]):
 def _numbers(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
     """Complete member numbers for the shell."""
     try:
-        members = Place.of(ctx.ensure_object(Invocation)).current().members
+        members = place_of(ctx.ensure_object(Invocation)).current().members
     except RaftosError:
         return []
     return [number for each in members if (number := each.name[1:]).startswith(incomplete)]
@@ -104,12 +104,12 @@ def start(
     Existing data is reused unless --fresh is given. The cluster and its context are named dev, or as given by
     --context. Other `raftos dev` commands act on the current context's cluster.
     """
-    from raftos_cli.dev import startup
+    from raftos.dev import startup
 
     began = time.monotonic()
     interrupt_on_hangup()
-    place = Place.of(run)
-    with place.exclusively(run):
+    place = place_of(run)
+    with place.exclusively(run.output.say):
         place.check_available(directory := place.directory(data_dir))
         cluster = prepare(place.name, directory, nodes, fresh=fresh)
         if tls:
@@ -133,7 +133,7 @@ def show_and_monitor(
 
     With `detach`, raises StartupError if a member has exited; the others keep running.
     """
-    from raftos_cli.dev import startup
+    from raftos.dev import startup
 
     try:
         show(run, cluster)
@@ -168,7 +168,7 @@ def show_and_monitor(
 @pass_invocation
 def status(run: Invocation) -> None:
     """Show each member's process and the leader."""
-    cluster = Place.of(run).current()
+    cluster = place_of(run).current()
     show(run, cluster)
     if cluster.is_stopped:
         run.output.say("This cluster is stopped; `raftos dev start` starts it again with its data.")
@@ -237,7 +237,7 @@ def resume(run: Invocation, number: int) -> None:
 @pass_invocation
 def restart(run: Invocation, number: int) -> None:
     """Restart member N with its data, or start it if it is stopped."""
-    from raftos_cli.dev import startup
+    from raftos.dev import startup
 
     with locked_cluster(run) as cluster:
         member = cluster.member(number)
@@ -270,9 +270,9 @@ def restart(run: Invocation, number: int) -> None:
 @pass_invocation
 def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
     """Print the log of member N; -o json prints raw records."""
-    from raftos_cli.dev import logs
+    from raftos.dev import logs
 
-    cluster = Place.of(run).current()
+    cluster = place_of(run).current()
     file = cluster.home(cluster.member(number)).log_file
     follower = logs.Follower(file)
     printed = (lambda line: line) if run.output.as_json else logs.readable
@@ -298,7 +298,7 @@ def stop(run: Invocation, purge: bool) -> None:
         if purge:  # Delete before writing anything, because the disk may be full.
             cluster.stop(cluster.machines)
             cluster.purge()
-            Place.of(run).forget()
+            place_of(run).forget()
         else:
             end(run, cluster)
     run.output.data({"stopped": stopped, "purged": purge}, lambda: None)
@@ -315,7 +315,7 @@ def _stopped_message(stopped: list[str], *, purge: bool) -> str:
 
 def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> DevCluster:
     """Open the cluster in `directory`, or create one. Raises InvalidInput, Conflict."""
-    from raftos_cli.dev.cluster import DevCluster
+    from raftos.dev.cluster import DevCluster
 
     try:
         cluster = DevCluster.open(directory, half_made=fresh)
@@ -362,7 +362,7 @@ def node_value(cluster: DevCluster, member: Member) -> dict[str, Any]:
 
 def show(run: Invocation, cluster: DevCluster) -> None:
     """Print all members and the leader, as `dev status` does."""
-    from raftos_cli.dev.startup import leader_of, learners_of
+    from raftos.dev.startup import leader_of, learners_of
 
     nodes = [node_value(cluster, member) for member in cluster.machines]
     agents = {agent.name for agent in cluster.record.agents}
@@ -425,7 +425,7 @@ def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) 
 
 def report(run: Invocation, cluster: DevCluster) -> None:
     """Print changes in the cluster until another command stops it."""
-    from raftos_cli.dev.startup import Watch
+    from raftos.dev.startup import Watch
 
     sys.stdout.flush()
     for line in Watch(cluster):

@@ -21,7 +21,7 @@ from raftos.levels import VERIFIED_SINCE
 from raftos_cli.dev.members import client_of
 
 if TYPE_CHECKING:
-    from raftos_cli.dev.cluster import DevCluster, Member
+    from raftos.dev.cluster import DevCluster, Member
 
 RECOVERY_TIMEOUT_S, REPAIR_TIMEOUT_S = 30.0, 600.0
 POLL_S = 0.1
@@ -62,7 +62,7 @@ def _start(cluster: DevCluster, member: Member) -> None:
 
 
 def _wait_back(cluster: DevCluster, member: Member) -> None:
-    from raftos_cli.dev.startup import wait_until_back
+    from raftos.dev.startup import wait_until_back
 
     wait_until_back(cluster, member, RECOVERY_TIMEOUT_S)
 
@@ -124,7 +124,7 @@ def damage_with(
 
 
 def _wait_healthy(cluster: DevCluster, is_repaired: Callable[[], bool]) -> None:
-    from raftos_cli.dev.startup import is_ready, require_alive
+    from raftos.dev.startup import is_ready, require_alive
 
     deadline = time.monotonic() + REPAIR_TIMEOUT_S
     while not (is_repaired() and all(is_ready(cluster, each) for each in cluster.active)):

@@ -1,131 +1,30 @@
-"""Finding and locking a user's dev clusters by name.
-
-    RAFTOS_HOME/
-        dev/         the default cluster, `dev`
-        dev-blue/    the cluster `blue`
-            current  the path of its directory, by default data/ next to this file
-            lock     held by a command that starts or stops processes
-
-A command acts on the cluster named by --context, then on the current context's if that is a dev cluster, then
-on `dev`. A cluster never overwrites another cluster's context.
-"""
+"""Chooses the dev cluster that a command acts on."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftos.client import contexts
-from raftos.common.durable import write_file
-from raftos.common.home import home
-from raftos.common.portable import lock_file
-from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.dev.place import DEFAULT, NAME, Place
 from raftos_cli.common.base import Invocation
 
 if TYPE_CHECKING:
-    from raftos_cli.dev.cluster import DevCluster
-
-DEFAULT = "dev"
-_NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+    from raftos.dev.cluster import DevCluster
 
 
-class Place:
-    """The entry of one dev cluster in RAFTOS_HOME. Raises InvalidInput for an invalid name."""
-
-    def __init__(self, name: str) -> None:
-        if not _NAME.fullmatch(name):
-            raise InvalidInput(f"{name!r} is not a valid cluster name; use letters, digits, dots and dashes")
-        self.name = name
-        self.folder = home() / (DEFAULT if name == DEFAULT else f"{DEFAULT}-{name}")
-
-    @classmethod
-    def of(cls, run: Invocation) -> Place:
-        """Return the location of the dev cluster that this invocation acts on."""
-        if run.context is not None:
-            return cls(run.context)
-        name = contexts.current(contexts.load())
-        return cls(name) if name and _NAME.fullmatch(name) and cls(name).pointer.exists() else cls(DEFAULT)
-
-    @property
-    def pointer(self) -> Path:
-        return self.folder / "current"
-
-    def directory(self, chosen: Path | None) -> Path:
-        """Return the absolute path for the cluster's files: `chosen`, or the default."""
-        return (chosen or self.folder / "data").resolve()
-
-    def current(self, *, half_made: bool = False) -> DevCluster:
-        """Open the dev cluster of this name. `half_made` also accepts one whose restore is incomplete.
-
-        Raises NotFound, Conflict.
-        """
-        from raftos_cli.dev.cluster import DevCluster
-
-        try:
-            return DevCluster.open(Path(self.pointer.read_text().strip()), half_made=half_made)
-        except (FileNotFoundError, NotFound):
-            named = "" if self.name == DEFAULT else f" {self.name!r}"
-            option = "" if self.name == DEFAULT else f" --context {self.name}"
-            raise NotFound(f"there is no dev cluster{named}; `raftos dev start{option}` starts one") from None
-
-    @contextmanager
-    def exclusively(self, run: Invocation) -> Iterator[None]:
-        """Hold the cluster's lock. If another command has it, print a notice and wait."""
-        from raftos_cli.common.member_dir import make_private_folder
-
-        for folder in (home(), self.folder):
-            make_private_folder(folder)
-        with (self.folder / "lock").open("w") as lock:
-            try:
-                lock_file(lock.fileno())
-            except BlockingIOError:
-                run.output.say("Waiting for another `raftos dev` command to finish ...")
-                lock_file(lock.fileno(), wait=True)
-            yield
-
-    def check_available(self, directory: Path) -> None:
-        """Raise Conflict if this cluster is running, or if its name belongs to a cluster elsewhere."""
-        try:
-            there = self.current(half_made=True)
-        except NotFound:
-            if not self.pointer.exists() and self.name in contexts.load().contexts:
-                raise Conflict(
-                    f"the context {self.name!r} belongs to another cluster; choose another name with "
-                    f"--context NAME, or remove the other with `raftos context rm {self.name}`"
-                ) from None
-            return
-        check_not_running(there)
-        if there.directory != directory:
-            raise Conflict(
-                f"the context {self.name!r} belongs to the dev cluster in {there.directory}; choose another "
-                "name with --context NAME, or delete the other with `raftos dev stop --purge`"
-            )
-
-    def register(self, cluster: DevCluster) -> None:
-        """Save the path of the cluster's directory, so that later commands find the cluster by name."""
-        write_file(self.pointer, f"{cluster.directory}\n".encode())
-
-    def forget(self) -> None:
-        self.pointer.unlink()
-        contexts.remove(self.name)
+def place_of(run: Invocation) -> Place:
+    """The cluster named by --context, else the current context's if that is a dev cluster, else `dev`."""
+    if run.context is not None:
+        return Place(run.context)
+    name = contexts.current(contexts.load())
+    return Place(name if name and NAME.fullmatch(name) and Place(name).pointer.exists() else DEFAULT)
 
 
 @contextmanager
 def locked_cluster(run: Invocation, *, half_made: bool = False) -> Iterator[DevCluster]:
     """Lock and yield the dev cluster that this invocation acts on. Raises NotFound, Conflict."""
-    place = Place.of(run)
-    with place.exclusively(run):
+    place = place_of(run)
+    with place.exclusively(run.output.say):
         yield place.current(half_made=half_made)
-
-
-def check_not_running(cluster: DevCluster) -> None:
-    """Raise Conflict if any member of the cluster is running."""
-    if living := cluster.living():
-        raise Conflict(
-            f"a dev cluster is already running ({len(living)} of {len(cluster.active)} members); `raftos "
-            "dev restart N` starts a dead member again, `raftos dev stop` stops all members, and --context "
-            "NAME starts another cluster"
-        )

@@ -1,7 +1,7 @@
 """`raftos dev add | remove | rejoin | recover`: membership changes of a local cluster.
 
 A new member is recorded before it requests to join, so that `raftos dev stop` finds every process. The next
-`add` resumes an interrupted join (see `common/member_dir.py`).
+`add` resumes an interrupted join (see `raftos/host/home.py`).
 """
 
 from __future__ import annotations
@@ -9,23 +9,25 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from typing import TYPE_CHECKING
 
 import click
 
+from raftos.client import contexts
+from raftos.dev.place import MAX_MEMBERS
 from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, RaftosError, Unavailable
+from raftos.host.home import Role
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.common.member_dir import Role, force_remove
-from raftos_cli.dev.commands import MAX_MEMBERS, number_argument, report_member, show
-from raftos_cli.dev.location import Place, locked_cluster
+from raftos_cli.dev.commands import number_argument, report_member, show
+from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos_cli.dev.cluster import DevCluster, Member
+    from raftos.dev.cluster import DevCluster, Member
 
 JOIN_TIMEOUT_S = 30.0
 POLL_S = 0.05
@@ -90,7 +92,7 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
 
     A leader transfers leadership first. The member's data is kept unless --purge is given.
     """
-    member = Place.of(run).current().member(number)
+    member = place_of(run).current().member(number)
     confirm(f"Remove {member.name} from the cluster permanently?", yes=yes)
     with locked_cluster(run) as cluster:
         member = cluster.member(number)
@@ -111,7 +113,7 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
 
 def _add_agent(run: Invocation, cluster: DevCluster) -> str:
     """Start an agent, wait until it has registered, and return its name."""
-    from raftos_cli.dev.cluster import Member
+    from raftos.dev.cluster import Member
 
     name = f"n{max(member.number for member in cluster.machines) + 1}"
     agent = Member("", name, 0, 0)
@@ -155,7 +157,8 @@ def _remove_member(cluster: DevCluster, client: Client, member: Member, *, force
         client.members.remove(member.id, force=force)
         return
     for member_id in dict.fromkeys((member.id, plan.id)):
-        force_remove(client, member_id)
+        with suppress(NotFound):
+            client.members.remove(member_id, force=True)
 
 
 @click.command(
@@ -177,7 +180,7 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
     Use this if its data is lost or damaged, or it was removed. It keeps its name, settings, volumes and file
     contents; the rest of its data is moved aside. Nothing changes if the cluster is unavailable.
     """
-    cluster = Place.of(run).current()
+    cluster = place_of(run).current()
     if cluster.process(member := cluster.member(number)) is not None:
         confirm(f"{member.name} is running; discard its data?", yes=yes)
     with locked_cluster(run) as cluster:
@@ -185,11 +188,8 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
         require_running(cluster, but=member)
         home = cluster.home(member)
         if home.plan() is None:
-            with client_of(cluster, member, run.timeout_s) as client:
-                if cluster.process(member) is None:  # Otherwise its removal may need its vote.
-                    client.members.show()
-                    home.stop_tasks()
-                force_remove(client, member.id)
+            access = contexts.resolve(_endpoints(cluster, member), cluster.record.cluster)
+            home.retire(access, member.id, member.name, run.timeout_s)
             cluster.stop([member])
             role: Role = "learner" if learner else "voter"
             home.begin(member.name, role, tls=member.tls, replaces=member.id, purge=purge)
@@ -218,10 +218,10 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
     Writes that it had not received are lost. The other members are removed; add them back with `raftos dev
     rejoin`.
     """
-    from raftos_cli.dev import startup
+    from raftos.dev import startup
     from raftos_cli.recover import run_recovery
 
-    cluster = Place.of(run).current()
+    cluster = place_of(run).current()
     _check_recoverable(cluster, cluster.member(number))
     name = _confirm_name(cluster, cluster.member(number), answer)
     with locked_cluster(run) as cluster:
@@ -323,7 +323,7 @@ def _drop_if_rejected(cluster: DevCluster, member: Member) -> None:
 
 def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
     """Choose and save a new member's id, name and ports. Raises Conflict if there are already MAX_MEMBERS."""
-    from raftos_cli.dev.cluster import Member
+    from raftos.dev.cluster import Member
 
     if len(cluster.members) >= MAX_MEMBERS:
         raise Conflict(
@@ -364,7 +364,7 @@ def join_member(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
 def _wait_until_joined(
     cluster: DevCluster, client: Client, member: Member, role: Role, deadline: float
 ) -> bool:
-    from raftos_cli.dev import startup
+    from raftos.dev import startup
 
     while not (arrived := _has_role(client, member, role) and startup.has_caught_up(cluster, member)):
         startup.require_alive(cluster, member)
@@ -394,12 +394,16 @@ def client_of(cluster: DevCluster, member: Member | None, timeout_s: float) -> C
     """
     from raftos.client import Client
 
+    return Client(_endpoints(cluster, member), context=cluster.record.cluster, timeout_s=timeout_s)
+
+
+def _endpoints(cluster: DevCluster, member: Member | None) -> list[str]:
     others = [each for each in cluster.active if each is not member] or cluster.members
     running = [each for each in others if cluster.state(each) == "running"]
     if not running and member is not None and cluster.state(member) == "running":
         running = [member]
     listed = [*running, *(each for each in others if each not in running)]
-    return Client([each.endpoint for each in listed], context=cluster.record.cluster, timeout_s=timeout_s)
+    return [each.endpoint for each in listed]
 
 
 def require_running(cluster: DevCluster, *, but: Member | None = None) -> None:
@@ -412,6 +416,6 @@ def require_running(cluster: DevCluster, *, but: Member | None = None) -> None:
 
 
 def _refresh(cluster: DevCluster) -> None:
-    from raftos_cli.dev.startup import refresh_context
+    from raftos.dev.startup import refresh_context
 
     refresh_context(cluster)

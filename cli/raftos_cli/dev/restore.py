@@ -7,13 +7,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from raftos.dev import startup
+from raftos.dev.cluster import DevCluster, is_unused
+from raftos.dev.place import Place
 from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.offline import run_offline
 from raftos_cli.dev import commands as dev
-from raftos_cli.dev import startup
-from raftos_cli.dev.cluster import DevCluster, is_unused
-from raftos_cli.dev.location import Place, locked_cluster
+from raftos_cli.dev.location import locked_cluster, place_of
 
 
 def restore_cluster(
@@ -23,11 +24,11 @@ def restore_cluster(
 
     Raises RaftosError. A partially restored cluster is never started.
     """
-    place = Place.of(run)
+    place = place_of(run)
     directory = place.directory(data_dir)
     began = time.monotonic()
     dev.interrupt_on_hangup()
-    with place.exclusively(run):
+    with place.exclusively(run.output.say):
         cluster = _restore_members(_create(place, directory, size), file, *["--paused"] * paused)
         place.register(cluster)
         late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
@@ -45,11 +46,11 @@ def restore_backup(
     detach: bool,
 ) -> None:
     """Restore the state, start the cluster and send it the file contents; resumes an interrupted restore."""
-    place = Place.of(run)
+    place = place_of(run)
     directory = place.directory(data_dir)
     began = time.monotonic()
     dev.interrupt_on_hangup()
-    with place.exclusively(run):
+    with place.exclusively(run.output.say):
         if cluster := _unfinished(place, directory, backup_id):
             cluster.stop(cluster.machines)
             place.check_available(directory)

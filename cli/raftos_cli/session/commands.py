@@ -242,10 +242,10 @@ def _has_terminal() -> bool:
 
 def _is_dev_without_limits(run: Invocation, client: Client) -> bool:
     from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
-    from raftos_cli.dev.location import Place
+    from raftos_cli.dev.location import place_of
 
     try:
-        local = {member.endpoint for member in Place.of(run).current().members}
+        local = {member.endpoint for member in place_of(run).current().members}
     except RaftosError:
         return False
     nodes = client.machines.list()

@@ -6,7 +6,7 @@ handles the other two: it retries after `DiskFull`, and stops the process after 
 
 from __future__ import annotations
 
-from raftos.errors import StartupError
+from raftos.errors import REJOIN_ADVICE, StartupError
 
 
 class LogLost(StartupError):
@@ -19,8 +19,7 @@ class CorruptJournal(LogLost):
     def __init__(self, name: str, offset: int, what: str) -> None:
         super().__init__(
             f"the journal is damaged ({name}, byte {offset}: {what}); nothing was changed, but this member "
-            "must not run after losing its votes, so remove it from the cluster and let it join again "
-            "under a new id with an empty data directory"
+            f"must not run after losing its votes; {REJOIN_ADVICE}"
         )
         self.name = name
         self.offset = offset

@@ -52,6 +52,7 @@ from raftos.consensus.raft.proposals import Proposals, entry_payload
 from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S, Replication
 from raftos.consensus.raft.slow_leader import SlowLeader
 from raftos.consensus.raft.transfer import Transfer
+from raftos.errors import REJOIN_ADVICE
 
 RESPONSES = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
 """Response types, which count only if the sender is in the current configuration.
@@ -456,10 +457,7 @@ class Replica:
             self._expel(self.core.configuration_index)
 
     def _expel(self, index: int) -> None:
-        self.core.expelled = (
-            f"this member was removed from the cluster (log entry {index}); its data is obsolete: to bring "
-            "the machine back, let it join under a new id with an empty data directory"
-        )
+        self.core.expelled = f"this member was removed from the cluster (log entry {index}); {REJOIN_ADVICE}"
 
     def _forget_leader(self, peer: str) -> None:
         """Forget `peer` as leader after it denied leading, so that requests stop going to it immediately."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from raftos.errors import Denied, RaftosError
+from raftos.errors import REJOIN_ADVICE, Denied, RaftosError
 from raftos.rpc.cluster import Founder, Seed
 
 
@@ -102,7 +102,7 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
     responding = [each for each in answers.values() if isinstance(each, Seed)]
     for each in responding:
         if each.state == "removed":
-            return Wait(f"{each.name} was removed from a cluster, which may still exist; empty its directory")
+            return Wait(f"{each.name} was removed from a cluster, which may still exist; {REJOIN_ADVICE}")
         if each.restores != own.restores:
             return Wait(f"only one of {each.name} and {own.name} has --restore-from; give it to all or none")
         if each.seeds != own.seeds:

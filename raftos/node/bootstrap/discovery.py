@@ -30,11 +30,12 @@ import structlog
 from raftos.agent.teardown import stop_tasks
 from raftos.api.bootstrap import BootstrapApp
 from raftos.api.server import Port, Server
-from raftos.backup.rejoin import peers_of
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import Config, Start, Voter
-from raftos.errors import Busy, Conflict, NotEnabled, RaftosError, StartupError
+from raftos.errors import REJOIN_ADVICE, Busy, Conflict, NotEnabled, RaftosError, StartupError
+from raftos.host.rejoin import retire
+from raftos.host.retained import peers_of
 from raftos.node.bootstrap import decision
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.bootstrap.seeds import SeedClient
@@ -44,12 +45,10 @@ from raftos.node.repair.mounts import unmounted
 from raftos.rpc.cluster import (
     JOIN,
     MEMBERS,
-    REMOVE,
     STATUS,
     Join,
     Joined,
     Known,
-    Remove,
     Seed,
     ShowMembers,
     ShowStatus,
@@ -99,7 +98,8 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
     certificates = Certificates(secrets, certificate_names(folder.preview()))
     access = own_access((start.endpoint,), secrets[0], certificates.authorities_pem)
     if folder.config() is None:  # It gets a new id, under which it could not stop the tasks of an old one.
-        await asyncio.to_thread(stop_tasks, folder.data)
+        ran_here = await asyncio.to_thread(stop_tasks, folder.data)
+        folder.stopped_id = folder.own_id() if ran_here else None
     if folder.must_rejoin:
         folder.set_aside()
     if (config := folder.config()) is not None:
@@ -188,8 +188,8 @@ class Bootstrapper:
             self._folder.forget()
             return
         self._wait(
-            f"{self._start.name} was removed from the cluster; it rejoins once it is started with another "
-            "--incarnation, as in a new pod, or after `raftos start --rejoin --offline`"
+            f"{self._start.name} was removed from the cluster; {REJOIN_ADVICE}. So does a start with "
+            "another --incarnation, as in a new pod"
         )
         await asyncio.Event().wait()
 
@@ -260,7 +260,7 @@ class Bootstrapper:
                     if not await self._is_gone(core, other):
                         return None
                     _log.info("replacing this member's previous id", id=other.id)
-                    await core.ask(REMOVE, Remove(other.id, force=True))
+                    await retire(core, other.id, other.name, ran_here=other.id == self._folder.stopped_id)
             joined = await self._request_join(core)
         except StartupError:
             raise

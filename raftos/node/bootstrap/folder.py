@@ -1,4 +1,4 @@
-"""A member's directory through the stages of bootstrap.
+"""What the stages of bootstrap add to a member's directory (`raftos/host/home.py`).
 
     FOLDER/
         seat.json     the member's future id, written before any seed is contacted
@@ -17,21 +17,20 @@ with a new journal. Other data in `data/`, such as file contents and volumes, su
 
 from __future__ import annotations
 
-import fcntl
-import os
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import msgspec
 
 from raftos.agent.accounts import default_uid_base
-from raftos.backup import rejoin
 from raftos.common.durable import make_folder, sync_folder, write_file, write_json
 from raftos.config import Config, Restore, Start, Voter, load, next_port, save, split_address
 from raftos.config.env import apply_overrides
-from raftos.errors import StartupError
+from raftos.errors import Conflict, StartupError
+from raftos.host import retained
+from raftos.host.home import Home
 from raftos.node.directory import REMOVED
 
 NO_INCARNATION = "-"
@@ -42,9 +41,10 @@ class Folder:
 
     def __init__(self, start: Start) -> None:
         self._start = start
-        self._path = Path(start.folder)
-        self.data = self._path / "data"
-        self.config_file = self._path / "member.json"
+        self._home = home = Home(Path(start.folder))
+        self._path, self.data, self.config_file = home.folder, home.data, home.config_file
+        self.stopped_id: str | None = None
+        """The former id whose tasks this start has stopped."""
         self._restore_file = self._path / "restore.json"
         self.restore_problem: str | None = None
         """Why the last attempt to restore the file contents failed."""
@@ -52,18 +52,12 @@ class Folder:
     @contextmanager
     def exclusively(self) -> Iterator[None]:
         """Create the directory if necessary, and lock it against other starts during the block."""
-        with self._writing():
-            if not self._path.is_dir():
-                make_folder(self._path)
-            lock = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise StartupError(f"another `raftos start` is using {self._path}; stop it first") from None
+        with ExitStack() as held:
+            with self._writing():
+                if not self._path.is_dir():
+                    make_folder(self._path)
+                held.enter_context(self._home.exclusively())
             yield
-        finally:
-            os.close(lock)
 
     # Inspecting the member that the directory already contains.
 
@@ -73,22 +67,22 @@ class Folder:
             return None
         if self.config_file.exists():
             return load(self.config_file)
-        is_claimed = (self.data / "identity.json").exists() and not self._restore_file.exists()
+        is_claimed = self._home.has_data and not self._restore_file.exists()
         if is_claimed or (self.data / "journal").exists():
             raise StartupError(
                 f"{self.data} holds data, but there is no {self.config_file.name} beside it; restore that "
-                "file, or empty the directory, and this member rejoins its cluster"
+                "file, or run `raftos start --rejoin --offline`, which keeps the file contents and volumes"
             )
         return None
 
     @property
     def is_removed(self) -> bool:
         """Whether the cluster removed this directory's member."""
-        return (self.data / REMOVED).exists()
+        return self._home.is_removed
 
     @property
     def must_rejoin(self) -> bool:
-        return (self._path / rejoin.REQUEST_FILE).exists()
+        return (self._path / retained.REQUEST_FILE).exists()
 
     def record_incarnation(self) -> None:
         """Record that the member is in the cluster, by saving the id that changes if its host is replaced."""
@@ -114,7 +108,7 @@ class Folder:
 
     def own_id(self) -> str:
         """The id that this member will have, generated on first use."""
-        file = self._path / "seat.json"
+        file = self._path / retained.SEAT
         try:
             return str(msgspec.json.decode(file.read_bytes(), type=dict[str, str])["id"])
         except FileNotFoundError:
@@ -126,7 +120,7 @@ class Folder:
         """Generate and save a new member id. The directory must have no journal."""
         minted = secrets.token_hex(8)
         with self._writing():
-            write_json(self._path / "seat.json", {"id": minted})
+            write_json(self._path / retained.SEAT, {"id": minted})
         return minted
 
     def save_membership(
@@ -137,7 +131,7 @@ class Folder:
         self.record_incarnation()
         config = self.update_addresses(config)
         with self._writing():
-            (self._path / rejoin.FORMER_CONFIG).unlink(missing_ok=True)
+            (self._path / retained.FORMER_CONFIG).unlink(missing_ok=True)
         return config
 
     def preview(self) -> Config:
@@ -170,7 +164,7 @@ class Folder:
             task_uid_base=default_uid_base(None),
             tls=True,
         )
-        return rejoin.with_former_settings(config, self._path)
+        return retained.with_former_settings(config, self._path)
 
     def update_addresses(self, config: Config) -> Config:
         """Apply this start's addresses and paths to the configuration, and save it if it changed."""
@@ -222,7 +216,8 @@ class Folder:
         """Delete a half-restored state, which has never run. Call it only if there is no configuration."""
         if self._restore_file.exists():
             with self._writing():
-                self._delete_membership()
+                make_folder(self.data)
+                retained.delete(self.data, retained.MEMBERSHIP)
             self.end_restore()
 
     # Leaving a cluster.
@@ -230,10 +225,9 @@ class Folder:
     def forget(self) -> None:
         """Delete the membership and generate a new id. `removed.json` is deleted last, for crash safety."""
         with self._writing():
-            self._drop_config()
-            self._delete_membership()
-        self.generate_id()
-        with self._writing():
+            self.end_restore()
+            self._home.reset("", delete=retained.MEMBERSHIP)
+            self.generate_id()
             (self.data / REMOVED).unlink()
             sync_folder(self.data)
 
@@ -243,26 +237,18 @@ class Folder:
         The data is not deleted, because no cluster has confirmed the rejoin.
         """
         with self._writing():
-            make_folder(self.data)
-            self._drop_config()
-            rejoin.set_aside(self.data, self.own_id())
+            self.end_restore()
+            self._home.reset(self.own_id())
             self.generate_id()
-            (self._path / rejoin.REQUEST_FILE).unlink()
+            (self._path / retained.REQUEST_FILE).unlink()
             sync_folder(self._path)
-
-    def _drop_config(self) -> None:
-        self._restore_file.unlink(missing_ok=True)
-        rejoin.drop_config(self.config_file, self.data)
-        self.config_file.with_suffix(".begun").unlink(missing_ok=True)
-
-    def _delete_membership(self) -> None:
-        make_folder(self.data)
-        rejoin.delete(self.data, rejoin.MEMBERSHIP)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
         try:
             yield
+        except Conflict as error:
+            raise StartupError(f"another `raftos start` is using {self._path}; stop it first") from error
         except OSError as error:
             raise StartupError(
                 f"cannot write to {self._path}: {error.strerror}; a member stores all its data there, so "

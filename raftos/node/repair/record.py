@@ -15,10 +15,10 @@ from typing import Literal
 import msgspec
 import structlog
 
-from raftos.backup.rejoin import CONFIG_COPY, DAMAGED, MEMBERSHIP
 from raftos.common.durable import write_file, write_json
 from raftos.config import Config
 from raftos.errors import UNDECODABLE, StartupError
+from raftos.host.retained import CONFIG_COPY, DAMAGED, MEMBERSHIP
 from raftos.node.repair.mounts import mount_of, unmounted
 from raftos.state.space import file_bytes, require_room
 

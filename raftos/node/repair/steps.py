@@ -1,7 +1,7 @@
 """Repairs the data directory of a member that is not serving. Every step can be repeated after a kill.
 
     rebuild   move the state aside; the next start replays the newest snapshot and the journal
-    rejoin    stop the tasks -> remove the old id -> add the new one -> move the data aside -> save the new id
+    rejoin    take a new id and the others' state (`raftos/host/rejoin.py`)
 
 No file is moved before the cluster has admitted the new id. Chunks, volumes and homes stay in place.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
@@ -20,27 +20,23 @@ import msgspec
 import structlog
 
 from raftos.agent.teardown import stop_tasks
-from raftos.backup import rejoin
 from raftos.client.core import Core
-from raftos.common.durable import make_folder, write_json
+from raftos.common.durable import make_folder
 from raftos.config import load, save
 from raftos.consensus.journal.errors import LogLost
 from raftos.encryption.storage import locked
 from raftos.errors import Busy, Conflict, NotFound, RaftosError, StartupError, Unavailable
+from raftos.host import retained
+from raftos.host.rejoin import retire
 from raftos.member.handlers.repair_permits import PERMIT_S
 from raftos.node.directory import own_access, read_secrets
 from raftos.node.repair.record import STATE, Repair, RepairRecord
-from raftos.rpc.agents import SYNC, About, Assigned, Ended, Stop, Sync
-from raftos.rpc.base import Verb
-from raftos.rpc.cluster import JOIN, REMOVE, REPAIR, Join, Remove, RequestRepair
-from raftos.state.domains import agents
-from raftos.state.domains.tasks.spec import MAX_NAMES
+from raftos.rpc.cluster import JOIN, REPAIR, Join, RequestRepair
 
 MAJORITY_WAIT_S = 15.0
 """Enough for members that start together. After it the daemon exits, and its next start tries again."""
 CALL_S, RETRY_S = 5.0, 0.25
 
-Request = TypeVar("Request", bound=msgspec.Struct)
 Answer = TypeVar("Answer")
 
 _log = structlog.get_logger(__name__)
@@ -79,7 +75,7 @@ class Repairer:
                         repair, repair.new_id, is_resumed=not (damage or record.is_due.is_set())
                     )
                 else:
-                    rejoin.keep_damaged(data, STATE, repair.label)
+                    retained.keep_damaged(data, STATE, repair.label)
                 await asyncio.to_thread(record.finish, repair)
         except (RaftosError, OSError) as error:
             if record.pending or damage is None:
@@ -94,32 +90,25 @@ class Repairer:
         if obstacle := self._record.obstacle(rejoins=rejoins):
             raise StartupError(obstacle)
         async with self._client() as core:
-            permit = await _call(core, REPAIR, RequestRepair(self._config.member_id, rejoins))
+            permit = await _retry(lambda: core.ask(REPAIR, RequestRepair(self._config.member_id, rejoins)))
         self._record.begin(damage.message.partition(";")[0], permit.role, rejoins=rejoins)
 
     async def _rejoin(self, repair: Repair, new_id: str, *, is_resumed: bool) -> None:
         config, data, file = self._config, self._record.data, self._record.config_file
         stored = load(file)  # Without the overrides from the environment.
-        await asyncio.to_thread(stop_tasks, data)
+        ran_here = await asyncio.to_thread(stop_tasks, data) or self._record.is_due.is_set()
         async with self._client() as core:
             if is_resumed:
                 with suppress(NotFound):  # The old id is already removed.
-                    await _call(core, REPAIR, RequestRepair(repair.member_id, rejoins=True))
-            try:
-                if self._record.is_due.is_set():  # A directory that cannot start may be a live node's copy.
-                    with suppress(NotFound):  # It has never run tasks.
-                        await _report_stopped_tasks(core, repair.member_id, config.name)
-            except RaftosError as error:
-                _log.warning("the stopped tasks run again only after their leases end", reason=error.message)
-            await _call(core, REMOVE, Remove(repair.member_id, force=True))
+                    await _retry(lambda: core.ask(REPAIR, RequestRepair(repair.member_id, rejoins=True)))
+            await _retry(lambda: retire(core, repair.member_id, config.name, ran_here=ran_here))
             join = Join(new_id, config.name, config.told_peer_address, config.told_endpoint, repair.role)
-            joined = await _call(core, JOIN, join)
-        rejoin.keep_damaged(data, rejoin.MEMBERSHIP, repair.label)
-        rejoin.keep_storage_id(stored, data)
-        if (seat := file.with_name("seat.json")).exists():
-            write_json(seat, {"id": new_id})
+            joined = await _retry(lambda: core.ask(JOIN, join))
+        retained.keep_damaged(data, retained.MEMBERSHIP, repair.label)
+        retained.keep_storage_id(stored, data)
+        retained.update_seat(file, new_id)
         new = msgspec.structs.replace(
-            stored, member_id=new_id, voters=rejoin.peers_of(joined, new_id), joined=True
+            stored, member_id=new_id, voters=retained.peers_of(joined, new_id), joined=True
         )
         if new.told_endpoint != stored.told_endpoint:  # A founder's came from its entry in `voters`.
             new = msgspec.structs.replace(new, advertised_endpoint=stored.told_endpoint)
@@ -143,28 +132,11 @@ class Repairer:
             await core.close()
 
 
-async def _report_stopped_tasks(core: Core, agent_id: str, name: str) -> None:
-    """Send the old id's last heartbeats. Its name stays taken while it has attempts, perhaps for hours."""
-    agent = await core.query(agents.Get(name), msgspec.msgpack.Decoder(agents.Agent).decode)
-    if agent.id != agent_id:
-        return
-    labels = dict([(agents.SHUTTING_DOWN, "yes"), *agent.labels.items()][:MAX_NAMES])
-    about, ends = About(name, agent.endpoint, agent.version, agent.capacity, labels), tuple[Ended, ...]()
-    deadline = time.monotonic() + MAJORITY_WAIT_S
-    while time.monotonic() < deadline:
-        told = await core.ask(SYNC, Sync(agent=agent_id, about=about, ends=ends))
-        attempts: list[Assigned | Stop] = [*told.assigned, *told.stop]
-        if not (attempts or told.introduce):
-            return
-        ends = tuple(Ended(each.task, each.attempt, reason="its node was repaired") for each in attempts)
-        await asyncio.sleep(RETRY_S)
-
-
-async def _call(core: Core, verb: Verb[Request, Answer], request: Request) -> Answer:
+async def _retry(call: Callable[[], Awaitable[Answer]]) -> Answer:
     began_s = busy_s = time.monotonic()
     while True:
         try:
-            return await core.ask(verb, request)
+            return await call()
         except (Conflict, Unavailable) as error:
             now_s = time.monotonic()
             busy_s = now_s if isinstance(error, Busy) else busy_s

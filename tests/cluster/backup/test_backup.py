@@ -18,8 +18,8 @@ from raftos.backup.results import TargetError
 from raftos.backup.target import DirectoryTarget
 from raftos.client import Client
 from raftos.client.backup import chunk_reader
+from raftos.dev.cluster import DevCluster
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
-from raftos_cli.dev.cluster import DevCluster
 from tests.cluster.harness import disks
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.cluster.harness.growing import Growing

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from raftos.host.home import Home
 from raftos.launcher.api import RETRY_S
-from raftos_cli.common.member_dir import Home
 from tests.cluster.harness.agents import isolated_agent, needs_root
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.services.test_services import one_member

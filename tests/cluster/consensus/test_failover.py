@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.load import Load
 from tests.cluster.harness.writers import moment

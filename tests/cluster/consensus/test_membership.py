@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftos.errors import StartupError
-from raftos_cli.common.ports import PORTS, hold_port
+from raftos.host.ports import PORTS, hold_port
 from tests.cluster.harness.daemons import EXPELLED, Cluster, wait_until
 from tests.cluster.harness.growing import Growing
 from tests.cluster.harness.writers import Writers

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from raftos.dev.cluster import Member
 from raftos.errors import NoQuorum, OutcomeUnknown
-from raftos_cli.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]

@@ -15,9 +15,9 @@ from typing import Any, Self
 import pytest
 
 from raftos.client import AsyncClient
+from raftos.dev.cluster import Member
 from raftos.errors import Conflict, NotFound, OutcomeUnknown, Unavailable
 from raftos.state.domains.chat import Message
-from raftos_cli.dev.cluster import Member
 from tests.cluster.data.test_events import interrupted, lines_of, running
 from tests.cluster.harness.daemons import Cluster, wait_until
 

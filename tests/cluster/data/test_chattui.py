@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.unit.cli.terminal import RAFTOS, Terminal
 

@@ -22,7 +22,7 @@ import pytest
 from raftos.client import AsyncClient
 from raftos.client.events import SILENCE_S, Event
 from raftos.client.following import Bookmark
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.cutter import cutters
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.cluster.harness.writers import Writers

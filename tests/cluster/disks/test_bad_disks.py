@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.cluster.harness.disks import fill, mounted, remount, tells_of_full_disk
 from tests.cluster.harness.faults import WRITES, Arena, Fault, inject_all

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from raftos.dev.cluster import Member
 from raftos.member.health.quarantine import FILE_NAME as VERDICT
 from raftos.state.storage import FILE_NAME
-from raftos_cli.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
 from tests.cluster.harness.writers import Writers
 from tests.unit.damaging import overwrite

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 import pytest
 
+from raftos.dev.cluster import Member
 from raftos.errors import RaftosError
-from raftos_cli.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.cluster.harness.disks import fill, mounted, resize, tells_of_full_disk
 from tests.cluster.harness.writers import Writers

@@ -16,12 +16,12 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
-from raftos.backup import rejoin
 from raftos.client import AsyncClient
 from raftos.encryption import fscrypt, tree
+from raftos.host import retained
+from raftos.host.home import Home
+from raftos.host.ports import LOOPBACK
 from raftos.state.domains import etcd
-from raftos_cli.common.member_dir import Home
-from raftos_cli.common.ports import LOOPBACK
 from raftos_cli.main import root
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.cluster.harness.disks import Image, fill
@@ -249,7 +249,7 @@ def test_rejoin_keeps_chunks_and_sets_the_rest_aside_encrypted(node, image, tmp_
     (node.data / "files").mkdir()
     (node.data / "files" / "chunk").write_text("contents")
     cli("encryption", "enable", "--key-file", key_file(tmp_path))
-    rejoin.set_aside(node.data, "old")
+    retained.set_aside(node.data, "old")
     image.reboot()
     node.unlock()
     assert fscrypt.key_id_of(former := node.folder / "data.was-old") == fscrypt.key_id_of(node.data)

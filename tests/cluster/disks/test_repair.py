@@ -339,17 +339,26 @@ def test_rejoined_node_runs_its_tasks_again_without_waiting_for_their_leases(hos
     try:
         with hosts.client(1) as client:
             script = f"echo $$ >> {pids}; sleep 300"
-            client.tasks.submit(["sh", "-c", script], where={"node": "n0"}, lost_after_s=3600)
+            client.tasks.submit(["sh", "-c", script], where={"node": "n0"}, lost_after_s=3600, retries=9)
             wait_until("it runs", pids.exists)
             faults.delete_journal(data_of(hosts, 0))
             wait_until("it runs again", lambda: len(pids.read_text().split()) == 2, 60)
             assert [psutil.pid_exists(int(each)) for each in pids.read_text().split()] == [False, True]
             wait_healthy(hosts)
-            hosts.kill(0)  # At a start, the directory could be a copy, whose original still runs the task.
+            for attempt, seeds in ((3, True), (4, False)):
+                hosts.kill(0)
+                how = ["--offline"] if seeds else ["--prepare", "--port", hosts.addresses[0].split(":")[1]]
+                done = hosts.run("start", "--rejoin", *how, "--data-dir", hosts.directory(0), through=1)
+                assert done.returncode == 0, done.stderr
+                hosts.start(0, seeds=seeds)
+                wait_until("it runs again", lambda count=attempt: len(pids.read_text().split()) == count, 60)
+                wait_healthy(hosts)
+            hosts.kill(0)
+            stop_tasks(data_of(hosts, 0))  # Now it could be a copy, whose original still runs the task.
             faults.delete_journal(data_of(hosts, 0))
             hosts.start(0)
             wait_healthy(hosts)
-            assert [(each.state, each.attempt) for each in client.tasks.list()] == [("running", 2)]
+            assert [(each.state, each.attempt) for each in client.tasks.list()] == [("running", 4)]
     finally:
         hosts.kill(*hosts.processes)
         for number in range(3):

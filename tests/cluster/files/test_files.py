@@ -12,9 +12,9 @@ import pytest
 from raftos.chunks.content import CHUNK_BYTES
 from raftos.client.files.chunker import Chunker
 from raftos.client.files.upload import bytes_source
+from raftos.dev.cluster import Member
 from raftos.errors import Unavailable
 from raftos.levels import LEVEL
-from raftos_cli.dev.cluster import Member
 from tests.cluster.harness.contents import (
     FileWriters,
     content_of,

@@ -25,9 +25,9 @@ from dataclasses import replace
 from typing import TypeVar
 
 from raftos.client import Client
+from raftos.dev.cluster import Member
 from raftos.errors import Conflict, Unavailable
-from raftos_cli.common.ports import LOOPBACK
-from raftos_cli.dev.cluster import Member
+from raftos.host.ports import LOOPBACK
 from tests.cluster.harness.daemons import EXPELLED, Cluster, wait_until
 from tests.cluster.harness.faults import Arena, Fault
 

@@ -11,7 +11,7 @@ import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 
 PIECE_BYTES = 512
 MAX_BYTES = 8_000

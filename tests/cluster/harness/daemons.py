@@ -1,6 +1,6 @@
 """A test cluster of real daemons: process control, requests, clients and logs.
 
-Its files, ports and processes are those of `raftos dev` (`raftos_cli.dev.cluster`), so tests run what users
+Its files, ports and processes are those of `raftos dev` (`raftos.dev.cluster`), so tests run what users
 run. This module adds waiting for conditions, raw requests, clients and CLI calls, and checks two invariants:
 
 * members that have applied the same index have the same state hash, in every status that a test reads;
@@ -27,9 +27,9 @@ from click.testing import CliRunner, Result
 from raftos.client import AsyncClient, Client, contexts
 from raftos.common.durable import write_json
 from raftos.config import Config
+from raftos.dev.cluster import DevCluster, Member
+from raftos.dev.startup import connect
 from raftos.levels import LEVEL
-from raftos_cli.dev.cluster import DevCluster, Member
-from raftos_cli.dev.startup import connect
 from raftos_cli.main import root
 
 CONTEXT = "test"

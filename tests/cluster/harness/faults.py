@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import InitVar, dataclass, field
 from typing import Generic, TypeVar
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster, wait_until
 from tests.cluster.harness.workload import Workload
 

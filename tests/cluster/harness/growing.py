@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from raftos.client import contexts
-from raftos_cli.dev.cluster import DevCluster, Member
+from raftos.dev.cluster import DevCluster, Member
 from tests.cluster.harness.daemons import Cluster
 
 COMMAND_TIMEOUT_S = 90

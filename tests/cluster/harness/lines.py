@@ -26,7 +26,7 @@ from types import TracebackType
 from typing import Self
 
 from raftos.config import Voter
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster
 
 PIECE_BYTES = 16 * 1024

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster
 
 SOURCE = Path(__file__).with_name("shim.c")

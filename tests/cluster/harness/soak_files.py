@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from raftos_cli.dev.cluster import Member
+from raftos.dev.cluster import Member
 from tests.cluster.harness.contents import FileWriters, flip, folder_of, wait_clean
 from tests.cluster.harness.daemons import Cluster, running_cluster
 

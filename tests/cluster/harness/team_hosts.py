@@ -10,7 +10,7 @@ import psutil
 
 from raftos.client import Client
 from raftos.config import task_directories
-from raftos_cli.common.member_dir import Home
+from raftos.host.home import Home
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
 from tests.cluster.harness.hosts import free_pair

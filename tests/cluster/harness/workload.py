@@ -24,11 +24,11 @@ from contextlib import contextmanager
 from typing import Self
 
 from raftos.client import AsyncClient
+from raftos.dev.cluster import Member
 from raftos.errors import Conflict as ConflictError
 from raftos.errors import Expired, NoQuorum, NoSpace, NotReady, OutcomeUnknown, Unreachable
 from raftos.errors import NotFound as NotFoundError
 from raftos.state.domains.kv import Compare, TxnDelete, TxnDeleted, TxnPut, TxnWritten
-from raftos_cli.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.load import Load
 from tests.history.linearizability import Verdict

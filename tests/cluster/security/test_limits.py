@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftos_cli.dev.cluster import Member
-from raftos_cli.dev.startup import connect
+from raftos.dev.cluster import Member
+from raftos.dev.startup import connect
 from tests.cluster.harness.daemons import Cluster, Response
 
 Headers = dict[str, str | None]

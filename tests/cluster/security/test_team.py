@@ -22,7 +22,7 @@ from botocore.exceptions import ClientError
 
 from raftos.client import Client
 from raftos.config import task_directories
-from raftos_cli.common.member_dir import Home
+from raftos.host.home import Home
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS, free_port, is_listening, needs

@@ -15,9 +15,9 @@ from click.testing import CliRunner
 
 from raftos.client import contexts
 from raftos.client.http import trust
+from raftos.dev.cluster import Member
 from raftos.security import keys
 from raftos.security.tls import unverified
-from raftos_cli.dev.cluster import Member
 from raftos_cli.main import root
 from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.cluster.harness.writers import Writers

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from raftos.client import Client, contexts
+from raftos.dev.cluster import DevCluster
 from raftos_cli.common.completion import SHELLS
-from raftos_cli.dev.cluster import DevCluster
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import CTRL_U, RAFTOS, TAB, Terminal
 

@@ -5,10 +5,10 @@ import json
 import click
 import pytest
 
+from raftos.dev import cluster as dev_cluster
 from raftos.rpc.machines import Piece
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.grammar import ALIASES
-from raftos_cli.dev import cluster as dev_cluster
 from raftos_cli.main import root
 from raftos_cli.task.printer import TextPrinter
 

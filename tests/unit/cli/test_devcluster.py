@@ -16,10 +16,10 @@ import psutil
 import pytest
 
 from raftos.config import load
+from raftos.dev.cluster import DevCluster, Member, defer_signals
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
-from raftos_cli.common.member_dir import Home
-from raftos_cli.common.ports import LOOPBACK, PORTS, hold_port
-from raftos_cli.dev.cluster import DevCluster, Member, defer_signals
+from raftos.host.home import Home
+from raftos.host.ports import LOOPBACK, PORTS, hold_port
 from tests.unit.filling import full_disk
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos_cli.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_message, readable
+from raftos.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_message, readable
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 1_000])

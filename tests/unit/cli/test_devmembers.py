@@ -15,8 +15,8 @@ from typing import IO
 import pytest
 
 from raftos.client import contexts
+from raftos.dev.cluster import DevCluster
 from raftos.errors import InvalidInput
-from raftos_cli.dev.cluster import DevCluster
 from raftos_cli.dev.commands import prepare
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import RAFTOS, Terminal

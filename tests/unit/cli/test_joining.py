@@ -21,9 +21,9 @@ from raftos.client import Client, contexts
 from raftos.config import Config, load
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import Conflict, InvalidInput, NoQuorum
+from raftos.host.home import Home
+from raftos.host.ports import hold_port
 from raftos.security.keys import PLAIN, administrator, mint
-from raftos_cli.common.member_dir import Home
-from raftos_cli.common.ports import hold_port
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import RAFTOS
 from tests.unit.client.conftest import SECRET
@@ -281,6 +281,24 @@ def test_interrupted_rejoin_resumes_from_every_step(
     assert (folder / f"data.was-{old.member_id}" / "journal").read_text() == "damaged"
     assert home.plan() is None
     assert home.data.exists() is (step == "joined")
+
+
+@pytest.mark.parametrize("cause", ["removed id", "automatic repair", "taken name"])
+def test_rejoin_can_be_repeated_after_another_id_had_its_name(raftos, cluster, tmp_path, cause):
+    old, home = prepare_member(raftos, cluster, tmp_path / "mine"), Home(tmp_path / "mine")
+    rejoin = ("start", "--rejoin", "--purge", "--data-dir", str(home.folder), "--prepare")
+    remove(old.member_id)
+    other = home.begin_rejoin(old, "voter").id if cause == "removed id" else "other"
+    endpoint = "http://127.0.0.1:1" if cause == "taken name" else old.told_endpoint
+    with Client() as client:
+        client.members.add(other, "n4", peer_address=old.peer_address, endpoint=endpoint)
+    if cause == "taken name":
+        assert raftos(*rejoin).exit_code == Conflict.exit_code
+        assert (home.data / "journal").exists()
+    if cause != "automatic repair":
+        remove(other)
+    assert raftos(*rejoin).exit_code == 0
+    assert home.config().member_id not in {old.member_id, other}
 
 
 def remove(member_id: str) -> None:

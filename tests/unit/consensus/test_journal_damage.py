@@ -181,7 +181,7 @@ def test_a_changed_byte_in_a_record_is_always_refused(made: Sample) -> None:
         for offset in range(len(content.rstrip(b"\0"))):
             changed = bytearray(content)
             changed[offset] ^= 0xFF
-            with pytest.raises(CorruptJournal, match="join again under a new id"):
+            with pytest.raises(CorruptJournal, match="--rejoin"):
                 open_journal(from_image(made.image | {name: bytes(changed)}))
 
 

@@ -75,7 +75,7 @@ def test_damaged_identity_error_names_the_file_and_the_fix(tmp_path: Path, ident
     with pytest.raises(StartupError) as caught:
         DataDirectory(members_config(tmp_path, ["n1"], "n1"))
     assert caught.value.message.startswith(f"cannot read {file}: ")
-    assert "restore that file, or let this member rejoin" in caught.value.message
+    assert all(each in caught.value.message for each in ("restore that file", "--rejoin"))
     assert file.read_bytes() == identity
 
 

@@ -7,11 +7,11 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from raftos.backup.rejoin import drop_config, restore_config
 from raftos.config import save
 from raftos.consensus.journal import FileStorage, scrub
 from raftos.consensus.startup import open_data
 from raftos.errors import StartupError
+from raftos.host.retained import drop_config, restore_config
 from raftos.node.directory import DataDirectory
 from raftos.node.repair import mounts, steps
 from raftos.node.repair.record import RepairRecord

@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftos.backup.rejoin import MEMBERSHIP
 from raftos.config import Start, Voter
 from raftos.errors import Denied, RaftosError, Unreachable
+from raftos.host.retained import MEMBERSHIP
 from raftos.node.bootstrap.decision import Begin, End, Follow, Join, Step, Wait, decide
 from raftos.node.bootstrap.folder import Folder
 from raftos.rpc.cluster import Founder, Seed

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from raftos.common.durable import make_folder, sync_folder, write_file
+from raftos.common.durable import make_folder, sync_folder, write_file, write_json
 from raftos.config import FIRST_ID_SUFFIX, Config, Voter, load, storage_id
 from raftos.config.env import ADDRESSES, IDENTITY, apply_overrides
 from raftos.encryption import fscrypt
@@ -31,6 +31,8 @@ DAMAGED = "damaged"
 """In the data directory: the files from before each automatic repair."""
 REQUEST_FILE = "rejoin"
 """Beside `member.json`: a member with seeds rejoins at its next start."""
+SEAT = "seat.json"
+"""Beside `member.json`: the present or future id of a member with seeds."""
 FORMER_CONFIG = "member.was.json"
 """The old configuration, until the new one is saved."""
 CONFIG_COPY = "member.copy.json"
@@ -98,6 +100,12 @@ def keep_storage_id(config: Config, data: Path) -> None:
     """Let the next member id find this one's task directories. Raises OSError, StartupError."""
     if not (first_id := Path(f"{data}{FIRST_ID_SUFFIX}")).exists():
         write_file(first_id, storage_id(config).encode())
+
+
+def update_seat(config_file: Path, member_id: str) -> None:
+    """Record a new id for the next start with seeds, if the member has had one. Raises OSError."""
+    if (seat := config_file.with_name(SEAT)).exists():
+        write_json(seat, {"id": member_id})
 
 
 def restore_config(config_file: Path) -> bool:

@@ -20,11 +20,11 @@ from collections.abc import Iterator
 import msgspec
 
 from raftos.client import contexts
+from raftos.dev.cluster import POLL_S, DevCluster, Member, State
+from raftos.dev.logs import Follower, alarm, last_message
 from raftos.errors import NotFound, NotReady, RaftosError, StartupError
+from raftos.host.ports import LOOPBACK
 from raftos.security.tls import trusting
-from raftos_cli.common.ports import LOOPBACK
-from raftos_cli.dev.cluster import POLL_S, DevCluster, Member, State
-from raftos_cli.dev.logs import Follower, alarm, last_message
 
 PROBE_TIMEOUT_S = 0.5
 EXIT_CHECK_S = 0.5

@@ -1,4 +1,4 @@
-"""A local cluster of real daemons: member directories (`common/member_dir.py`) and their processes.
+"""A local cluster of real daemons: member directories (`raftos/host/home.py`) and their processes.
 
     DIRECTORY/
         cluster.json     the record: ids, addresses, and each daemon's pid and start time
@@ -40,9 +40,10 @@ from raftos.common.durable import DRAFT, write_file, write_json
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import load
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
+from raftos.host.address import MemberAddress
+from raftos.host.home import Home, make_private_folder
+from raftos.host.ports import hold_port
 from raftos.security.keys import administrator, pin_of
-from raftos_cli.common.member_dir import Home, MemberAddress, make_private_folder
-from raftos_cli.common.ports import hold_port
 
 State = Literal["running", "paused", "dead", "removed"]
 """The state of a member's process. `removed` means stopped and no longer part of the cluster."""
@@ -259,7 +260,7 @@ class DevCluster:
         if self.is_removed(member):
             raise Conflict(
                 f"{member.name} was removed from the cluster; `raftos dev rejoin {member.number}` rejoins "
-                "it with a new id"
+                "it with a new id, and keeps its file contents and volumes"
             )
         home = self.home(member)
         if home.is_joining:

@@ -1,6 +1,6 @@
 """Creation and configuration of a member's directory.
 
-`raftos start` and the dev cluster change a member's directory only through this module.
+The CLI and the dev cluster use it directly, and a member with seeds through `node/bootstrap/folder.py`.
 
     DIRECTORY/
         joining.json   the join plan (id, name, ports), written before contacting the cluster and
@@ -13,87 +13,50 @@
         data.first-id  after a rejoin, the id that names the directories of its tasks
 
     join:   write joining.json -> the cluster adds the member -> write member.json -> remove joining.json
-    rejoin: stop the old tasks -> the cluster removes the old member -> write joining.json with its id
-            -> move data/ and member.json aside -> continue as for a join
+    rejoin: retire the old id (`rejoin.py`) -> as for a join, but move data/ aside before writing member.json
 
 `finish` resumes after a crash at any step: each file is durable before the next step, the id never changes
 once written, and the requests are idempotent. If the cluster rejects a first join, the plan is deleted.
 
 Callers must hold the directory lock (`exclusively`), or for a dev cluster the lock on the whole cluster
-(dev/commands.py). The daemon locks data/ instead.
+(`raftos/dev/place.py`). The daemon locks data/ instead.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import secrets
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 import msgspec
 
-from raftos.backup import rejoin
 from raftos.common.documents import warn_about_repeated_keys
 from raftos.common.durable import make_folder, write_file, write_json
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
 from raftos.encryption import fscrypt
-from raftos.encryption.storage import NodeStorage
-from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, StartupError
+from raftos.encryption.storage import NodeStorage, locked
+from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, StartupError
+from raftos.host import retained
+from raftos.host.address import MemberAddress, bracketed
+from raftos.host.ports import LOOPBACK, hold_port
 from raftos.security import keys
-from raftos_cli.common.ports import LOOPBACK, hold_port
 
 if TYPE_CHECKING:
     import psutil
 
     from raftos.client import Client
     from raftos.client.contexts import Context, Target
+    from raftos.client.core import Core
 
 CONFIG = "member.json"
 PLAN = "joining.json"
 
+Answer = TypeVar("Answer")
 Role = Literal["voter", "learner"]
-
-
-class MemberAddress(msgspec.Struct):
-    """The id, name and addresses of a member on this host.
-
-    `host` is the advertised name or address. A non-loopback host requires `tls`, and the daemon then listens
-    on all interfaces, because the advertised address may not be a local one.
-    """
-
-    id: str
-    name: str
-    api_port: int
-    peer_port: int
-    tls: bool = False
-    host: str = LOOPBACK
-    etcd_port: int = 0
-    """The port of the etcd gateway; 0 if it is disabled."""
-
-    @property
-    def scheme(self) -> str:
-        return "https" if self.tls else "http"
-
-    @property
-    def endpoint(self) -> str:
-        return f"{self.scheme}://{_bracketed(self.host)}:{self.api_port}"
-
-    @property
-    def peer_address(self) -> str:
-        return f"{_bracketed(self.host)}:{self.peer_port}"
-
-    @property
-    def listens_on(self) -> str:
-        """The host to listen on; empty for all IPv4 and IPv6 addresses."""
-        return self.host if is_loopback(f"{_bracketed(self.host)}:1") else ""
-
-    def voter(self) -> Voter:
-        """Return this member's entry for the list of voters."""
-        return Voter(self.id, self.name, self.peer_address, self.endpoint)
 
 
 class Plan(MemberAddress, kw_only=True):
@@ -178,17 +141,9 @@ class Home:
     def exclusively(self) -> Iterator[None]:
         """Create this directory if needed, and lock it. Raises Conflict, InvalidInput."""
         make_private_folder(self.folder)
-        folder = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            try:
-                fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise Conflict(
-                    f"another `raftos start` is running in {self.folder}; try again once it is done"
-                ) from None
+        refusal = f"another `raftos start` is running in {self.folder}; try again once it is done"
+        with locked(self.folder, refusal):
             yield
-        finally:
-            os.close(folder)
 
     def config(self) -> Config | None:
         """Load the member's configuration; None before it has joined. Raises InvalidInput."""
@@ -223,17 +178,17 @@ class Home:
             secret_file=str(self.secret_file),
             voters=voters,
             joined=joined,
-            peer_address=f"{_bracketed(member.listens_on)}:{member.peer_port}",
-            api_address=f"{_bracketed(member.listens_on)}:{member.api_port}",
+            peer_address=f"{bracketed(member.listens_on)}:{member.peer_port}",
+            api_address=f"{bracketed(member.listens_on)}:{member.api_port}",
             advertised_peer_address=None if member.listens_on == member.host else member.peer_address,
             advertised_endpoint=None if member.listens_on == member.host else member.endpoint,
             task_user=task_user,
             task_uid_base=default_uid_base(task_user),
             tls=member.tls,
-            etcd_listen=f"{_bracketed(member.listens_on)}:{member.etcd_port}" if member.etcd_port else None,
+            etcd_listen=f"{bracketed(member.listens_on)}:{member.etcd_port}" if member.etcd_port else None,
         )
-        config = self._write(rejoin.with_former_settings(config, self.folder))
-        (self.folder / rejoin.FORMER_CONFIG).unlink(missing_ok=True)
+        config = self._write(retained.with_former_settings(config, self.folder))
+        (self.folder / retained.FORMER_CONFIG).unlink(missing_ok=True)
         return config
 
     def admin_context(self) -> Context:
@@ -262,9 +217,6 @@ class Home:
 
     def enroll(self, access: Target, name: str, timeout_s: float) -> AgentConfig:
         """Enroll an agent with the cluster, and save its configuration and credential. Raises RaftosError."""
-        import asyncio
-
-        from raftos.client.core import Core
         from raftos.rpc.agents import ENROLL, Enroll
 
         known = self.agent()
@@ -273,17 +225,12 @@ class Home:
         # Send the agent's previous credential only to the cluster that issued it, identified by its CA pin.
         before = str(own) if own and offered and own.pin == offered.pin else ""
 
-        async def ask() -> AgentConfig:
-            core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
-            try:
-                own = await core.ask(ENROLL, Enroll(agent_id, before))
-                authority = core.trust.authority
-            finally:
-                await core.close()
-            target = msgspec.structs.replace(access, token=own.token, authority=authority)
+        async def ask(core: Core) -> AgentConfig:
+            own = await core.ask(ENROLL, Enroll(agent_id, before))
+            target = msgspec.structs.replace(access, token=own.token, authority=core.trust.authority)
             return self.configure_agent(name, own.cluster, target, agent_id=agent_id)
 
-        return asyncio.run(ask())
+        return _call(access, timeout_s, ask)
 
     def configure_agent(
         self, name: str, cluster: str, access: Target, *, task_user: str | None = None, agent_id: str = ""
@@ -420,40 +367,59 @@ class Home:
         if config is not None and config.member_id == plan.id:
             return config
         if plan.replaces is not None:
-            self._retire_data(plan, plan.replaces)
+            self.stop_tasks()
         try:
             return self._join(client, self._with_ports(plan))
         except (Conflict, InvalidInput, LimitReached) as error:
-            if plan.replaces is None and not isinstance(error, Busy | NotEnabled):
+            if isinstance(error, Busy | NotEnabled):
+                raise
+            if plan.replaces is None:
                 self.discard_plan()
-            raise
+            if plan.replaces is None or any(each.name == plan.name for each in client.members.show().items):
+                raise
+        # The new id of an interrupted rejoin was removed before it ever ran.
+        return self._join(client, self._with_ports(msgspec.structs.replace(plan, id=secrets.token_hex(8))))
 
     def discard_plan(self) -> None:
         """Delete `joining.json`, once the caller has recorded the new member or the join was rejected."""
         (self.folder / PLAN).unlink(missing_ok=True)
 
-    def _retire_data(self, plan: Plan, old_id: str) -> None:
-        """Move aside or purge the data of the member being replaced, and remove its configuration."""
-        self.stop_tasks()
-        if self.data.exists():
-            if plan.purge:
-                rejoin.delete(self.data, [each.name for each in self.data.iterdir()])
-            else:
-                rejoin.set_aside(self.data, old_id)
-            with contextlib.suppress(OSError):  # The directory remains if it contains chunks or volumes.
-                self.data.rmdir()
-        rejoin.drop_config(self.config_file, self.data)
+    def reset(self, old_id: str, delete: Iterable[str] | None = None) -> None:
+        """Drop the configuration of `old_id`, and move its data aside, or `delete` these entries instead."""
+        retained.drop_config(self.config_file, self.data)
+        self.config_file.with_suffix(".begun").unlink(missing_ok=True)
+        make_folder(self.data)
+        if delete is None:
+            retained.set_aside(self.data, old_id)
+        else:
+            retained.delete(self.data, delete)
 
-    def stop_tasks(self) -> None:
-        """Before a rejoin, stop what the daemon left running. Raises Conflict."""
+    def stop_tasks(self) -> bool:
+        """Stop what the daemon left running, and return whether a task ran. Raises Conflict."""
         from raftos.agent.teardown import stop_tasks
 
         self.check_not_in_use()
         if fscrypt.is_locked(self.data):
             self.unlock()
         config = self.config()
-        for data in {self.data, Path(config.data_dir) if config else self.data}:
-            stop_tasks(data)
+        return sum(map(stop_tasks, {self.data, Path(config.data_dir) if config else self.data})) > 0
+
+    def retire(self, access: Target, member_id: str, name: str, timeout_s: float) -> None:
+        """Stop this member's tasks and remove its id; neither without a quorum. Raises RaftosError."""
+        from raftos.host.rejoin import retire
+        from raftos.rpc.cluster import MEMBERS, ShowMembers
+
+        async def ask(core: Core) -> None:
+            known = (await core.ask(MEMBERS, ShowMembers())).items
+            core.open_pool().add_members([each.endpoint for each in known if each.endpoint])
+            # A daemon that still runs stops its own tasks, and its removal may need its vote.
+            await retire(core, member_id, name, ran_here=not self.is_in_use() and self.stop_tasks())
+            own = (name, "joining", config.told_endpoint) if (config := self.config()) else None
+            for each in known:  # An interrupted automatic repair may have given the name to a new id.
+                if (each.name, each.state, each.endpoint) == own:
+                    await retire(core, each.id, name, ran_here=False)
+
+        _call(access, timeout_s, ask)
 
     def _join(self, client: Client, plan: Plan) -> Config:
         joined = client.members.add(
@@ -463,13 +429,18 @@ class Home:
             endpoint=plan.endpoint,
             role=plan.role,
         )
+        if plan.replaces is not None:
+            self.reset(plan.replaces, [each.name for each in self.data.glob("*")] if plan.purge else None)
+            retained.update_seat(self.config_file, plan.id)
+            with contextlib.suppress(OSError):  # The directory remains if it contains chunks or volumes.
+                self.data.rmdir()
         if self._shared_secret is None:
             write_file(self.private(self.secret_file), f"{joined.secret}\n".encode())
         return self.configure(
             plan,
             cluster=joined.cluster,
             cluster_id=joined.cluster_id,
-            voters=rejoin.peers_of(joined, plan.id),
+            voters=retained.peers_of(joined, plan.id),
             joined=True,
         )
 
@@ -553,30 +524,26 @@ class Home:
     def is_in_use(self) -> bool:
         """Whether a daemon is running on this directory, judged by its lock on data/."""
         try:
-            folder = os.open(self.data, os.O_RDONLY | os.O_DIRECTORY)
-        except FileNotFoundError:
-            return False
+            with locked(self.data, ""):
+                return False
+        except (Conflict, FileNotFoundError) as error:
+            return isinstance(error, Conflict)
+
+
+def _call(access: Target, timeout_s: float, ask: Callable[[Core], Awaitable[Answer]]) -> Answer:
+    import asyncio
+
+    from raftos.client.core import Core
+
+    async def run() -> Answer:
+        attempts = 3 if len(access.endpoints) > 1 else 1  # A hung member must leave time for the others.
+        core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s / attempts)
         try:
-            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
+            return await ask(core)
         finally:
-            os.close(folder)
-        return False
+            await core.close()
 
-
-def _bracketed(host: str) -> str:
-    """Enclose an IPv6 address in brackets, so that a port can follow it."""
-    return f"[{host}]" if ":" in host else host
-
-
-def force_remove(client: Client, member_id: str) -> None:
-    """Force the removal of a member that will rejoin or never finished joining.
-
-    Raises Conflict or NoQuorum, in which case nothing has changed.
-    """
-    with contextlib.suppress(NotFound):
-        client.members.remove(member_id, force=True)
+    return asyncio.run(run())
 
 
 def make_private_folder(folder: Path) -> None:

@@ -1,0 +1,1 @@
+"""A local cluster of real daemons, for `raftos dev` and `raftos.testing`."""

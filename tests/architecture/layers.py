@@ -1,0 +1,145 @@
+"""The layers of the source tree."""
+
+# The parts that each part may import, from the user-facing layers down. A dotted name is a part inside a
+# package: it has its own rule, and may be imported by any part that may import the package.
+FOUNDATION = {
+    "common.cold_record", "common.cron", "common.documents", "config", "config.env", "common.durable",
+    "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
+    "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
+}  # fmt: skip
+VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
+MAY_IMPORT = {
+    "cli": {
+        "host", "dev", "agent.accounts", "agent.supervisor", "agent.teardown", "launcher.layout", "ledger",
+        "bundled.catalog",
+        "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
+    },
+    "node": {
+        "common.timers", "agent", "client", "api", "gateways", "files", "control", "member", "consensus",
+        "state", "rpc", "package", "backup", "host", "encryption", "scheduler", "security", *FOUNDATION,
+    },
+    "package": {"aliases", "client", "errors"},
+    "fsspec": {"client", "state.domains", "errors"},
+    "testing": {"dev", "client", "errors"},
+    "dev": {"host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION},
+    "host": {
+        "agent.accounts", "agent.teardown", "client", "encryption", "rpc", "security", *VOCABULARY,
+        *FOUNDATION,
+    },
+    "pytest_plugin": {"testing"},
+    "common.redaction": set(),
+    "probes": {"config", "state.domains"},
+    "agent": {
+        "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
+        "common.durable", "levels", "config", "common.system", "errors",
+    },
+    "client": {
+        "bundled.catalog", "bundled.dask_tls", "launcher.layout",
+        "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
+        *VOCABULARY, *FOUNDATION,
+    },
+    "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
+    "client.http": {
+        "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
+        "state.command", "levels", "errors",
+    },
+    "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
+    "api": {
+        "api.routes", "api.openapi", "api.http", "files",
+        "member", "consensus", "state", "rpc", "security",
+        *FOUNDATION,
+    },
+    "api.routes": {
+        "security.throttle", "api.http", "files", "chunks", "member", "consensus", "state", "rpc",
+        "common.histogram", "levels", "config", "errors",
+    },
+    "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
+    "api.http": {"config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors"},
+    "files": {
+        "common.timers", "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys",
+        "common.durable", "errors",
+    },
+    "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
+    "scheduler.fast_path": {"scheduler", "member", "state"},
+    "scheduler.environment": {"launcher.layout", "scheduler", "member", "state", "errors"},
+    "scheduler.services.controller": {
+        "common.timers", "scheduler", "probes", "member", "rpc", "state", "errors",
+    },
+    "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "levels", "errors"},
+    "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
+    "scheduler.secrets": {"scheduler", "member", "state", "errors"},
+    "scheduler.loop": {
+        "common.timers", "scheduler", "member", "consensus", "rpc", "state", "levels", "errors",
+    },
+    "control": {"common.timers", "launcher.layout", "rpc", "state", "levels", "config", "errors"},
+    "member.handlers.workload_signer": {
+        "member", "security.certificates", "state", "rpc", "levels", "errors",
+    },
+    "member.handlers.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
+    "member": {
+        "common.timers", "member.health.monitor", "member.health.alarms", "member.health.reports",
+        "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
+        "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
+        "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
+        "levels", "config", "errors",
+    },
+    "member.health.monitor": {
+        "member.health.alarms", "member.health.reports", "consensus", "state", "rpc", "config", "errors"
+    },
+    "member.health.alarms": {"member.health.reports", "rpc", "state", "config", "errors"},
+    "member.health.reports": {"consensus.base", "rpc", "state.space", "levels"},
+    "member.admission": {
+        "common.timers", "common.fair_queue", "common.histogram", "consensus.base", "rpc", "errors",
+    },
+    "member.requests.proposer": {
+        "member.admission", "member.requests.batcher", "consensus.base", "rpc", "state", "errors"
+    },
+    "member.requests.batcher": {"errors"},
+    "member.health.quarantine": {"common.durable", "errors"},
+    "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
+    "rpc": {*VOCABULARY, "common.redaction", "levels", "errors"},
+    "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
+    "consensus.links": {
+        "common.timers", "common.lookup", "consensus", "state", "security.tls", "security.acceptor",
+        *FOUNDATION,
+    },
+    "consensus.raft": {
+        "consensus.base", "consensus.configuration", "consensus.journal", "common.pipeline", "state.command",
+        "levels", "errors",
+    },
+    "state": {"common.cron", "levels", "config", "common.durable", "errors"},
+    "security.certificates": {"common.system", "config", "security.keys", "security.tls"},
+    "security.acceptor": {"config", "security.tls"},
+    "security.jwt": {"security.keys"},
+    "security.keys": set(),
+    "security.passwords": set(),
+    "security.throttle": set(),
+    "security.tls": set(),
+    "security": set(),
+    "ledger": {"state.domains", *FOUNDATION},
+    "encryption": FOUNDATION,
+    "chunks": {"common.cold_record", "common.durable", "errors"},
+    "common.cold_record": {"errors"},
+    "config.env": {"config", "errors"},
+    "config": {"common.durable", "common.textinput", "errors"},
+    "common.portable": {"errors"},
+    "common.sqlite_features": {"errors"},
+    "common.cron": {"errors"},
+    "common.documents": {"common.textinput", "errors"},
+    "common.textinput": {"errors"},
+    "bundled": {"launcher.api"},
+    "launcher": set(),
+    "common": set(),
+    "aliases": set(),
+    "levels": set(),
+    "common.durable": set(),
+    "errors": set(),
+    "common.histogram": set(),
+    "common.fair_queue": {"common.histogram", "errors"},
+    "common.home": set(),
+    "common.timers": set(),
+    "common.limits": set(),  # Every part may import it.
+    "common.lookup": set(),
+    "common.system": set(),
+    "common.body_reader": set(),
+}  # fmt: skip
