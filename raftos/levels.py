@@ -33,7 +33,7 @@ never falls.
 |       |         | volume transfers, volume names and task keys per owner, usage of one node,        |
 |       |         | inodes and file locks, `kv.increment`, spelling variants in chat search           |
 |       |         | late claims of chunks, assignment in the entry of the submission                  |
-| 7     | 0.6.0   | one process for each identity                                                     |
+| 7     | 0.6.0   | one process for each identity, the length of a task's pauses                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -267,6 +267,12 @@ ASSIGN_NEW_SINCE = 6
 
 SPELLINGS_SINCE = 6
 """Chat search folds the variants of Arabic letters, and ignores zero-width characters."""
+
+AGENT_HOLDERS_SINCE = 7
+"""The cluster records which process holds an agent's id."""
+
+PAUSE_REASON_SINCE = 7
+"""A task that succeeded records how long it was paused."""
 
 
 def unknown(level: int) -> str:

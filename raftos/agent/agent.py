@@ -135,6 +135,14 @@ class Agent:
         """Whether the attempt is assigned to this node and has not ended."""
         return self._attempts.holds(run)
 
+    def interrupt(self, min_grace_s: float = 0.0) -> float:
+        """Stop the tasks with at least this stop timeout, as a shutdown does. Returns the longest timeout."""
+        graces = {run: grace_s for run, grace_s in self._attempts.graces.items() if grace_s >= min_grace_s}
+        for run, grace_s in graces.items():
+            self._preparations.abandon(run, "its node shut down")
+            self.supervisor.stop(run, grace_s, "lost")
+        return max(graces.values(), default=0.0)
+
     async def run(self) -> None:
         """Run the agent until cancelled. Commands then keep running until their leases expire."""
         while True:
@@ -154,18 +162,17 @@ class Agent:
             spawn(
                 self.heartbeats.renew_overdue_leases(), self._background
             )  # These must not wait for the disk.
-            await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
             await asyncio.to_thread(
                 self.output_store.scan, lambda name: self._attempts.is_running(run_in(name))
             )
             spawn(self.output_names.keep_saving(), self._background)
             spawn(self._gpus.run(), self._background)
             spawn(self.sessions.run(), self._background)
-            if self._settings.containers:
-                spawn(self._settings.containers.sweep(self._attempts.is_running), self._background)
             spawn(self._instances.sample_cpu(), self._background)
             spawn(self._certificates.keep_renewing(), self._background)
-            await self.heartbeats.run(supervisor)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._take_over())
+                await self.heartbeats.run(supervisor)
         finally:
             self._instances.close()
             self._preparations.close()
@@ -179,7 +186,17 @@ class Agent:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             with suppress(OSError):  # The directory is not empty if a task is still running.
-                self._settings.work.rmdir()
+                if self.heartbeats.registered.is_set():
+                    self._settings.work.rmdir()
+
+    async def _take_over(self) -> None:
+        """Clean up once the cluster has admitted this agent: a local copy shares the original's files."""
+        await self.heartbeats.registered.wait()
+        await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
+        if self._settings.containers:
+            spawn(self._settings.containers.sweep(self._attempts.is_running), self._background)
+        self.heartbeats.accepts_work = True
+        self._due.set()
 
     # Starting and stopping task attempts: the `Executor` protocol, which `Attempts` calls.
 
@@ -224,6 +241,9 @@ class Agent:
         if event.run.startswith(EXEC_PREFIX):
             self.supervisor.forget(event.run)
             return
+        if isinstance(event, Running) and event.paused_s:
+            _log.warning("a paused attempt continues", run=event.run, paused_s=event.paused_s)
+            return
         if isinstance(event, Running):
             self.locks.acquire()
             allocation = msgspec.convert(event.note, Allocation)
@@ -255,6 +275,7 @@ class Agent:
                 if event.end.output_bytes:
                     self.output_store.ended(self.output_names.of(event.run))
 
+        await self.heartbeats.registered.wait()
         await asyncio.sleep(CLEAN_UP_S if self._attempts.has_queued else 0)
         events, self._to_clean = self._to_clean, []
         await asyncio.to_thread(clean_up, events)
@@ -265,4 +286,5 @@ def _lease_renewer_command(settings: Settings) -> tuple[Sequence[str], str] | No
     if settings.access is None:
         return None
     command = (sys.executable, "-P", "-m", lease_renewer.__name__)
-    return command, msgspec.json.encode(lease_renewer.Part(settings.id, settings.access)).decode()
+    part = lease_renewer.Part(settings.id, settings.access, settings.holder)
+    return command, msgspec.json.encode(part).decode()

@@ -149,6 +149,11 @@ class Attempts:
         running = (held for held in self._held.values() if held.state in {"running", "dropped"})
         return {directory for held in running for directory in held.taken.volumes}
 
+    @property
+    def graces(self) -> dict[str, float]:
+        """The stop timeout of each running attempt."""
+        return {run: held.taken.grace_s for run, held in self._held.items() if held.state == "running"}
+
     def grace_of(self, run: str) -> float:
         return self._held[run].taken.grace_s if run in self._held else GRACE_S
 

@@ -33,6 +33,7 @@ from raftos.common.timers import coalesced
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
 from raftos.launcher.layout import V3_LABEL
 from raftos.levels import (
+    AGENT_HOLDERS_SINCE,
     AGENT_LEVELS_SINCE,
     GPU_LOAD_SINCE,
     GROUPS_SINCE,
@@ -143,7 +144,9 @@ class Heartbeats:
         self._rejected_s: float | None = None
         self.registered = asyncio.Event()
         """Set once the cluster has accepted a heartbeat."""
-        self._is_shutting_down = False
+        self._is_shutting_down = self._is_copy = False
+        self.accepts_work = False
+        """Until it is set, assignments are ignored; later responses repeat them."""
 
     @property
     def in_flight(self) -> Collection[asyncio.Task[None]]:
@@ -206,16 +209,18 @@ class Heartbeats:
         reporting = asyncio.current_task() if (starts or ends) and not urgent else None
         self._reporting = reporting or self._reporting
         about = self._about()
+        holder = self._settings.holder if self._cluster_level >= AGENT_HOLDERS_SINCE else ""
         heartbeat = Sync(
             agent=self._settings.id, about=about if self._introduce or about != self._sent_about else None,
             load=self._current_load(), held=held, starts=starts, ends=ends,
             wait_ms=wait_ms if self._cluster_level else 0,
             instances=self._instances.reports() if self._cluster_level >= SERVICES_SINCE else (),
             deleted_volumes=self._volumes.deleted if self._cluster_level >= VOLUMES_SINCE else (),
+            holder=holder, is_copy=self._is_copy and bool(holder),
         )  # fmt: skip
         delay_s = RETRY_S
         try:
-            response = await self._cluster.ask(verb, heartbeat)
+            response = self._usable_part(heartbeat, await self._cluster.ask(verb, heartbeat))
             if number > self._applied:
                 self._output_names.switch_to(response.cluster_id)
             self._rejected_s = None
@@ -225,6 +230,9 @@ class Heartbeats:
             if number > self._applied:
                 self._applied, self._sent_about = number, about
                 self._introduce, self._cluster_level = response.introduce, response.level
+                if response.is_copy and not self._is_copy:
+                    _log.warning("this node is a copy, and gets no tasks", reason=response.refused)
+                self._is_copy = response.is_copy
                 self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
                 if response.lease_ms:
                     self._volumes.delete(response.delete_volumes, self._attempts.volumes_in_use)
@@ -241,10 +249,20 @@ class Heartbeats:
         if number == self._last_regular:
             self._schedule_next(delay_s)
 
+    def _usable_part(self, heartbeat: Sync, response: agents.Told) -> agents.Told:
+        is_anonymous = heartbeat.holder != self._settings.holder and not heartbeat.held
+        if is_anonymous and response.level >= AGENT_HOLDERS_SINCE:  # A copy may have got the same response.
+            return agents.Told(
+                introduce=True, level=response.level, cluster_id=response.cluster_id, is_copy=self._is_copy
+            )
+        if response.assigned and not self.accepts_work:
+            return msgspec.structs.replace(response, assigned=(), next_ms=int(RETRY_S * 1000))
+        return response
+
     def _delay_after(self, heartbeat: Sync, response: agents.Told) -> float:
         is_repeated, self._stopping = response.stop == self._stopping, response.stop
         if response.refused:
-            return REFUSED_S
+            return RETRY_S if response.introduce and not response.is_copy else REFUSED_S
         if response.introduce or self._has_unreported(heartbeat):
             return 0.0
         # While an attempt stops, every response repeats that, and so no heartbeat is held open.

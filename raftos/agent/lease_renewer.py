@@ -6,8 +6,8 @@
 On a busy host, a daemon that is killed or upgraded can take longer to restart than a lease lasts. Meanwhile
 this small process sends heartbeats that list the running attempts, and passes the granted leases to the
 supervisor. New tasks and the reporting of exits wait for the daemon. After `MAX_DAEMON_DOWN_S` the renewer
-gives up, and the leases expire. The supervisor starts the renewer in advance, for any command that is not
-short-lived, because starting a process is also slow on a busy host.
+gives up, and the leases expire. It continues after the last task has ended, or the cluster would run it
+again. The supervisor starts the renewer before its first task, because that is also slow on a busy host.
 
 The renewer follows the same lease rules as the daemon (`raftos/rpc/agents.py`), and the cluster sees the same
 agent. A paused or partitioned daemon does not count as down, as it is still connected to the supervisor.
@@ -26,11 +26,12 @@ import msgspec
 from raftos.agent.attempts import Allocation, attempt_of, run_of
 from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.supervisor.run import boot_s
-from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Running, connect, decode_event
+from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Here, Running, connect, decode_event
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.durable import write_json
 from raftos.errors import UNDECODABLE, RaftosError
+from raftos.levels import AGENT_HOLDERS_SINCE
 from raftos.rpc.agents import SYNC, Sync, Told
 
 MAX_DAEMON_DOWN_S = 10.0
@@ -39,8 +40,6 @@ HEARTBEAT_INTERVAL_S = 0.5
 ANSWER_S = 1.0
 ENDPOINTS_FILE = "endpoints.json"
 """In the supervisor's directory: the current members, which may have changed since the renewer started."""
-IDLE_S = 10.0
-"""The renewer exits after this many seconds without a supervisor event, if no command is running."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -48,6 +47,7 @@ class Part(msgspec.Struct, frozen=True):
 
     agent: str
     access: Target
+    holder: str = ""
 
 
 def save_endpoints(folder: Path, endpoints: Sequence[str]) -> bool:
@@ -71,30 +71,32 @@ class LeaseRenewer:
         self._reader = reader
         self._writer = writer
         self._runs: dict[str, Allocation] = {}
+        self._holder = ""
+        """Empty until a response shows that the cluster accepts it."""
         self._until_s = 0.0
         """The `boot_s` time at which renewal stops; 0 while the daemon is connected."""
         self._updated = asyncio.Event()
 
     async def run(self) -> None:
-        """Renew leases whenever the daemon is down, until the supervisor disconnects or no command runs."""
+        """Renew leases whenever the daemon is down, until the supervisor disconnects or has no use for it."""
         self._writer.write(b'{"do":"stand_in"}\n')
         listening = asyncio.create_task(self._listen())
+        listening.add_done_callback(lambda _: self._updated.set())
         core = Core(access := self._access(), timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
         try:
             while not listening.done():
-                is_needed = bool(self._runs) and boot_s() < self._until_s
+                is_needed = boot_s() < self._until_s
+                if self._until_s and not is_needed and not self._runs:
+                    break
+                self._updated.clear()
                 if is_needed:
                     if (current := self._access()) != access:
                         await core.close()
                         core = Core(access := current, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
                     await self._renew(core)
-                self._updated.clear()
-                try:
-                    async with asyncio.timeout(HEARTBEAT_INTERVAL_S if is_needed else IDLE_S):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(HEARTBEAT_INTERVAL_S if self._until_s else None):
                         await self._updated.wait()
-                except TimeoutError:
-                    if not self._runs:
-                        break
         finally:
             listening.cancel()
             self._writer.close()
@@ -114,16 +116,20 @@ class LeaseRenewer:
                 self._runs[event.run] = msgspec.convert(event.note, Allocation)
             elif isinstance(event, Ended):
                 self._runs.pop(event.run, None)
+            elif isinstance(event, Here):
+                self._runs.clear()
             elif isinstance(event, Away):
+                self._part = msgspec.json.decode(event.say, type=Part) if event.say else self._part
                 self._until_s = boot_s() + MAX_DAEMON_DOWN_S if event.away else 0.0
                 self._updated.set()
-        self._updated.set()
 
     async def _renew(self, core: Core) -> None:
-        sync = Sync(agent=self._part.agent, held=tuple(map(attempt_of, self._runs)))
+        sync = Sync(agent=self._part.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder)
         sent_s = boot_s()
         with suppress(RaftosError):  # The next heartbeat may succeed before the lease expires.
-            self._forward_to_supervisor(await core.ask(SYNC, sync), sent_s)
+            response = await core.ask(SYNC, sync)
+            self._holder = self._part.holder if response.level >= AGENT_HOLDERS_SINCE else ""
+            self._forward_to_supervisor(response, sent_s)
 
     def _forward_to_supervisor(self, response: Told, sent_s: float) -> None:
         stopped = {run_of(each.task, each.attempt): each.cancelled for each in response.stop}

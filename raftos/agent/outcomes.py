@@ -7,7 +7,7 @@ import msgspec
 from raftos.agent.attempts import attempt_of
 from raftos.agent.supervisor_client import End, Ended
 from raftos.rpc import agents
-from raftos.state.domains.tasks import MAX_REASON_BYTES, RESULT_DROPPED, Usage
+from raftos.state.domains.tasks import MAX_REASON_BYTES, RESULT_DROPPED, WAS_PAUSED, Usage
 
 TIME_LIMIT_CODE = 124
 KILLED_CODE = 137
@@ -53,7 +53,7 @@ def _outcome(end: End) -> tuple[int | None, str]:
         case "memory_limit":
             return end.exit_code or KILLED_CODE, "it used more memory than it requested"
         case "exited" if end.exit_code == 0:
-            return 0, ""
+            return 0, f"{WAS_PAUSED} for {end.paused_s} s" if end.paused_s else ""
         case "exited" if end.node_oom and end.exit_code == KILLED_CODE:
             return KILLED_CODE, NODE_OOM
         case "exited" if end.node_oom:  # It survived the kill, and may have failed for another cause.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from raftos.agent.accounts import Accounts
 from raftos.agent.containers import ContainerEngine
 from raftos.agent.job_runtime import JobRuntime
+from raftos.agent.supervisor.procfs import boot_id
 from raftos.client.contexts import Target
 from raftos.rpc.agents import About
 
@@ -17,6 +19,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The identity of an agent, and how it runs commands."""
 
     id: str
+    holder: str = ""
+    """See `holder_of`."""
     about: About
     gpus: tuple[str, ...] = ()
     """The GPUs' names in `CUDA_VISIBLE_DEVICES`. An allocation refers to them by index."""
@@ -40,3 +44,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     private_tmp: bool = False
     advertised: str = ""
     """The host at which other nodes reach this node's tasks; empty to detect the address."""
+
+
+def holder_of(data: Path) -> str:
+    """Identify a data directory during one boot: a restarted daemon gets the same value, and no copy does."""
+    found = data.stat()
+    return hashlib.sha256(f"{boot_id()} {found.st_dev} {found.st_ino}".encode()).hexdigest()[:16]

@@ -55,6 +55,8 @@ class Running(msgspec.Struct, frozen=True, tag_field="is", tag="running"):
     run: str
     pid: int
     note: Any = None
+    paused_s: float = 0.0
+    """If it has just been thawed: for how long it has been frozen in total."""
 
 
 class End(msgspec.Struct, frozen=True):
@@ -78,6 +80,7 @@ class End(msgspec.Struct, frozen=True):
     node_oom: bool = False
     """Whether the kernel killed one of its processes because the node ran out of memory."""
     was_paused: bool = False
+    paused_s: float = 0.0
 
 
 class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
@@ -95,6 +98,8 @@ class Away(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
     """Tells the lease renewer whether the daemon is disconnected."""
 
     away: bool
+    say: str = ""
+    """The latest daemon's configuration for the renewer."""
 
 
 decode_event = msgspec.json.Decoder(Here | Running | Ended | Counted | Away).decode
@@ -202,9 +207,9 @@ class SupervisorClient:
             ):  # The guard then learns of the renewal from the supervisor, or gets the next.
                 self._guard.send(msgspec.json.encode(leases))
 
-    def stop(self, run: str, grace_s: float) -> None:
+    def stop(self, run: str, grace_s: float, reason: Reason = "stopped") -> None:
         """Stop a command with its stop signal, then SIGKILL after `grace_s`."""
-        self._send({"do": "stop", "run": run, "grace_s": grace_s})
+        self._send({"do": "stop", "run": run, "grace_s": grace_s, "reason": reason})
 
     def forget(self, run: str) -> None:
         """Drop an ended run from the supervisor's record, so that it is not reported again."""

@@ -50,7 +50,7 @@ async def _report_stopped_tasks(core: Core, agent_id: str, name: str) -> None:
     about, ends = About(name, agent.endpoint, agent.version, agent.capacity, labels), tuple[Ended, ...]()
     deadline = time.monotonic() + REPORT_S
     while time.monotonic() < deadline:
-        told = await core.ask(SYNC, Sync(agent=agent_id, about=about, ends=ends))
+        told = await core.ask(SYNC, Sync(agent=agent_id, about=about, ends=ends, holder=agent.holder or ""))
         attempts: list[Assigned | Stop] = [*told.assigned, *told.stop]
         if not (attempts or told.introduce):
             return

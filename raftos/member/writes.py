@@ -129,7 +129,7 @@ class WritePath:
                     batch.lookups[index] = rule, command
                 if isinstance(command, _PREPARED):
                     batch.simple.clear()  # Drop cached authorizations: they may expire during the await.
-                    await self._prepare(command, deadline)
+                    await self._prepare(who, command, deadline)
                 batch.admit(index, (request_id, stamped), rule, self._machine.level)
             except RaftosError as error:
                 batch.refused[index] = error
@@ -142,7 +142,7 @@ class WritePath:
         if rejected := await self._authorizer.look_up(who, lookups, deadline):
             raise rejected[0]
 
-    async def _prepare(self, command: Command, deadline: float) -> None:
+    async def _prepare(self, who: Identity, command: Command, deadline: float) -> None:
         """Run a command's checks before it is proposed, such as verifying signatures. Raises RaftosError.
 
         Before an agent is deleted, this revokes its token.
@@ -151,7 +151,7 @@ class WritePath:
             await check_signatures(command.transfers)
         elif isinstance(command, ledger.PlaceHold):
             await check_signatures([command.transfer], command.timeout_ms)
-        elif isinstance(command, agents.Forget):
+        elif isinstance(command, agents.Forget) and who is not MEMBER:  # An expired agent may return.
             await self._revoke_agent(command.name, deadline)
         elif isinstance(command, tasks.Cancel | tasks.Retry):
             ownership.check_id_range(command)

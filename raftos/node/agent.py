@@ -24,6 +24,7 @@ from raftos.agent.heartbeats import first_of
 from raftos.agent.lease_renewer import save_endpoints
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
+from raftos.agent.shutdown import is_container_command, stop_remaining_tasks, stop_slow_tasks
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.durable import make_folder
@@ -43,7 +44,7 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     """Run the agent until SIGTERM or SIGINT. Raises StartupError.
 
     With `drain_timeout_s` it drains first, unless a second signal arrives. After the agent exits, its
-    remaining tasks keep running until their leases expire.
+    remaining tasks keep running until their leases expire; in a container, it stops them first.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -69,9 +70,13 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     _log.info("serving tasks", cluster=config.cluster)
     try:
         await _wait_for_stop(agent, stop, effective.ready_file)
+        if is_container := is_container_command():
+            work.append(asyncio.create_task(stop_slow_tasks(agent, effective.drain_timeout_s), name="stop"))
         if effective.drain_timeout_s:
             stop.clear()
             await _drain(agent, stop, effective.drain_timeout_s)
+        if is_container:
+            await stop_remaining_tasks(agent)
     finally:
         for task in work:
             task.cancel()

@@ -27,7 +27,8 @@ from raftos.agent.gpus import detect_gpus
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import CallAgent, NodeRouter
-from raftos.agent.settings import Settings
+from raftos.agent.settings import Settings, holder_of
+from raftos.agent.shutdown import is_container_command, stop_remaining_tasks
 from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
@@ -84,12 +85,14 @@ class LocalAgent:
         probe.count_tasks = lambda: self._agent.running
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        """Run the agent during the block, unless the setting `tasks` is false."""
+    async def running(self, repair_due: asyncio.Event | None = None) -> AsyncIterator[None]:
+        """Run the agent during the block, unless the setting `tasks` is false. Tasks outlive a repair."""
         agent = asyncio.create_task(self._agent.run(), name="agent") if self._takes_tasks else None
         self._agent.locks.acquire()  # Also without tasks, it may have homes and volumes.
         try:
             yield
+            if is_container_command() and not (repair_due and repair_due.is_set()):
+                await stop_remaining_tasks(self._agent)
         finally:
             if agent is not None:
                 agent.cancel()
@@ -116,6 +119,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
     gpus = detect_gpus()
     return Settings(
         id=config.member_id,
+        holder=holder_of(data) if data.exists() else "",
         about=About(
             config.name,
             endpoint,

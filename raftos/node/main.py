@@ -305,7 +305,7 @@ async def running(
         await stack.enter_async_context(_dns(member))
         background.start(RepairWatcher(member, record, opened.journal).step if record else None)
         stack.push_async_callback(background.stop)
-        await stack.enter_async_context(own.running())
+        await stack.enter_async_context(own.running(record.is_due if record else None))
         announcing = asyncio.create_task(_announce(config, member.endpoint, pin_of(authority)))
         stack.callback(announcing.cancel)
         stack.push_async_callback(_step_down, member)

@@ -43,7 +43,7 @@ import msgspec
 
 from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
-from raftos.levels import GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE, VOLUMES_SINCE
+from raftos.levels import AGENT_HOLDERS_SINCE, GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE, VOLUMES_SINCE
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Origin
@@ -172,6 +172,12 @@ class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("The directories of `delete_volumes` that no longer exist.", maxItems=MAX_HELD),
         since(VOLUMES_SINCE),
     ] = ()
+    holder: Annotated[
+        str,
+        msgspec.Meta(max_length=64, description="Differs between copies of an agent; only one is served."),
+        since(AGENT_HOLDERS_SINCE),
+    ] = ""
+    is_copy: Annotated[bool, described("As in the last response."), since(AGENT_HOLDERS_SINCE)] = False
 
 
 class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -258,6 +264,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
     cluster_id: Annotated[str, described("The cluster's id; empty from members before 0.4.0.")] = ""
     delete_volumes: Annotated[tuple[str, ...], described("The directories of removed volumes.")] = ()
+    is_copy: Annotated[bool, described("It is rejected, and has run beside the holder of its id.")] = False
 
     def brings_news(self) -> bool:
         """Whether this response contains an update, and so must be sent without long polling."""

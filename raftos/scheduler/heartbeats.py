@@ -25,23 +25,23 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from raftos.common.limits import LEASE_SHARE, MAX_RESULT_BYTES
-from raftos.errors import UNDECODABLE
+from raftos.common.limits import LEASE_SHARE
 from raftos.levels import GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
 from raftos.scheduler import stealing
 from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.endings import ending_of
+from raftos.scheduler.holders import COPY_WAIT_MS, Holders
 from raftos.scheduler.nodes import Node, TaskLocation
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import (
     ASSIGNED,
     NUMBER_BITS,
-    RESULT_DROPPED,
     RUNNING,
     STOPPING,
     Ending,
@@ -71,8 +71,6 @@ MAX_PART_BYTES = 1024 * 1024
 """Limits the bytes of task results in one command, to half the size of a log entry. Also limits the
 assignments in one heartbeat response, as members relay many responses in one message.
 """
-MAX_DEPTH = 100
-MAX_REASON_CHARACTERS = 1_000
 
 Item = TypeVar("Item")
 
@@ -139,6 +137,9 @@ class HeartbeatTracker:
         """
         self._refused: dict[str, str] = {}
         """Why each agent's registration was rejected, by id, until the response is sent."""
+        self.holders = Holders()
+        self._inherited = {(task, place.attempt) for task, place in cache.places.items()}
+        """The attempts that earlier leaders assigned."""
 
     # Receiving heartbeats
 
@@ -148,7 +149,7 @@ class HeartbeatTracker:
         endings: list[Ending] = []
         starts: list[Starting] = []
         listened_s = self._advance_clock(now_s)
-        for sync in heartbeats:
+        for sync in filter(self._admit, heartbeats):
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
             # Heartbeats are tracked by agent id, not node name, because a new agent can reuse a node name.
@@ -164,7 +165,7 @@ class HeartbeatTracker:
                 continue
             cpu = self.cache.nodes[name].forecaster.observe(sync.load.cpu, now_s)
             self.cache.report(name, max(cpu, sync.load.memory))
-            endings += [self._excuse_node_fault(_ending(name, ended)) for ended in sync.ends]
+            endings += [self._excuse_node_fault(ending_of(name, ended)) for ended in sync.ends]
             for ended in sync.ends:
                 self.cache.record_duration(
                     task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS
@@ -184,6 +185,40 @@ class HeartbeatTracker:
         commands += [tasks.Start(self._term, tuple(part)) for part in _batches(starts)]
         return commands
 
+    def _node_of(self, agent_id: str) -> Node:
+        name = self.cache.names.get(agent_id)
+        return Node("") if name is None else self.cache.nodes[name]
+
+    def _admit(self, sync: Sync) -> bool:
+        """Let the sender take over its id if that is safe, and return whether it is the holder."""
+        node = self._node_of(sync.agent)
+        if sync.holder != (holder := self.holders.current(sync.agent, node.agent)):
+            wait_ms = self._down_after_ms + (COPY_WAIT_MS if sync.is_copy else 0)
+            is_silent = (self._clock_s - self._heard_s(sync.agent)) * 1000 >= wait_ms
+            is_vacant = (
+                (is_silent and not self._delivered(node))
+                or not (holder or sync.is_copy)  # A new or upgraded agent.
+                or self._is_holder(sync, node)  # A downgraded one.
+            )
+            self.holders.contend(sync, node.agent, self._clock_s, is_vacant=is_vacant)
+        return self._is_holder(sync, node)
+
+    def _is_holder(self, sync: Sync, node: Node) -> bool:
+        holder = self.holders.current(sync.agent, node.agent)
+        if sync.holder == holder or (sync.holder and holder):
+            return sync.holder == holder
+        # One of the two predates holders. A copy of a disk has no running attempts.
+        return not self._own(node).isdisjoint(_keys(sync.held))
+
+    def _heard_s(self, agent_id: str) -> float:
+        return last.at_s if (last := self._last_heartbeats.get(agent_id)) else 0.0
+
+    def _delivered(self, node: Node) -> set[Key]:
+        """The open attempts that the node's holder may have received."""
+        keys = {Key(task, self.cache.places[task].attempt) for task in node.tasks}
+        has_reported = node.agent is not None and node.agent.id in self._last_heartbeats
+        return {key for key in keys if has_reported or key in self._inherited}
+
     def _excuse_node_fault(self, item: Ending) -> Ending:
         """Requeue a task that its node could not start, without counting against the task's `losses` limit.
 
@@ -202,15 +237,15 @@ class HeartbeatTracker:
         return not item.started and bool(item.reason) and queue is not None and bool(queue.demand.together)
 
     def _register(self, agent_id: str, about: About) -> list[Command]:
-        name = self.cache.names.get(agent_id)
-        known = self.cache.nodes[name].agent if name else None
+        known = self._node_of(agent_id).agent
+        holder = self.holders.current(agent_id, known) or msgspec.UNSET
         if known is not None:
             # A restarted agent omits these until it knows the cluster's level and its own address. Dropping
             # the address would take its service instances out of discovery.
             fields_kept = ("level", "address") if known.version == about.version else ("address",)
             omitted = [field for field in fields_kept if getattr(about, field) is msgspec.UNSET]
             about = msgspec.structs.replace(about, **{field: getattr(known, field) for field in omitted})
-        if known is not None and known.state == "alive" and about == About(
+        if known is not None and known.state == "alive" and known.holder == holder and about == About(
             known.name, known.endpoint, known.version, known.capacity, known.labels, known.level,
             known.address,
         ):  # fmt: skip
@@ -226,11 +261,12 @@ class HeartbeatTracker:
             )
             return []
         fields = msgspec.structs.asdict(about)
-        return [agents.Register(term=self._term, id=agent_id, **fields)]
+        return [agents.Register(term=self._term, id=agent_id, holder=holder, **fields)]
 
     def refuse(self, agent_id: str, reason: str) -> None:
         """Record why an agent's registration was rejected, for its next response."""
         self._refused[agent_id] = reason
+        self.holders.chosen.pop(agent_id, None)
 
     # Responding, after the commands have committed and a read barrier has confirmed leadership
 
@@ -242,15 +278,20 @@ class HeartbeatTracker:
     def answer(self, sync: Sync) -> Told:
         """Build the response to a heartbeat that was passed to `receive`."""
         if sync.agent in self._refused:
-            return Told(refused=self._refused.pop(sync.agent))
-        name = self.cache.names.get(sync.agent)
-        if name is None:
-            return Told(introduce=True)
+            return Told(refused=self._refused.pop(sync.agent), is_copy=sync.is_copy)
+        node = self._node_of(sync.agent)
+        if not self._is_holder(sync, node):
+            # A heartbeat from before a reboot can arrive late, but not by this much.
+            alive_s = self._heard_s(sync.agent) - self._down_after_ms / 1000
+            return self.holders.rejection(sync, node.agent, alive_s)
+        if node.agent is None or sync.holder != (node.agent.holder or ""):
+            return msgspec.structs.replace(self.renew(sync), introduce=True)
+        name = node.name
         last = self._last_heartbeats.get(sync.agent)
         is_latest = last is not None and last.sync is sync
         held = last.held if last and is_latest else _keys(sync.held)
         starting = {Key(task_of(each.task), each.attempt) for each in sync.starts}
-        response = self._updates_for(self.cache.nodes[name], held | starting, _keys(sync.ends))
+        response = self._updates_for(node, held | starting, _keys(sync.ends))
         response = msgspec.structs.replace(
             response,
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
@@ -322,8 +363,7 @@ class HeartbeatTracker:
     def silent_ms(self, name: str) -> float:
         """Milliseconds since a node's last heartbeat, or since this term began if it has sent none."""
         node = self.cache.nodes.get(name)
-        last = self._last_heartbeats.get(node.agent.id) if node and node.agent else None
-        return (self._clock_s - (last.at_s if last else 0.0)) * 1000
+        return (self._clock_s - (self._heard_s(node.agent.id) if node and node.agent else 0.0)) * 1000
 
     def take_updates(self) -> dict[str, list[tuple[str, Told]]]:
         """Take the updates for long-polling agents, as (agent id, response) lists by relaying member."""
@@ -423,6 +463,7 @@ class HeartbeatTracker:
         commands: list[Command] = []
         self._given_up = {key for key in self._given_up if self._is_open(key)}
         listened_s = self._advance_clock(now_s)
+        self.holders.expire(listened_s)
         for name, node in self.cache.nodes.items():
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             silent_ms = self.silent_ms(name)
@@ -430,6 +471,10 @@ class HeartbeatTracker:
                 if last and node.is_known and not node.alive:
                     commands.append(agents.Mark(self._term, name, "alive"))
                 continue
+            if node.agent and self.holders.has_rebooted(node.agent):
+                self._given_up |= self._delivered(node)
+                if last is None:  # What this leader has assigned was never sent, and goes to the successor.
+                    continue
             if node.alive:
                 commands.append(agents.Mark(self._term, name, "down"))
             self._give_up(node, silent_ms)
@@ -504,31 +549,6 @@ def _keys(attempts: Iterable[Attempt | Ended]) -> Keys:
 
 def _attempt(key: Key) -> Attempt:
     return Attempt(name_of(key.task), key.attempt)
-
-
-def _ending(node: str, ended: Ended) -> Ending:
-    """Convert an agent's report of an ended attempt for the log, dropping an invalid result with a reason."""
-    reason, result = ended.reason[:MAX_REASON_CHARACTERS], ended.result.encode()
-    if len(result) > MAX_RESULT_BYTES:
-        result, reason = b"", f"{RESULT_DROPPED}: it is larger than {MAX_RESULT_BYTES} bytes"
-    elif result:
-        try:
-            is_flat = _is_flat(msgspec.json.decode(result), MAX_DEPTH)
-        except UNDECODABLE:
-            is_flat = False
-        if not is_flat:
-            result, reason = b"", f"{RESULT_DROPPED}: it is not JSON, or nested more than {MAX_DEPTH} times"
-    return Ending(
-        node, task_of(ended.task), ended.attempt, ended.exit_code, reason, result, ended.usage, ended.started
-    )
-
-
-def _is_flat(value: Any, depth: int) -> bool:
-    """Whether a value is nested at most `depth` levels; deeper nesting could break its readers."""
-    if not isinstance(value, dict | list):
-        return True
-    inner = value.values() if isinstance(value, dict) else value
-    return depth > 0 and all(_is_flat(each, depth - 1) for each in inner)
 
 
 def _size_of(work: Work) -> int:

@@ -30,7 +30,7 @@ from prometheus_client import Metric
 from raftos.common.timers import coalesced
 from raftos.consensus.base import Role
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
-from raftos.levels import LEVEL
+from raftos.levels import LEVEL, VOLUMES_SINCE
 from raftos.member.agents import agent_relay
 from raftos.member.health.reports import Machines
 from raftos.member.member import Member
@@ -58,6 +58,7 @@ from raftos.state.domains.tasks.queries import (
     open_tasks,
     work_of,
 )
+from raftos.state.domains.volumes.domain import has_volumes
 from raftos.state.features import required_level
 from raftos.state.tally import CLOCK_AHEAD, SCHEDULING
 
@@ -71,6 +72,7 @@ LIVENESS_S = 0.05
 EXPLAIN_S = 1.0
 MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
+LEFT_AFTER_MS = 3_600_000
 NOTIFY_TIMEOUT_S = 1.0
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -278,14 +280,26 @@ class SchedulerTerm:
             asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)
 
     def _forget_commands(self) -> list[Command]:
-        """The commands that delete the agents of removed members, once they are down and have no tasks."""
+        """The commands that delete the agents of removed members and of deleted hosts, once they are idle."""
         members = self._member.roster.records()
         return [
             agents.Forget(name)
             for name, node in self._cache.nodes.items()
             if node.agent is not None and node.agent.state == "down" and not node.tasks
-            and node.agent.endpoint and members and node.agent.id not in members
+            and (members and node.agent.id not in members if node.agent.endpoint
+                 else self._has_left(node.agent))
         ]  # fmt: skip
+
+    def _has_left(self, agent: agents.Agent) -> bool:
+        """Whether it shut down long ago, and would lose nothing by registering again."""
+        wall_ms = self._member.consensus.cluster_time_ms() + self._member.machine.tallies[CLOCK_AHEAD]
+        return (
+            agent.labels.get(agents.SHUTTING_DOWN) == "yes"
+            and not agent.draining
+            and wall_ms - agent.since_ms >= LEFT_AFTER_MS
+            and self._member.machine.level >= VOLUMES_SINCE
+            and not self._member.read_now(partial(has_volumes, node=agent.name))
+        )
 
     async def _submit(self, commands: Sequence[Command]) -> list[RaftosError | None]:
         """Commit commands; return each one's error or None. Raises Unavailable."""
@@ -324,7 +338,8 @@ class SchedulerTerm:
         alive = (node for node in self._cache.nodes.values() if node.alive)
         forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
         alarms = tuple(alarm for each in (self._services, self._triggers) if each for alarm in each.alarms())
-        return Machines(tracker.loads(), failing, alarms, forecasts)
+        copies = (tracker.holders.warnings(node.agent) for node in self._cache.nodes.values() if node.agent)
+        return Machines(tracker.loads(), failing, alarms, forecasts, tuple(chain.from_iterable(copies)))
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         # The scheduler cache is still loading, and reporting zero demand would mislead an autoscaler.

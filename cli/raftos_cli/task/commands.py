@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
 
+from raftos.errors import Denied, NotFound
 from raftos_cli.common.base import Group, Invocation, ParamType, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.task.display import description, print_tasks, state_text
@@ -128,8 +130,11 @@ def ls(
 def show(run: Invocation, id: str) -> None:
     """Show a task's attempts and result, or why it is waiting."""
     with run.client() as client:
-        found = client.tasks.show(id)
-    run.output.record(found, found.id, lambda: description(found))
+        found, is_node_down = client.tasks.show(id), False
+        if found.state == "running" and found.node:
+            with suppress(NotFound, Denied):
+                is_node_down = client.machines.show(found.node).state == "down"
+    run.output.record(found, found.id, lambda: description(found, is_node_down=is_node_down))
 
 
 @task.command(

@@ -97,7 +97,7 @@ def age_text(age_ms: float) -> str:
     return f"{seconds}s"
 
 
-def description(found: TaskDetail) -> str:
+def description(found: TaskDetail, *, is_node_down: bool = False) -> str:
     facts: dict[str, Any] = {
         "id": found.id,
         "name": found.name or None,
@@ -107,7 +107,7 @@ def description(found: TaskDetail) -> str:
         "command": without_launcher(shlex.join(found.argv)),
         "commit": found.commit or None,
         "item": found.item,
-        "node": found.node,
+        "node": f"{found.node} (not responding; the task may be paused)" if is_node_down else found.node,
         "exit code": found.exit_code,
         "reason": found.reason,
         "waits for": found.waits_for,

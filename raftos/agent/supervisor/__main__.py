@@ -154,7 +154,9 @@ def clean_up(record: Record) -> None:
     unfinished = [known for known in record.known.values() if "end" not in known]
     boot = procfs.boot_id()
     ungrouped = [known for known in unfinished if known["boot"] == boot and known["kind"] == Tree.kind]
-    processes = procfs.all_processes() if ungrouped else ()
+    # The lock is ours, so a guard that still runs belongs to the directory that this one was copied from.
+    is_copy = "\0raftos.agent.supervisor\0" in procfs.read(f"/proc/{procfs.read('lock')}/cmdline")
+    processes = procfs.all_processes() if ungrouped and not is_copy else ()
     left = [each for each in processes if any(belongs_to_command(each, known) for known in ungrouped)]
     kill_stopped(procfs.with_descendants(each.pid for each in left))
     for process in left:

@@ -78,6 +78,8 @@ class Commands:
         self._by_pid: dict[int, Run] = {}
         self._emptying: list[Group] = []
         self._measured_s = 0.0
+        self._last_account: tuple[object, User, dict[str, str]] | None = None
+        """Consecutive tasks of one account share its lookup and set-up, for at most a second."""
 
     @property
     def is_idle(self) -> bool:
@@ -123,8 +125,12 @@ class Commands:
         if order.within is not None:
             self._launch_within(self.runs.get(order.within), order, streams)
             return
-        account, mark = account_of(order), secrets.token_hex(8)
-        own = {**order.environment, **_identity(order, account), MARK: mark}
+        names = [order.environment.get(name) for name in user_names.INPUTS]
+        key = (int(boot_s()), order.user, order.uid, order.home, names)
+        if self._last_account is None or self._last_account[0] != key:
+            self._last_account = key, (account := account_of(order)), _identity(order, account)
+        (_, account, identity), mark = self._last_account, secrets.token_hex(8)
+        own = {**order.environment, **identity, MARK: mark}
         if order.scratch is not None:
             make_scratch(order.scratch, account)
             _write_files(order, account)
@@ -253,7 +259,10 @@ class Commands:
         """Enforce leases, time limits and memory limits; return the time of the next check."""
         next_s = now_s + MEASURE_S
         for run in list(self.runs.values()):
+            paused_s = run.total_paused_s
             next_s = min(next_s, run.check(now_s))
+            if run.total_paused_s != paused_s:
+                self._notify(run.order.run)
             if run.state != "closing":
                 continue
             if now_s < (settled_s := run.settled_s(has_daemon=self._has_daemon())):

@@ -15,7 +15,7 @@ The agent connects to a Unix socket in the supervisor's directory. Each line is 
     {"is": "running", "run": ID, "pid": ..., "note": ...}
     {"is": "ended", "run": ID, "note": ..., "end": {...}}       repeated on reconnect, until forgotten
     {"is": "counted", "pids": {PID: ID}, "memory_kills": {ID: N}}
-    {"is": "away", "away": true}                                to the lease renewer: the daemon is down
+    {"is": "away", "away": true, "say": "..."}                  to the lease renewer: the daemon is down
 
 An agent that reconnects receives the state of every run. A command whose order came with three descriptors
 for its stdio is bound to that connection instead of a lease, and is stopped when the connection closes.
@@ -53,10 +53,8 @@ LAST_GRACE_S = 2.0
 """The time from SIGTERM to SIGKILL for all commands when the supervisor itself receives SIGTERM."""
 CONNECT_TIMEOUT_S = 10.0
 """How long a new supervisor waits for its agent to connect before exiting."""
-RENEWER_DELAY_S = 1.0
-"""How long a command must run before the supervisor starts the helper process that renews task leases while
-the daemon is down.
-"""
+RENEWER_START_S = 20.0
+"""The longest time that the first task waits for the lease renewer to start."""
 RUNNING_DELAY_S = 0.02
 """How long a `running` event is delayed, so that a short task's `ended` event is sent in the same write."""
 STALL_S = 0.05
@@ -140,6 +138,7 @@ class Supervisor:
         self._renewer_launch: dict[str, Any] | None = None
         """The daemon's message with the argv and stdin for starting the lease renewer process."""
         self._renewer_process: subprocess.Popen[bytes] | None = None
+        self._renewer_due_s = 0.0
         self._waiting: deque[tuple[Peer, dict[str, Any]]] = deque()
         """Received client messages not handled yet. One is handled per loop iteration, so that slow command
         starts do not delay lease checks.
@@ -166,16 +165,15 @@ class Supervisor:
             # Wait at most one tick, because the clock of `select` stops while the host is suspended.
             began_s = boot_s()
             timeout_s = min(max(0.0, self._next_s - began_s), TICK_S)
-            for key, _ in self._selector.select(0 if self._waiting else timeout_s):
+            for key, _ in self._selector.select(0 if self._has_message() else timeout_s):
                 key.data()
-            if self._waiting:
+            if self._has_message():
                 self._handle(*self._waiting.popleft())
                 self._next_s = 0.0
             if (now_s := boot_s()) >= self._next_s:
                 for peer in list(self._peers) if now_s - began_s > STALL_S else ():
                     self._receive(peer)
                 self._next_s = self._commands.check(now_s)
-                self._ensure_renewer(now_s)
                 self._update_deadline()
                 for peer in list(self._peers):
                     if peer.flush_s > now_s:
@@ -183,13 +181,22 @@ class Supervisor:
                     elif peer.unsent:
                         self._flush(peer)
 
+    def _has_message(self) -> bool:
+        """Whether a message can be handled. A task starts only once it can survive a daemon restart."""
+        if not self._waiting or self._waiting[0][1].get("order", {}).get("until_s") is None:
+            return bool(self._waiting)
+        self._ensure_renewer()
+        return self._renewer is not None or self._renewer_process is None or boot_s() >= self._renewer_due_s
+
     def _has_daemon(self) -> bool:
         return any(peer is not self._renewer for peer in self._peers)
 
     def _is_needed(self) -> bool:
         if self._peers:
             self._expects_until_s = 0.0
-        has_clients = not self._ending and (bool(self._peers) or boot_s() < self._expects_until_s)
+        # The lease renewer keeps the node alive until the daemon can report the ends in the record.
+        is_in_use = self._has_daemon() or bool(self._peers and self._record.known)
+        has_clients = not self._ending and (is_in_use or boot_s() < self._expects_until_s)
         return has_clients or not self._commands.is_idle
 
     def _wake(self, woken: socket.socket) -> None:
@@ -232,14 +239,17 @@ class Supervisor:
             peer = Peer(connection)
             self._peers.add(peer)
             self._selector.register(connection, selectors.EVENT_READ, lambda: self._receive(peer))
-            containment = self._commands.containment
-            runs = [self._event(run) for run in self._record.known if run not in self._owners]
-            peer.send({
-                "is": "here", "pid": os.getpid(), "containment": containment.kind,
-                "limits_memory": containment.limits_memory, "runs": len(runs), "level": LEVEL,
-            })  # fmt: skip
-            for event in runs:
-                peer.send(event)
+            self._send_state(peer)
+
+    def _send_state(self, peer: Peer) -> None:
+        containment = self._commands.containment
+        runs = [self._event(run) for run in self._record.known if run not in self._owners]
+        peer.send({
+            "is": "here", "pid": os.getpid(), "containment": containment.kind,
+            "limits_memory": containment.limits_memory, "runs": len(runs), "level": LEVEL,
+        })  # fmt: skip
+        for event in runs:
+            peer.send(event)
 
     def _receive(self, peer: Peer) -> None:
         messages = peer.receive()
@@ -249,6 +259,9 @@ class Supervisor:
         for message in messages:
             if message["do"] == "cover":
                 self._extend_leases(message["runs"])
+            elif message["do"] == "stand_in":
+                self._renewer = peer
+                self._notify_renewer()
             elif message["do"] == "forget" and not self._waiting:
                 self._forget(message["run"])
             else:
@@ -261,8 +274,8 @@ class Supervisor:
                 known = {name: value for name, value in message["order"].items() if name in Order._fields}
                 self._start(peer, Order(**known))
             case "stop":
-                if (run := self._commands.runs.get(message["run"])) is not None:
-                    run.stop("stopped", boot_s(), message["grace_s"])
+                if (run := self._commands.runs.get(message["run"])) is not None and run.state == "running":
+                    run.stop(message.get("reason", "stopped"), boot_s(), message["grace_s"])
             case "count":
                 runs = self._commands.runs.items()
                 pids = {pid: name for name, run in runs if not run.order.within for pid in run.group.pids()}
@@ -273,26 +286,24 @@ class Supervisor:
             case "lead":
                 self._daemon, self._renewer_launch = peer, message
                 self._commands.resume_limits()
+                if self._commands.runs:
+                    self._ensure_renewer()
                 self._notify_renewer()
             case "protect":
                 self._locks.release()
                 self._locks = DirectoryLocks(message["paths"])
                 self._locks.acquire()
-            case "stand_in":
-                self._renewer = peer
-                self._notify_renewer()
 
     def _notify_renewer(self) -> None:
         if self._renewer is not None:
-            self._renewer.send({"is": "away", "away": self._daemon is None})
+            self._send_state(self._renewer)
+            say = self._renewer_launch["say"] if self._renewer_launch else ""
+            self._renewer.send({"is": "away", "away": self._daemon is None, "say": say})
 
-    def _ensure_renewer(self, now_s: float) -> None:
-        """Start the lease renewer process once a leased command has run for 1 s, or the daemon is down."""
+    def _ensure_renewer(self) -> None:
         if self._renewer_launch is None or self._renewer_process is not None or self._ending:
             return
-        began_s = min((run.began_s for run in self._commands.runs.values() if run.until_s), default=now_s)
-        if now_s - began_s < RENEWER_DELAY_S and (self._daemon is not None or began_s == now_s):
-            return
+        self._renewer_due_s = boot_s() + RENEWER_START_S
         with suppress(OSError):  # Without a renewer, commands end when their leases expire.
             self._renewer_process = subprocess.Popen(
                 self._renewer_launch["argv"], stdin=subprocess.PIPE, start_new_session=True
@@ -326,10 +337,14 @@ class Supervisor:
         it.
         """
         self._update_deadline()  # The daemon stops renewing the lease of a command that has ended.
-        owner = self._owners.get(run)
+        owner, event = self._owners.get(run), self._event(run)
+        if run in self._commands.runs and (paused_s := self._commands.runs[run].total_paused_s):
+            event["paused_s"] = round(paused_s, 1)
         for peer in self._peers if owner is None else self._peers & {owner}:
+            if peer is self._renewer and self._daemon is not None:
+                continue  # It gets the whole state when the daemon disconnects.
             may_wait = peer is self._daemon and run in self._commands.runs
-            (peer.send_soon if may_wait else peer.send)(self._event(run))
+            (peer.send_soon if may_wait else peer.send)(event)
         # The client that started the command has disconnected, so no acknowledgement of its end will come.
         if owner is not None and owner not in self._peers:
             self._forget(run)

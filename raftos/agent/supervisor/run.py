@@ -211,6 +211,7 @@ class Run:
         self._kernel_kills, self._memory_kill_s = 0, -NEVER_S
         self._freezer = Freezer(group)
         self._paused_s: float | None = None
+        self.total_paused_s = 0.0
         self.may_resume = False
         """Whether it is frozen and has a new lease. The guard must learn that before the next `check`."""
         if order.until_s is not None:
@@ -286,6 +287,7 @@ class Run:
         if self.may_resume and self._paused_s is not None and boot_s() < min(self._warn_s, self._kill_s):
             self._freezer.thaw()
             self._limit_s += now_s - self._paused_s
+            self.total_paused_s += now_s - self._paused_s
             self._paused_s = None
         self.may_resume = False
 
@@ -414,6 +416,7 @@ class Run:
             "message": message,
             "node_oom": self._oom_cause == "node",
             "was_paused": self._paused_s is not None,
+            "paused_s": round(self.total_paused_s, 1),
             "result": result,
             "result_error": result_error,
             "began_ms": self.began_ms,

@@ -16,6 +16,8 @@ from raftos.agent.supervisor.procfs import read
 from raftos.agent.supervisor.spawn import User
 
 DIRECTORY = ".names"
+INPUTS = ("SHELL", "LD_PRELOAD", "NSS_WRAPPER_PASSWD", "ASAN_OPTIONS")
+"""The variables of a command on which those of its account depend."""
 # nss_wrapper rejects a whole file if one line is a comment or an NIS entry.
 _PASSWD_LINE = re.compile(r"^\w[^:\n]*:[^:\n]*:\d+:\d+(?::[^:\n]*){3}$", re.MULTILINE)
 _GROUP_LINE = re.compile(r"^\w[^:\n]*:[^:\n]*:\d+:[^:\n]*$", re.MULTILINE)

@@ -162,9 +162,11 @@ class AgentRelay:
             await asyncio.wait([pending.news], timeout=max(0.0, answer_at - loop.time()))
         if self._waiting.get(sync.agent) is pending:
             del self._waiting[sync.agent]
+        response = msgspec.structs.replace(response, cluster_id=self._cluster_id)
+        if response.refused:  # The calls and updates for this id may be meant for another process.
+            return response
         if queue := self._queues.get(sync.agent):
             response = msgspec.structs.replace(response, errands=queue.take(loop.time()))
-        response = msgspec.structs.replace(response, cluster_id=self._cluster_id)
         return merge_update(response, pending.news.result()) if pending.news.done() else response
 
     def _release(self, agent_id: str, update: Told) -> None:

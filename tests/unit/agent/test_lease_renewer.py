@@ -100,3 +100,10 @@ async def test_heartbeat_lists_only_running_attempts(script):
 async def test_leases_are_renewed_only_for_ten_seconds_without_a_daemon(script, events, renewals):
     await script.play([running("1-1"), *events], *[LEASE] * 20)
     assert len(script.heartbeats) == len(script.leases) == renewals
+
+
+async def test_node_stays_alive_after_its_last_task_has_ended(script):
+    down = Away(away=True, say=msgspec.json.encode(Part("a", Target((), ""), "own")).decode())
+    events = [running("1-1"), down, Ended("1-1", End("exited", 0, ""))]
+    await script.play(events, Told(level=6), *[Told(level=7)] * 20)
+    assert [each.holder for each in script.heartbeats] == ["", "", *["own"] * 8]

@@ -12,12 +12,13 @@ from typing import Any
 import msgspec
 
 from raftos.agent.load_sampler import LoadSampler
+from raftos.levels import LEVEL
 from raftos.member.agents import agent_relay
 from raftos.node.background import Background
 from raftos.rpc.agents import About, Assigned, Errand, Sync, Told
 from raftos.rpc.base import HOLDER
 from raftos.state.command import Command
-from raftos.state.domains import agents, tasks
+from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.queries import show
 from raftos_cli.bench.fake_agents import Actor, OnStart, succeed
@@ -42,7 +43,12 @@ async def fake_agents(
 
     capacity = {"cpu": cores * tasks.CORE}
     actors = [
-        Actor(say, About(name, capacity=capacity, labels={"zone": name[-1]}), act, wait_ms=100)
+        Actor(
+            say,
+            About(name, capacity=capacity, labels={"zone": name[-1]}, level=LEVEL, address="127.0.0.1"),
+            act,
+            wait_ms=100,
+        )
         for name in names
     ]
     running = [asyncio.create_task(actor.run()) for actor in actors]
@@ -178,5 +184,47 @@ def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
             relay.notify([("a", Told(errands=(calls[0], *calls)))])
             for expected in (calls[:-1], ()):
                 assert (await relay.sync(Sync(agent="a"), HOLDER, time.monotonic() + 30)).errands == expected
+
+    run(tmp_path, scenario)
+
+
+def test_copy_gets_no_call_of_its_original(tmp_path: Path) -> None:
+
+    async def scenario(api: Api) -> None:
+        relay, call = api.member.agent_relay, Errand("1", "exec", b"", "")
+
+        def beat(holder):
+            return relay.sync(Sync(agent="a", about=About("a"), holder=holder), HOLDER, time.monotonic() + 9)
+
+        async with fake_agents(api):
+            await beat("original")
+            relay.notify([("a", Told(errands=(call,)))])
+            assert [(await beat(each)).errands for each in ("copy", "original")] == [(), (call,)]
+
+    run(tmp_path, scenario)
+
+
+def test_agent_that_shut_down_expires_and_keeps_its_token(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("raftos.scheduler.loop.LEFT_AFTER_MS", 4_000)
+
+    async def scenario(api: Api) -> None:
+        token = (await api.post("/v1/agents/enroll", {"id": "left"})).json["token"]
+        async with fake_agents(api):
+            async with fake_agents(api, "stores", act=keep_running, beside=True) as [stores]:
+                await submitted(api, services.PutService("db", tasks.Spec(("db",)), volumes={"data": ""}))
+                await until(lambda: bool(stores.ran))
+                await api.post("/v1/services/remove", {"name": "db"})
+                await until(lambda: not stores.held)
+            ids = {"stores": agent(api, "stores").id}
+            for name in ("crashed", "drained", "stores", "left"):
+                labels = {} if name == "crashed" else {agents.SHUTTING_DOWN: "yes"}
+                sync = Sync(agent=ids.get(name, name), about=About(name, labels=labels))
+                await api.member.agent_relay.sync(sync, HOLDER, time.monotonic() + 9)
+            await submitted(api, agents.Drain("drained"))
+            await asyncio.sleep(4)
+            assert agent(api, "left").state == "down"
+            await until(lambda: api.member.read_now(lambda db: found(db, "left")) is None)
+            assert {agent(api, name).state for name in ("crashed", "drained", "stores")} == {"down"}
+            assert api.member.credentials.identify(token).name == "left"
 
     run(tmp_path, scenario)

@@ -63,6 +63,7 @@ class Details(msgspec.Struct, frozen=True, array_like=True):
     labels: dict[str, str]
     level: int | msgspec.UnsetType = msgspec.UNSET
     address: str | msgspec.UnsetType = msgspec.UNSET
+    holder: str | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -118,7 +119,8 @@ def _agent(
         rest.capacity,
         rest.labels,
         rest.level,
-        rest.address,
+        rest.address or msgspec.UNSET,
+        rest.holder,
     )
 
 
@@ -176,7 +178,9 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
             )
         context.counts[AGENTS] += 1
     draining = agent is not None and agent.draining
-    optional = takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address))
+    optional = tuple(takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address)))
+    if command.holder:
+        optional = (command.level or TASKS_SINCE, command.address or "", command.holder)
     # Encode a plain tuple in the field order of the `Details` struct, so that unset trailing fields can be
     # left out: msgspec cannot encode UNSET in an array-like struct.
     more = _encode((command.capacity, command.labels, *optional))

@@ -24,7 +24,7 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import AGENT_LEVELS_SINCE, GROUPS_SINCE, TASKS_SINCE
+from raftos.levels import AGENT_HOLDERS_SINCE, AGENT_LEVELS_SINCE, GROUPS_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.features import since
@@ -68,6 +68,11 @@ Address = Annotated[
     str | msgspec.UnsetType,
     described("The IP address at which the node's tasks are reached."),
     since(GROUPS_SINCE),
+]
+Holder = Annotated[
+    str | msgspec.UnsetType,
+    described("Identifies the boot and the directory of the process that holds the node's id."),
+    since(AGENT_HOLDERS_SINCE),
 ]
 _ADDRESS = re.compile("[0-9a-f:.]{2,45}")
 
@@ -117,6 +122,7 @@ class Register(Command, frozen=True, tag="agents.register"):
     )
     level: Level = msgspec.UNSET
     address: Address = msgspec.UNSET
+    holder: Holder = msgspec.UNSET
 
     def validate(self) -> None:
         if self.level is not msgspec.UNSET:
@@ -241,6 +247,7 @@ class Agent(msgspec.Struct, frozen=True):
     labels: dict[str, str]
     level: Level = msgspec.UNSET
     address: Address = msgspec.UNSET
+    holder: Holder = msgspec.UNSET
 
     @property
     def supported_level(self) -> int:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE
+from raftos.levels import NAMES_SINCE, PAUSE_REASON_SINCE, TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
@@ -47,6 +47,7 @@ from raftos.state.domains.tasks.spec import (
     RESULT_DROPPED,
     RUNNING,
     SUCCEEDED,
+    WAS_PAUSED,
     Spec,
     name_of,
 )
@@ -327,7 +328,8 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
     for task in succeeded:
         ended.note(task, SUCCEEDED)
         reason = endings.pop(task).reason
-        if reason.startswith(RESULT_DROPPED) and context.level >= TASK_OUTPUT_SINCE:
+        was_paused = reason.startswith(WAS_PAUSED) and context.level >= PAUSE_REASON_SINCE
+        if was_paused or (reason.startswith(RESULT_DROPPED) and context.level >= TASK_OUTPUT_SINCE):
             db.execute(_SET_REASON, (reason, task))
     changed = succeeded + [item.task for item in endings.values() if ended.attempt(item)]
     ended.flush()

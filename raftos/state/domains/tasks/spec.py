@@ -51,6 +51,7 @@ MAX_COUNT = MAX_ROWS
 MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
 MAX_REASON_BYTES = 1024
+WAS_PAUSED = "it was paused"
 RESULT_DROPPED = "its result was dropped"
 """The prefix of the `reason` of a task that succeeded, but whose result could not be stored."""
 COMMIT_VARIABLE = "RAFTOS_GIT_COMMIT"

@@ -1,0 +1,253 @@
+"""Real agents that restart, pause, stop with their container, or are copied."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import psutil
+import pytest
+
+from raftos.agent.teardown import stop_tasks
+from raftos.config import load_agent, task_directories
+from tests.cluster.harness.agents import needs_root
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.compat.releases import CURRENT, build
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
+
+CONTAINER = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
+AS_ROOT = {"RAFTOS_TASK_USER": "root", "RAFTOS_TASK_UID_BASE": "0"}
+UNTIL_GO = "until [ -e go ]; do sleep 0.05; done"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("cluster"), 3) as made:
+        made.start()
+        made.wait_registered()
+        yield made
+
+
+class Node:
+    """A prepared agent directory, `original`, and its copies."""
+
+    def __init__(self, cluster, folder, stack):
+        self.folder, self.name, self._stack = folder, f"a{os.urandom(3).hex()}", stack
+        self.client = stack.enter_context(cluster.client(timeout_s=30))
+        where = ("--endpoint", cluster.members[0].endpoint, "--data-dir", str(folder / "original"))
+        assert cluster.cli("start", "--agent", "--prepare", "--name", self.name, *where).exit_code == 0
+        for each in task_directories(load_agent(folder / "original/member.json")):
+            stack.callback(shutil.rmtree, each, ignore_errors=True)
+
+    def copy(self):
+        subprocess.run(["cp", "-a", "original", "copy"], cwd=self.folder, check=True)
+        file = self.folder / "copy/member.json"
+        file.write_text(file.read_text().replace("/original/", "/copy/"))
+
+    def start(self, which="original", wrapper=(), variables=AS_ROOT, release=CURRENT, **more):
+        with (self.folder / f"{which}.log").open("ab") as log:
+            command = [
+                *wrapper,
+                release.bin / "python",
+                "-m",
+                "raftos",
+                "--config",
+                self.folder / which / "member.json",
+            ]
+            process = subprocess.Popen(
+                command, cwd=self.folder, env=os.environ | variables | more, stdout=log, stderr=log
+            )
+        self._stack.callback(stop_tasks, self.folder / which / "data")
+        self._stack.callback(kill, process)
+        return process
+
+    def submit(self, script, **options):
+        script = f"cd {self.folder}; echo $RAFTOS_TASK_ID >>runs; {script}"
+        return self.client.tasks.submit(["sh", "-c", script], where={"node": self.name}, **options).id
+
+    def wait_for(self, name, text=""):
+        file = self.folder / name
+        wait_until(f"{name} has {text!r}", lambda: file.exists() and text in file.read_text(), 60)
+
+    def check_ran_once(self, *tasks):
+        (self.folder / "go").touch()
+        assert {(each.state, each.attempt) for each in map(self.client.tasks.wait, tasks)} == {
+            ("succeeded", 1)
+        }
+        assert sorted((self.folder / "runs").read_text().split()) == sorted(tasks)
+
+
+def kill(process):
+    process.kill()
+    process.wait()
+
+
+@pytest.fixture
+def node(cluster, tmp_path):
+    with ExitStack() as stack:
+        yield Node(cluster, tmp_path, stack)
+
+
+def test_task_that_ends_during_a_restart_runs_once(node):
+    daemon, task = node.start(), node.submit(UNTIL_GO)
+    node.wait_for("runs")
+    kill(daemon)
+    (node.folder / "go").touch()
+    time.sleep(6.5)
+    node.start()
+    node.check_ran_once(task)
+
+
+def test_first_task_survives_a_restart_although_the_renewer_starts_slowly(node):
+    daemon, task = node.start(), node.submit(UNTIL_GO)
+    own, renewers = str(node.folder / "original/data/agent"), []
+
+    def find_renewer():
+        for each in psutil.process_iter(["cmdline", "cwd"], ad_value=""):
+            if each.info["cwd"] == own and "raftos.agent.lease_renewer" in each.info["cmdline"]:
+                renewers.append(each)
+                return True
+        return False
+
+    wait_until("the renewer starts", find_renewer)
+    renewers[0].suspend()
+    with subprocess.Popen(["sh", "-c", f"sleep 5; kill -CONT {renewers[0].pid}"]):
+        node.wait_for("runs")
+        kill(daemon)
+        time.sleep(5)
+    node.start()
+    node.check_ran_once(task)
+
+
+def test_task_of_version_5_survives_an_upgrade_a_restart_and_a_downgrade(node):
+    """Its supervisor and lease renewer stay those of the old version, which names no holder."""
+    old = build("719f4e1", node.folder / "old")
+    daemon, task = node.start(release=old), node.submit(UNTIL_GO)
+    node.wait_for("runs")
+    time.sleep(5)  # The old lease renewer starts late.
+    kill(daemon)
+    daemon = node.start()
+    wait_until("it is upgraded", lambda: bool(node.client.machines.show(node.name).holder))
+    kill(daemon)
+    time.sleep(5)
+    node.start(release=old)
+    wait_until("it is downgraded", lambda: not node.client.machines.show(node.name).holder)
+    node.check_ran_once(task, node.submit("true"))
+
+
+def test_pause_is_shown_and_logged(cluster, node):
+    daemon, task = node.start(), node.submit(UNTIL_GO, on_disconnect="pause", lost_after_s=20)
+    node.wait_for("runs")
+    daemon.send_signal(signal.SIGSTOP)
+    resume_s = time.monotonic() + 16.5
+    wait_until("it is shown", lambda: "may be paused" in cluster.cli("task", "show", task).stdout)
+    time.sleep(max(0, resume_s - time.monotonic()))
+    daemon.send_signal(signal.SIGCONT)
+    node.wait_for("original.log", "paused_s")
+    node.check_ran_once(task)
+    assert "it was paused for" in cluster.cli("task", "show", task).stdout
+
+
+@pytest.mark.parametrize(("init", "drain_s", "save_s"), [((), 0, 3), (("tini", "--"), 10, 11)])
+def test_stopping_container_leaves_time_for_a_checkpoint(node, init, drain_s, save_s):
+    """The container is killed 10 s after its drain, as in the chart."""
+    container = node.start(wrapper=(*CONTAINER, *init), RAFTOS_DRAIN_TIMEOUT_S=str(drain_s))
+    script = node.folder / "train.sh"
+    script.write_text(
+        '[ -e "$RAFTOS_CHECKPOINT/step" ] && exit 0; [ $RAFTOS_TASK_ATTEMPT = 1 ] || exit 1\n'
+        f"trap 'sleep {save_s}; echo 7 >$RAFTOS_CHECKPOINT/step; exit 0' TERM\n"
+        f"touch {node.folder}/runs; sleep 600 & wait\n"
+    )
+    job = node.client.jobs.submit(str(script), where={"node": node.name}, stop_timeout_s=19).id
+    node.wait_for("runs")
+    psutil.Process(container.pid).children()[0].terminate()
+    assert container.wait(drain_s + 10) == 0
+    node.start()
+    assert [each.state for each in node.client.tasks.wait(job).attempts] == ["lost", "succeeded"]
+
+
+def test_stopping_member_container_signals_its_tasks(tmp_path):
+    with running_cluster(tmp_path, 1) as alone, ExitStack() as stack:
+        alone.start()
+        alone.stop(*alone.members)
+        [config] = tmp_path.rglob("member.json")
+        container = subprocess.Popen([*CONTAINER, sys.executable, "-m", "raftos", "--config", config])
+        stack.callback(kill, container)
+        with alone.client(timeout_s=30) as client:
+            script = f"cd {tmp_path}; trap 'sleep 3; touch saved' TERM; touch runs; sleep 600 & wait"
+            client.tasks.submit(["sh", "-c", script])
+        wait_until("it runs", (tmp_path / "runs").exists)
+        psutil.Process(container.pid).children()[0].terminate()
+        assert container.wait(30) == 0
+        assert (tmp_path / "saved").exists()
+
+
+def warnings(cluster, node):
+    return [
+        each["message"] for each in cluster.status(cluster.leader())["warnings"] if each["node"] == node.name
+    ]
+
+
+def test_clones_of_a_template_run_each_task_once(cluster, node):
+    node.copy()
+    tasks = [node.submit("true") for _ in range(6)]
+    node.start(RAFTOS_TASK_ADDRESS="127.0.0.11")
+    node.start("copy", RAFTOS_TASK_ADDRESS="127.0.0.12")
+    wait_until("the cluster warns", lambda: bool(warnings(cluster, node)))
+    assert all(f"127.0.0.{each}" in warnings(cluster, node)[0] for each in (11, 12))
+    for each in node.client.machines.list():
+        if each.state == "down":
+            node.client.machines.forget(each.name)
+    assert cluster.cli("status", "--check").exit_code == 0
+    node.check_ran_once(*tasks)
+
+
+def test_copy_of_a_running_agent_disturbs_nothing_and_can_replace_it(cluster, node):
+    """Both are on one host, where they share the tasks' working directories."""
+    daemon, tasks = node.start(variables={}), node.client.tasks
+    task = tasks.submit(["sh", "-c", "pwd; sleep 600"], where={"node": node.name}, lost_after_s=3600).id
+    wait_until("it runs", lambda: tasks.show(task).state == "running" and bool(list(tasks.logs(task))))
+    scratch = Path(next(iter(tasks.logs(task))).data.decode().strip())
+    node.copy()
+    copy = node.start("copy", variables={}, RAFTOS_TASK_ADDRESS="127.0.0.12")
+    node.wait_for("copy.log", "this node is a copy")
+    kill(daemon)
+    cluster.kill(leader := cluster.leader())
+    cluster.start(leader)
+    daemon = node.start(variables={})
+    assert tasks.wait(tasks.submit(["true"], where={"node": node.name}, cpu=0.1).id).state == "succeeded"
+    assert [each.state for each in tasks.show(task).attempts] == ["running"]
+    assert scratch.exists()
+    assert node.client.machines.show(node.name).address != "127.0.0.12"
+
+    kill(daemon)
+    kill(copy)
+    stop_tasks(node.folder / "original/data")
+    node.start("copy", variables={}, RAFTOS_TASK_ADDRESS="127.0.0.12")
+    wait_until(
+        "it runs again", lambda: [each.state for each in tasks.show(task).attempts] == ["lost", "running"]
+    )
+    assert node.client.machines.show(node.name).address == "127.0.0.12"
+
+
+def test_rebooted_host_takes_over(node):
+    daemon, task = node.start(), node.submit(UNTIL_GO, lost_after_s=3600)
+    node.wait_for("runs")
+    keep = f"cd $RAFTOS_VOLUME_DATA; printf x >>boots; cp boots {node.folder}; exec sleep 600"
+    node.client.services.run("db", ["sh", "-c", keep], volumes=["data"], where={"node": node.name})
+    node.wait_for("boots", "x")
+    before = node.client.machines.show(node.name).holder
+    kill(daemon)
+    stop_tasks(node.folder / "original/data")
+    (node.folder / "go").write_text("another boot\n")
+    mount = f'mount --bind {node.folder}/go /proc/sys/kernel/random/boot_id && exec "$@"'
+    node.start(wrapper=("unshare", "--mount", "sh", "-c", mount, "sh"))
+    assert [each.state for each in node.client.tasks.wait(task).attempts] == ["lost", "succeeded"]
+    assert node.client.machines.show(node.name).holder != before
+    node.wait_for("boots", "xx")
+    node.client.services.remove("db")
