@@ -165,6 +165,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Rebuild a damaged state, or rejoin after damage to the journal, if a majority is healthy."""
     remove_dead_voters: bool = False
     """Once this new member votes, remove one voter that has been down since it joined."""
+    peer_seeds: tuple[str, ...] = ()
+    """Peer addresses at which to look for members that have moved. `raftos start --seeds` sets them."""
 
     @property
     def cold_after_s(self) -> int:
@@ -446,6 +448,8 @@ def validate(config: Config) -> Config:
     _check_cold_tier(config)
     if config.dns_listen:
         split_address(config.dns_listen)
+    for seed in config.peer_seeds:
+        split_address(seed)
     ids = [voter.id for voter in config.voters]
     if len(set(ids)) != len(ids):
         raise StartupError("two voters share one id; every member needs an id of its own")

@@ -26,7 +26,7 @@ class PeerAddresses:
 
     def __init__(self, config: Config, known: Mapping[str, str]) -> None:
         self._config = config
-        self._known = {peer: address for peer, address in known.items() if _is_dialable(peer, address)}
+        self.known = {peer: address for peer, address in known.items() if _is_dialable(peer, address)}
         self.followed: Configuration | None = None
         """The configuration whose members the transport dials."""
 
@@ -34,14 +34,15 @@ class PeerAddresses:
         """Return the peers' addresses, preferring registered ones, then the log's, then the config file's."""
         peers = {voter.id: voter.peer_address for voter in self._config.voters}
         peers.update(_addresses_in(core.configuration))
-        peers.update(self._known)
+        peers.update(self.known)
         needed = core.followers or peers.keys()
         return {
             peer: peers[peer] for peer in sorted(peers) if peer in needed and peer != self._config.member_id
         }
 
     def note(self, peer: str, address: str) -> None:
-        self._known[peer] = address
+        if address:
+            self.known[peer] = address
 
     def follow(self, configuration: Configuration, transport: Transport, drop: Callable[[str], None]) -> None:
         """Dial the members that are new in a configuration, and disconnect the removed ones.
@@ -52,7 +53,7 @@ class PeerAddresses:
         log.info("configuration", voters=configuration.voters, learners=configuration.learners)
         for peer, address in _addresses_in(configuration).items():
             if before is None or before.peer(peer) is None:
-                transport.set_peer(peer, self._known.get(peer, address))
+                transport.set_peer(peer, self.known.get(peer, address))
         for peer in configuration.removed:
             asyncio.get_running_loop().call_later(REMOVAL_GRACE_S, drop, peer)
 

@@ -66,6 +66,10 @@ class Expelled(StartupError):
     exit_code = 7
 
 
+class Duplicate(StartupError):
+    """Another process holds this member's id, or has held it since this directory was copied."""
+
+
 class Snapshot(Protocol):
     """A snapshot file, protected from deletion inside `with await consensus.snapshot(...) as held:`."""
 

@@ -24,7 +24,7 @@ import structlog
 
 from raftos.config import Config
 from raftos.consensus.addresses import PeerAddresses
-from raftos.consensus.base import Expelled, ExtendEntry, Handler, Role, Status
+from raftos.consensus.base import Duplicate, Expelled, ExtendEntry, Handler, Role, Status
 from raftos.consensus.calls import Calls, Handover, chunks, merge_results
 from raftos.consensus.configuration import Change, encode
 from raftos.consensus.disk import Disk, Removals
@@ -43,11 +43,8 @@ from raftos.consensus.snapshots.manager import Copier, HeldSnapshot, Policy, Sna
 from raftos.consensus.snapshots.worker import Worker
 from raftos.consensus.startup import Opened, first_configuration
 from raftos.consensus.sync_times import SyncTimes
-from raftos.errors import (
-    NotReady,
-    RaftosError,
-    Unreachable,
-)
+from raftos.consensus.takeover import Takeover
+from raftos.errors import NotReady, RaftosError, Unreachable
 from raftos.levels import FIRST_LEVEL
 from raftos.security.tls import Links
 from raftos.state.machine import Applying, CannotApply
@@ -87,6 +84,7 @@ class Driver:
         """
         self._config = config
         self._addresses = PeerAddresses(config, addresses or {})
+        self.takeover = Takeover(config, opened.journal, self._addresses)
         self._secrets, self._links, self._refused = secrets, links, refused
         self._min_peer_level = min_peer_level
         self._version = version
@@ -149,6 +147,7 @@ class Driver:
             contexts=self._links,
             refused=self._refused,
             configured={voter.id: voter.peer_address for voter in config.voters},
+            guard=self.takeover,
         )
         self._router = CallRouter(
             self._replica, self._calls, self._transport, self._schedule_step, self._handle
@@ -172,6 +171,10 @@ class Driver:
             copier=self.copier,
         )
         self._machine.extend_wal()
+        await self.takeover.start(self._transport, self._replica.core, self._fail)
+        if self.failed.done():
+            await self.stop()
+            await self.failed
         await self._transport.start()
         self._started = self._machine.write_behind = self._machine.applies_in_background = True
         self._tick()
@@ -184,6 +187,7 @@ class Driver:
             self._timer.cancel()
         self._router.rpc.stop()
         await self._transport.stop()
+        await self.takeover.stop()
         await self._worker.stop()
         await self._loop.run_in_executor(None, self._disk.stop)
         self._journal.close()
@@ -307,7 +311,10 @@ class Driver:
         try:
             for frame in frames:
                 message = messages.decode(frame)
-                if isinstance(message, Asked):
+                self.takeover.holders.observe(peer, message)
+                if isinstance(message, messages.Gossip):
+                    self.takeover.received(peer, message)
+                elif isinstance(message, Asked):
                     self._router.rpc.handle_request(peer, generation, message)
                 elif isinstance(message, Answered):
                     self._router.rpc.handle_response(message)
@@ -421,7 +428,7 @@ class Driver:
         log.critical(
             "this member is stopping, because continuing could lose data",
             reason=str(failure),
-            exc_info=failure,
+            exc_info=None if isinstance(failure, Duplicate) else failure,
         )
         if not self.failed.done():
             self.failed.set_exception(failure)

@@ -86,7 +86,7 @@ class Files:
             folder / "owner.json", member.config.cluster_id, own_id, is_empty=self.store.disk.is_empty()
         )
         self.groups = Groups(member)
-        self.peers = Peers(own_id, self.store, self.groups, access)
+        self.peers = Peers(own_id, self.store, self.groups, access, member.roster)
         self.quorum_writer = QuorumWriter(self.groups, self.peers)
         self.uploads = Uploads(member, self.store, self.groups, self.quorum_writer)
         self.downloads = Downloads(self.store, self.groups, self.peers)

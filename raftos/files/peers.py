@@ -18,6 +18,7 @@ from raftos.client.http.trust import Trust
 from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable, Unreachable
 from raftos.files.groups import Groups
 from raftos.files.store import Store
+from raftos.member.roster import Roster
 from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read
@@ -42,7 +43,8 @@ Chunk = tuple[bytes, Content]
 class Peers:
     """A client of all members' chunk stores, authenticated by `access`. All methods raise RaftosError."""
 
-    def __init__(self, own_id: str, store: Store, groups: Groups, access: Target) -> None:
+    def __init__(self, own_id: str, store: Store, groups: Groups, access: Target, roster: Roster) -> None:
+        self._roster = roster
         self.own_id = own_id
         self._store = store
         self._groups = groups
@@ -155,8 +157,8 @@ class Peers:
         return msgspec.msgpack.decode(response.body, type=verb.answer)
 
     async def _pool(self, member: str) -> Pool:
-        endpoint = (await self._groups.ask(members.Get(id=member))).endpoint
-        if not endpoint:
+        record = await self._groups.ask(members.Get(id=member))
+        if not (endpoint := record.endpoint) or self._roster.avoids(member, record.peer_address):
             raise Unreachable(f"member {member} has not registered its address yet")
         if endpoint not in self._pools:
             self._pools[endpoint] = Pool([endpoint], self._access.token, self._trust)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from raftos.config import Config
@@ -23,6 +24,8 @@ class Roster:
         self._consensus = consensus
         self._reads = reads
         self.holds_level = config.hold_level
+        self.avoids: Callable[[str, str], bool] = lambda _id, _peer_address: False
+        """Whether a member's record may lead to the cluster that this one was copied from."""
 
     def records(self) -> dict[str, Any]:
         """Return the member records in the local state, by id; empty if the state cannot be read.
@@ -44,7 +47,8 @@ class Roster:
         """Return the known API endpoints of all voters and learners, sorted."""
         status, records = self._consensus.status(), self.records()
         known = (records.get(each) or self._config.voter(each) for each in (*status.voters, *status.learners))
-        return sorted({each.endpoint for each in known if each and each.endpoint})
+        usable = (each for each in known if each and not self.avoids(each.id, each.peer_address))
+        return sorted({each.endpoint for each in usable if each.endpoint})
 
     def name_of(self, member_id: str) -> str:
         known = self._reads.query_now(members.Get(id=member_id))

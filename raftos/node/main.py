@@ -45,7 +45,7 @@ from raftos.common.sqlite_features import require_sqlite, sqlite_warning
 from raftos.common.system import TRUST_STORE_REMEDY, has_trust_store
 from raftos.config import Config, Start, is_loopback, load, load_agent
 from raftos.config.env import apply_overrides
-from raftos.consensus.base import Expelled, Role
+from raftos.consensus.base import Duplicate, Expelled, Role
 from raftos.consensus.driver import Driver
 from raftos.consensus.journal.errors import LogLost
 from raftos.consensus.startup import Opened, open_data
@@ -59,7 +59,7 @@ from raftos.member.auth.audit import Audit
 from raftos.member.auth.credentials import Credentials
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.member import Member
-from raftos.node import etcd, offline
+from raftos.node import copies, etcd, offline
 from raftos.node.agent import serve_tasks
 from raftos.node.background import Background
 from raftos.node.bootstrap.discovery import find_cluster
@@ -284,6 +284,7 @@ async def running(
             credentials=Credentials(secrets, accept_secret=not config.tls),
         )
         stack.callback(member.close)
+        copies.attach(member, driver.takeover)
         member.restore_problem = lambda: folder.restore_problem if folder else None
         renew, audit = certificates.renew if certificates else None, Audit(member, refusals.counts)
         background = Background(member, probe, renew, audit, _checks(stack, member, driver, opened))
@@ -292,7 +293,7 @@ async def running(
         stack.callback(member.witness.close)
         authority = certificates.authorities_pem if certificates else ""
         access = own_access((member.endpoint,), secrets[0], authority)
-        own = LocalAgent(config, path, access, probe, member.agent_caller.run)
+        own = LocalAgent(copies.without_originals(member), path, access, probe, member.agent_caller.run)
         files = _open_files(member, path / "files", access, key)
         gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
@@ -375,14 +376,14 @@ async def _record_membership(driver: Driver, belongs: Callable[[], None]) -> Non
 
 
 async def _wait_for_stop(stops: list[asyncio.Event], failed: asyncio.Future[None]) -> None:
-    """Wait for a stop signal or a consensus failure. Raises Expelled, or Fault for any other failure."""
+    """Wait for a stop signal or a consensus failure. Raises Expelled, Duplicate, or else Fault."""
     waits = [asyncio.ensure_future(each.wait()) for each in stops]
     ends: list[asyncio.Future[Any]] = [*waits, failed]
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
     for each in waits:
         each.cancel()
     if failed.done() and (failure := failed.exception()):
-        if isinstance(failure, Expelled):
+        if isinstance(failure, Expelled | Duplicate):
             raise failure
         raise Fault(f"this member stopped because continuing could lose data: {failure}")
 

@@ -98,7 +98,7 @@ MAY_IMPORT = {
     "member.health.quarantine": {"common.durable", "errors"},
     "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
     "rpc": {*VOCABULARY, "common.redaction", "levels", "errors"},
-    "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
+    "consensus": {"common.timers", "consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
     "consensus.links": {
         "common.timers", "common.lookup", "consensus", "state", "security.tls", "security.acceptor",
         *FOUNDATION,

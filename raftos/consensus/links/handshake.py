@@ -80,6 +80,12 @@ It returns 0 before the first connection, and None if the peer's handshake must 
 """
 
 SUPERSEDED = "another link with it was made during the handshake"
+NO_INQUIRIES = "its version does not reply to inquiries"
+INQUIRER = "inquirer"
+"""The dialler's id in an inquiry. Version 0.5.0 would not respond to its own id."""
+
+Position = tuple[int, int]
+"""A journal's term, and the index of its last entry if that has this term; otherwise 1 after a vote, or 0."""
 
 
 class Refused(Exception):
@@ -87,6 +93,17 @@ class Refused(Exception):
 
     The message is a fixed text for the log, in which "it" means the peer.
     """
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True):
+    """What tells a process from others with the same member id. See docs/decisions/identity.md."""
+
+    boot: str
+    position: Position
+    is_moving: bool
+    inquirer: MemberId | None
+    """The dialler's id, if this connection is only an inquiry (`inquiry.py`)."""
+    reserves: bool
 
 
 class About(msgspec.Struct, frozen=True, array_like=True):
@@ -98,6 +115,11 @@ class About(msgspec.Struct, frozen=True, array_like=True):
     level: Level = LEVEL
     build: Build = ""
     address: Address = ""
+    claim: Claim | None = None
+
+    @property
+    def inquirer(self) -> str | None:
+        return self.claim.inquirer if self.claim else None
 
     def __post_init__(self) -> None:
         check_port(self.address)
@@ -214,6 +236,8 @@ class Dialling:
     def _prove(self, frame: bytes) -> bytes:
         challenge = _expect(Challenge, frame)
         self._identity.check_peer(challenge.about)
+        if self._identity.about.inquirer and not challenge.about.claim:
+            raise Refused(NO_INQUIRIES)
         if challenge.generation < self._offer:
             raise Refused("it answered with an older generation than it was offered")
         self._negotiated = _require_newer(self._last, self.peer, challenge.generation)
@@ -271,7 +295,7 @@ class Accepting:
             raise Refused(f"it does not use version {PROTOCOL_VERSION} of the peer protocol")
         if hello.cluster_id != self._identity.cluster_id:
             raise Refused("it belongs to another cluster")
-        if hello.acceptor != self._identity.member_id:
+        if hello.acceptor != self._identity.member_id and not hello.about.inquirer:
             raise Refused("it expects another member at this address")
         if hello.dialler == self._identity.member_id:
             raise Refused("it claims the id of this member; no two members may run under one id")

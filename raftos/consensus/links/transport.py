@@ -4,8 +4,8 @@ The transport is independent of Raft. Its rules:
 
 - The member with the lower id dials. The other also dials after a second without a link, since it may be the
   only one that knows the current address. Neither dials while a link is up.
-- A newer link replaces an older one, consistently at both ends (see `handshake.py`). The listener gets
-  `unlinked` for the old link before `linked` for the new one.
+- A newer link that the guard admits replaces an older one, consistently at both ends (see `handshake.py`).
+  The listener gets `unlinked` for the old link before `linked` for the new one.
 - Each side advertises its address in the handshake. That address replaces the known one (`moved`, before
   `linked`), so every peer that a relocated member reaches learns where it is.
 - A peer that is not at its known address is also dialled at the configured one: all members may have moved.
@@ -44,15 +44,20 @@ from raftos.common.timers import coalesced
 from raftos.config import EVERYWHERE, split_address
 from raftos.consensus.configuration import MAX_ADDRESS_LENGTH, check_member_id
 from raftos.consensus.links.handshake import (
+    INQUIRER,
+    NO_INQUIRIES,
     SUPERSEDED,
     About,
     Accepting,
+    Claim,
     Dialling,
+    Identity,
     checked_identity,
     first_offer,
 )
-from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Link, Settings, Traffic
-from raftos.errors import StartupError
+from raftos.consensus.links.inquiry import Guard, Inquiry, Reply
+from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Link, Owner, Settings, Traffic
+from raftos.errors import UNDECODABLE, StartupError
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.security import tls
 from raftos.security.acceptor import Acceptor, bind
@@ -115,6 +120,7 @@ class Transport:
         contexts: tls.Links | None = None,
         refused: Callable[[], None] = lambda: None,
         configured: Mapping[str, str] | None = None,
+        guard: Guard | None = None,
     ) -> None:
         """Set up the transport without opening sockets. Peers are told to dial `advertise_address`.
 
@@ -132,7 +138,9 @@ class Transport:
         self._listen_address = listen_address
         self._peers: dict[str, str] = {}
         self._configured = configured or {}
-        self._links = _Links(listener, self._peers, refused)
+        self.peers: Mapping[str, str] = self._peers
+        self._guard = guard
+        self._links = _Links(listener, self._peers, refused, guard)
         self._diallers: dict[str, asyncio.Task[None]] = {}
         self._tls = contexts
         self._listener: socket.socket | None = None
@@ -164,6 +172,10 @@ class Transport:
         """The feature level (protocol version) that the peer's software supports; None if disconnected."""
         link = self._links.open_link(peer)
         return None if link is None else link.about.level
+
+    def about(self, peer: str) -> About | None:
+        link = self._links.open_link(peer)
+        return None if link is None else link.about
 
     def traffic(self, peer: str) -> Traffic | None:
         """The bytes transferred over the current link with `peer`; None without a link."""
@@ -242,12 +254,31 @@ class Transport:
             task.cancel()
         self._links.drop(peer)
 
+    async def inquire(self, address: str, peer: str, claim: Claim) -> Reply | None:
+        """Return the reply of the member at `address`, if any. An older version counts only as `peer`."""
+        inquiry, identity = Inquiry(), replace(self._claiming(claim), member_id=INQUIRER)
+        try:
+            link = await self._connect(address, inquiry, Dialling(identity, peer, 1, lambda _: 0))
+            try:
+                async with asyncio.timeout(self._settings.handshake_s):
+                    await link.ended.wait()
+            finally:
+                link.close("the inquiry has ended")
+            is_older = link.reason == NO_INQUIRIES
+            return Reply(peer) if is_older else msgspec.msgpack.decode(inquiry.frame, type=Reply)
+        except (OSError, UnicodeError, *UNDECODABLE):
+            return None
+
+    def _claiming(self, claim: Claim | None = None) -> Identity:
+        claim = claim or (self._guard.claim() if self._guard else None)
+        return replace(self._identity, about=msgspec.structs.replace(self._identity.about, claim=claim))
+
     def _accepted(self) -> Link:
-        return Link(self._links, Accepting(self._identity, self._links.last_of_anyone), self._settings)
+        return Link(self._links, Accepting(self._claiming(), self._links.last_of_anyone), self._settings)
 
     def _dialling(self, peer: str) -> Dialling:
         offer = first_offer(self._links.last_of_peer(peer) or 0, time.time_ns() // 1_000_000)
-        return Dialling(self._identity, peer, offer, self._links.last_of_peer)
+        return Dialling(self._claiming(), peer, offer, self._links.last_of_peer)
 
     def _dial(self, peer: str, *, replacing: bool = False) -> None:
         if task := self._diallers.pop(peer, None):
@@ -296,24 +327,29 @@ class Transport:
 
     async def _dial_address(self, peer: str, address: str) -> bool:
         """Connect and wait for the end of the connection; True if the handshake succeeded."""
-        host, port = split_address(address)
-        loop = asyncio.get_running_loop()
+        if self._guard and self._guard.avoids(peer, address):
+            return False
         # Created before connecting, so that the handshake aborts if another link is established meanwhile.
         handshake = self._dialling(peer)
         try:
-            async with asyncio.timeout(self._settings.handshake_s):
-                await wait_until_resolved(host)
-                _, link = await loop.create_connection(
-                    lambda: Link(self._links, handshake, self._settings),
-                    host,
-                    port,
-                    ssl=self._tls and self._tls.dialling,
-                )
+            link = await self._connect(address, self._links, handshake)
         except (OSError, UnicodeError) as error:
-            self._links.log_failure(peer, f"{host}:{port}", f"it cannot be reached: {_cause(error)}")
+            self._links.log_failure(peer, address, f"it cannot be reached: {_cause(error)}")
             return False
         await link.ended.wait()
         return link.generation > 0
+
+    async def _connect(self, address: str, owner: Owner, handshake: Dialling) -> Link:
+        host, port = split_address(address)
+        async with asyncio.timeout(self._settings.handshake_s):
+            await wait_until_resolved(host)
+            _, link = await asyncio.get_running_loop().create_connection(
+                lambda: Link(owner, handshake, self._settings),
+                host,
+                port,
+                ssl=self._tls and self._tls.dialling,
+            )
+        return link
 
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
@@ -337,8 +373,10 @@ def check_peer(peer: str, address: str) -> None:
 class _Links:
     """Tracks all of a member's connections and each peer's current link, and notifies the listener."""
 
-    def __init__(self, listener: Listener, peers: dict[str, str], refused: Callable[[], None]) -> None:
-        self._refused = refused
+    def __init__(
+        self, listener: Listener, peers: dict[str, str], refused: Callable[[], None], guard: Guard | None
+    ) -> None:
+        self._refused, self._guard = refused, guard
         self.current: dict[str, Link] = {}
         self.generations: dict[str, int] = {}
         """By member id, the number of the last connection with that member; each reconnect gets a higher
@@ -408,6 +446,16 @@ class _Links:
             oldest.close("too many connections are waiting for their handshake")
 
     def established(self, link: Link) -> None:
+        if self._guard and (claim := link.about.claim) and claim.inquirer:
+            link.send([msgspec.msgpack.encode(self._guard.reply(claim.inquirer, link.about, claim))])
+            # Closing discards unsent data, so the dialler closes first.
+            asyncio.get_running_loop().call_later(
+                DEFAULT_SETTINGS.handshake_s, link.close, "it has its reply"
+            )
+            return
+        if self._guard and not self._guard.admit(link.peer, link.about):
+            link.close("it does not hold its id")
+            return
         if older := self.current.get(link.peer):
             older.close("a newer link replaces it")
             self._unlink(older)

@@ -188,6 +188,17 @@ class Removed(Message, frozen=True, tag=20):
     """The sender's current term."""
 
 
+class Gossip(Message, frozen=True, tag=21):
+    """Not a Raft message, and never sent to version 0.5.0. See `consensus/takeover.py`."""
+
+    position: tuple[Number, Number]
+    linked: dict[str, str]
+    """The addresses of the sender's linked peers, by id."""
+    abandoned: frozenset[tuple[str, str]]
+    copies: list[str]
+    """The addresses at which copies of the sender were started."""
+
+
 AnyMessage = (
     Append
     | Acknowledged
@@ -209,6 +220,7 @@ AnyMessage = (
     | SnapshotWanted
     | SnapshotPiece
     | Removed
+    | Gossip
 )
 
 encode = msgspec.msgpack.Encoder().encode

@@ -144,7 +144,9 @@ class Folder:
         """Return `config` plus unsaved settings: the environment and service name. Raises StartupError."""
         config, service = apply_overrides(config), self._start.service
         names = (*config.names, split_address(service)[0]) if service else config.names
-        return msgspec.structs.replace(config, names=names)
+        return msgspec.structs.replace(
+            config, names=names, peer_seeds=tuple(map(next_port, self._start.seeds))
+        )
 
     def new_config(
         self, cluster: str, cluster_id: str, own_id: str, voters: tuple[Voter, ...], *, joined: bool

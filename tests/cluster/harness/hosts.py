@@ -2,6 +2,8 @@
 
 import os
 import secrets
+import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -50,21 +52,36 @@ class Hosts:
     def __exit__(self, *_):
         self.kill(*self.processes)
 
+    def copy(self, folder):
+        """Return stopped hosts at other addresses, with snapshots of these disks and the same secret."""
+        copies = Hosts(folder, len(self.addresses))
+        copies.token = copies.environment["RAFTOS_TOKEN"] = self.token
+        shutil.copy(self.folder / "secret", folder)
+        for number in range(len(self.addresses)):
+            if process := self.processes.get(number):
+                process.send_signal(signal.SIGSTOP)
+                os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+            shutil.copytree(self.directory(number), copies.directory(number))
+            if process:
+                process.send_signal(signal.SIGCONT)
+        return copies
+
     def directory(self, number):
         return self.folder / f"n{number}"
 
     def url(self, number):
         return f"https://{self.addresses[number]}"
 
-    def start(self, number, *options, seeds=True):
+    def start(self, number, *options, seeds=True, program=RAFTOS, advertise=None):
         address = self.addresses[number]
         if seeds:
             options += ("--seeds", ",".join(self.seeds), "--secret-file", self.folder / "secret")
-            options += ("--listen", address, "--advertise", address, "--name", f"n{number}")
+            options += ("--listen", address, "--advertise", advertise or address, "--name", f"n{number}")
         with ExitStack() as stack:
             self.processes[number] = subprocess.Popen(
-                [RAFTOS, "start", "--data-dir", self.directory(number), *options],
+                [program, "start", "--data-dir", self.directory(number), *options],
                 env=self.environment,
+                cwd=self.folder,
                 stdout=subprocess.DEVNULL,
                 stderr=stack.enter_context((self.folder / f"n{number}.log").open("ab")),
             )

@@ -19,14 +19,17 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to run")
     parser.add_argument("--fresh", action="store_true", help="start at a random seed")
     parser.add_argument("--trace", action="store_true", help="print the faults and the daemons' logs")
+    parser.add_argument("--copies", action="store_true", help="copy and move nodes, instead of other faults")
     arguments = parser.parse_args()
     if arguments.seeds < 1:
         parser.error("--seeds must be at least 1")
     if os.environ.get("PYTHONHASHSEED") != "0":  # The order of sets depends on it.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
     virtual_time.install()
-    from tests.simulation.system.seeds import run_seed
+    from tests.simulation.system import copies, seeds
 
+    run_seed = (copies if arguments.copies else seeds).run_seed
+    command = COMMAND + " --copies" * arguments.copies
     first, failed = secrets.randbits(32) if arguments.fresh else arguments.seed, 0
     for seed in range(first, first + arguments.seeds):
         try:
@@ -36,7 +39,7 @@ def main() -> int:
             if arguments.trace:
                 traceback.print_exc()
             print(
-                f"seed {seed}: {type(error).__name__}: {error}\n  replay: {COMMAND} --seed {seed} --trace",
+                f"seed {seed}: {type(error).__name__}: {error}\n  replay: {command} --seed {seed} --trace",
                 flush=True,
             )
     print(f"{failed} of {arguments.seeds} seeds failed")

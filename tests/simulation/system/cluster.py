@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import tempfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftos import AsyncClient
 from raftos.config import AgentConfig, Config, Voter
-from raftos.errors import Unavailable
+from raftos.errors import StartupError, Unavailable
 from raftos.levels import LEVEL
 from raftos.node.agent import serve_tasks
 from raftos.node.directory import DataDirectory
@@ -67,6 +68,11 @@ class Host:
         self.clock_rate = 1.0
         self.sync_s = 0.0
         self.process = self.driver = self.supervisor = None
+        self.node_id = name
+        self.seeds = ()
+        self.advertised = address
+        self.may_be_rejected, self.rejection = False, None
+        """Whether the daemon may exit as a copy, and the error with which it last did."""
 
     def __repr__(self):
         return self.name
@@ -82,6 +88,9 @@ class Cluster:
         self.members = [self.add_host(f"n{number + 1}") for number in range(members)]
         self.agents = [self.add_host(f"a{number + 1}") for number in range(agents)]
         self.nodes = [*self.members, *self.agents]
+        self._voters = tuple(
+            Voter(each.name, each.name, f"{each.address}:{PEER_PORT}", each.endpoint) for each in self.members
+        )
         self.started = []
         """Every command that was started."""
         self.succeeded = set()
@@ -147,8 +156,26 @@ class Cluster:
             host.supervisor = Supervisor(self._on_start, self.succeeded)
             Process(self.runtime, host, f"{host}-supervisor").start(host.supervisor.serve())
         if host.process is None:
-            daemon = self._run_member if host in self.members else self._run_agent
-            host.process = Process(self.runtime, host).start(daemon(host, host.disk.path))
+            host.process = Process(self.runtime, host).start(self._run_daemon(host, host.disk.path))
+
+    def copy(self, host):
+        """Return a new, stopped host with a snapshot of a host's disk."""
+        copy = self.add_host(f"{host.node_id}-copy{len(self.hosts)}")
+        copy.node_id, copy.may_be_rejected = host.node_id, True
+        shutil.copytree(host.disk.path, copy.disk.path, dirs_exist_ok=True)
+        copy.disk.crash(loses_unsynced=False)
+        return copy
+
+    async def _run_daemon(self, host, folder):
+        is_member = any(each.id == host.node_id for each in self._voters)
+        try:
+            await (self._run_member if is_member else self._run_agent)(host, folder)
+        except StartupError as error:
+            if not host.may_be_rejected:
+                raise
+            if host.process is asyncio.get_running_loop():
+                host.rejection = error
+                self.kill(host)
 
     def kill(self, host, *, power_cut=False):
         """Kill a host's daemon. A power cut also ends its commands, and loses its unsynced writes."""
@@ -161,14 +188,14 @@ class Cluster:
         host.disk.crash(loses_unsynced=power_cut)
 
     async def _run_member(self, host, folder):
-        voters = (
-            Voter(each.name, each.name, f"{each.address}:{PEER_PORT}", each.endpoint) for each in self.members
-        )
         config = Config(
             **_identity(host, folder),
             cluster_id="simulated",
             secret_file="",
-            voters=tuple(voters),
+            voters=self._voters,
+            peer_seeds=tuple(f"{each.address}:{PEER_PORT}" for each in host.seeds),
+            advertised_peer_address=f"{host.advertised}:{PEER_PORT}",
+            advertised_endpoint=f"http://{host.advertised}:{API_PORT}",
             peer_address=f"{host.address}:{PEER_PORT}",
             api_address=f"{host.address}:{API_PORT}",
             **self._settings,
@@ -208,7 +235,7 @@ class Cluster:
 def _identity(host, folder):
     return {
         "cluster": "simulated",
-        "member_id": host.name,
-        "name": host.name,
+        "member_id": host.node_id,
+        "name": host.node_id,
         "data_dir": str(folder / "data"),
     }

@@ -18,6 +18,8 @@ class Network:
         self.runtime = runtime
         self.listeners = {}
         self.endpoints = {}
+        self.connections = []
+        """The client's host, the server's host and the port of every connection so far."""
         self._rules = []
 
     @contextmanager
@@ -51,6 +53,7 @@ class Network:
             if listener.is_closed or listener.process.is_killed:
                 break
             near, far = Endpoint(self, process, port), Endpoint(self, listener.process, port)
+            self.connections.append((*ends, port))
             near.peer, far.peer = far, near
             listener.backlog.put_nowait(far)
             return near.attach(protocol_factory())

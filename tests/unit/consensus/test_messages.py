@@ -19,6 +19,7 @@ from raftos.consensus.raft.messages import (
     Confirmed,
     ForwardAnswered,
     Forwarded,
+    Gossip,
     Message,
     Outcome,
     PreVote,
@@ -55,6 +56,7 @@ ALL: list[Message] = [
     SnapshotWanted(900, 2, 2**20),
     SnapshotPiece(900, 2, 2**20, b"piece"),
     Removed(901, 7),
+    Gossip((7, 901), {"b": "b:1"}, frozenset({("c", "c:1")}), ["a:2"]),
 ]
 
 NESTED = b"\x93\x07\x01" + b"\x91" * 1_000_000 + b"\x90"

@@ -1,0 +1,246 @@
+"""Takes over this member's id at a start, and stops the process if it turns out to be a copy.
+
+These are rules 3 to 5 of docs/decisions/identity.md. Linked members also exchange their positions and their
+peers' addresses, so two members that have both moved find each other through a third.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from raftos.common.timers import coalesced
+from raftos.config import Config
+from raftos.consensus.addresses import PeerAddresses
+from raftos.consensus.base import Duplicate
+from raftos.consensus.holders import Holder, Holders
+from raftos.consensus.journal import Journal
+from raftos.consensus.links.handshake import About, Claim
+from raftos.consensus.links.inquiry import Reply
+from raftos.consensus.links.transport import Transport
+from raftos.consensus.raft import messages
+from raftos.consensus.raft.core import Core
+
+PROBE_S = 0.25
+"""How long a restart waits for its own address, which may drop packets. A later reply still counts."""
+ROUND_S, GRACE_S, GOSSIP_S, SAVE_S = 0.3, 5.0, 2.0, 10.0
+
+log = structlog.get_logger("raftos.consensus")
+
+
+class Takeover:
+    """The guard of a member's transport."""
+
+    def __init__(self, config: Config, journal: Journal, book: PeerAddresses) -> None:
+        self._config, self._id, self._seeds = config, config.member_id, config.peer_seeds
+        self._boot, self._address = os.urandom(8).hex(), config.told_peer_address
+        self.holders = Holders(Path(config.data_dir), journal)
+        if self._id not in self.holders.known:  # The file is missing, or from before a rejoin.
+            self.holders.known = {each: Holder(address) for each, address in book.known.items()}
+        self._book = book
+        for peer, holder in self.holders.known.items():
+            book.note(peer, holder.address)
+        self._former = self.holders.known.setdefault(self._id, Holder(self._address)).address
+        self.is_moving = self._former != self._address
+        self._movers: dict[str, str] = {}
+        """The new addresses of other members that have inquired while they were moving."""
+        self._probed, self._changed = asyncio.Event(), asyncio.Event()
+
+    async def start(self, transport: Transport, core: Core, fail: Callable[[Exception], None]) -> None:
+        """Make the first check, before the transport starts. A copy gets `fail(Duplicate)`, now or later."""
+        self._transport, self._core = transport, core
+        self._tasks = [asyncio.create_task(self._run(fail)), asyncio.create_task(self._gossip())]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if self.is_moving else PROBE_S):  # Inquiries have a timeout.
+                await self._probed.wait()
+
+    async def stop(self) -> None:
+        is_holder = not (self.is_moving or self._tasks[0].done())
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.wait(self._tasks)
+        if is_holder:
+            await self.holders.save()
+
+    def avoids(self, member_id: str, address: str) -> bool:
+        """Whether the member at this peer address may belong to the cluster that this one was copied from."""
+        return self.is_moving or (member_id, address) in self.holders.abandoned
+
+    def claim(self, *, inquires: bool = False, reserves: bool = False) -> Claim:
+        inquirer = self._id if inquires else None
+        return Claim(self._boot, self.holders.position(), self.is_moving, inquirer, reserves)
+
+    def admit(self, peer: str, about: About) -> bool:
+        is_moving = self.is_moving or (about.claim and about.claim.is_moving)
+        if is_moving or self.holders.objection(peer, about, self._transport.about(peer)):
+            return False
+        self.holders.accept(peer, about)
+        self._book.note(peer, about.address)
+        self._changed.set()
+        return True
+
+    def reply(self, peer: str, about: About, claim: Claim) -> Reply:
+        holders, objection = self.holders, None
+        if self.is_moving:
+            if claim.is_moving and about.address:
+                self._movers[peer] = about.address
+        elif peer != self._id:
+            objection = holders.objection(peer, about, self._transport.about(peer))
+            if claim.reserves and not objection:
+                holders.reserve(peer, about)
+        elif claim.boot != self._boot:
+            holders.note_copy(peer, about.address)
+            self._changed.set()
+        copies = {address for each, address in holders.copies() if address != self.holders.address_of(each)}
+        return Reply(
+            self._id, self._boot, self.is_moving, objection, frozenset(holders.abandoned), frozenset(copies)
+        )
+
+    def received(self, peer: str, gossip: messages.Gossip) -> None:
+        holders = self.holders
+        holders.advance(peer, gossip.position)
+        for address in gossip.copies:
+            if (peer, address) not in holders.copies():
+                holders.note_copy(peer, address)
+        holders.abandoned |= gossip.abandoned
+        holders.abandoned -= {*gossip.linked.items(), *self._linked().items(), (self._id, self._address)}
+        self._found(gossip.linked)
+
+    def _linked(self) -> dict[str, str]:
+        return {peer: self.holders.address_of(peer) for peer in self._core.links}
+
+    def _found(self, addresses: Mapping[str, str]) -> None:
+        for peer, address in addresses.items():
+            if address and peer in self._transport.peers and peer not in self._core.links:
+                self._transport.set_peer(peer, address)
+
+    async def _run(self, fail: Callable[[Exception], None]) -> None:
+        try:
+            if self._core.configuration.voters == (self._id,) and not self._core.followers:
+                self._settle()  # A copy of the only member disturbs no other.
+            elif self.is_moving:
+                await self._move()
+            else:
+                self._check(await self._inquire([(self._id, self._address)]))
+            self._probed.set()
+            while True:
+                await asyncio.sleep(coalesced(GOSSIP_S))
+                await self._ask_unlinked()
+        except Exception as failure:  # noqa: BLE001 - any bug must stop the member
+            fail(failure)
+            self._probed.set()
+
+    async def _inquire(
+        self, targets: Iterable[tuple[str, str]], *, reserves: bool = False
+    ) -> dict[str, Reply]:
+        """Ask (expected id, address) pairs concurrently, and return other processes' replies by address."""
+        expected = {address: peer for peer, address in targets if address}
+        claim = self.claim(inquires=True, reserves=reserves)
+        replies = await asyncio.gather(*(self._transport.inquire(*each, claim) for each in expected.items()))
+        found = zip(expected, replies, strict=True)
+        return {address: reply for address, reply in found if reply and reply.boot != self._boot}
+
+    def _check(self, replies: Mapping[str, Reply]) -> None:
+        """Raise Duplicate if a reply shows that this process is a copy."""
+        for address, reply in replies.items():
+            if reply.member_id == self._id and not reply.is_moving:
+                raise self._duplicate(f"is already running at {address}")
+            objection = reply.objection
+            if objection and (objection.is_outdated or (objection.is_final and not self._core.links)):
+                raise self._duplicate(objection.reason)
+
+    def _duplicate(self, reason: str) -> Duplicate:
+        return Duplicate(
+            f"member {self._config.name} {reason}, so this directory, started at {self._address}, is a copy "
+            "and cannot take part. For a second cluster, restore a backup into empty directories (`raftos "
+            "start --restore-from`, or `restoreFrom` in Helm). For another member, join with an empty "
+            "directory. If the original is permanently gone, use `raftos start --rejoin`"
+        )
+
+    async def _move(self) -> None:
+        log.info("asking the other members before using a new address", old=self._former, new=self._address)
+        old = {*self._transport.peers.items(), (self._id, self._former)}
+        configured = {(each.id, each.peer_address) for each in self._config.voters}
+        given = set(self._seeds or (address for _, address in configured - self.holders.abandoned))
+        targets = [(self._id, seed) for seed in self._seeds]
+        targets += [*sorted(configured - self.holders.abandoned), *sorted(old - self.holders.abandoned)]
+        grace_ends_s = time.monotonic() + GRACE_S
+        while True:
+            is_late = time.monotonic() >= grace_ends_s
+            replies = await self._inquire([*self._movers.items(), *targets])
+            if self._may_move(replies, given, is_late=is_late):
+                asked = [(reply.member_id, address) for address, reply in replies.items()]
+                replies = await self._inquire(asked, reserves=True)
+                if self._may_move(replies, given, is_late=is_late):
+                    break
+            self._probed.set()
+            await asyncio.sleep(ROUND_S * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
+        found = {reply.member_id: address for address, reply in replies.items()}
+        if replies and all(
+            each.is_moving or (self._id, self._former) in each.abandoned for each in replies.values()
+        ):
+            log.warning("the cluster has moved or was copied; its old addresses will not be contacted")
+            old |= configured | {(each.id, each.address) for each in self._core.configuration.peers}
+            self.holders.abandoned |= {each for each in old if each[1] not in given or each[0] in found}
+            self.holders.abandoned.add((self._id, self._former))
+            # The disks were not copied at one instant, so the recorded positions may be ahead of them.
+            self.holders.known = {peer: Holder(address) for peer, address in found.items()}
+        self.holders.abandoned -= {*found.items(), (self._id, self._address)}
+        self._found(found)
+        self._settle()
+
+    def _may_move(self, replies: Mapping[str, Reply], given: set[str], *, is_late: bool) -> bool:
+        self._check(replies)
+        found = {reply.member_id for reply in replies.values()}
+        has_twins = len({(reply.member_id, reply.boot) for reply in replies.values()}) > len(found)
+        for address, reply in replies.items():
+            is_abandoned = any((reply.member_id, address) in each.abandoned for each in replies.values())
+            is_original = has_twins or is_abandoned or reply.copies & given - {self._address}
+            if is_original and not reply.is_moving and address not in given:
+                raise self._duplicate(f"was copied with other members of the cluster that runs at {address}")
+        if any(reply.objection for reply in replies.values()):
+            return False
+        has_witness = any(not reply.is_moving for reply in replies.values())
+        is_majority = len({self._id, *found} & {*self._core.configuration.voters}) >= self._core.majority
+        return found >= self._transport.peers.keys() or (is_late and (has_witness or is_majority))
+
+    def _settle(self) -> None:
+        self.holders.known[self._id], self.is_moving = Holder(self._address), False
+
+    async def _gossip(self) -> None:
+        """From the first link on, send this member's position and its peers' addresses, and save them."""
+        await self._changed.wait()
+        holders, saved_s, saved_links = self.holders, time.monotonic(), dict[str, str]()
+        while True:
+            self._changed.clear()
+            copies = [address for each, address in holders.copies() if each == self._id]
+            gossip = messages.Gossip(holders.position(), self._linked(), frozenset(holders.abandoned), copies)
+            for peer, generation in self._core.links.items():
+                if (about := self._transport.about(peer)) and about.claim:
+                    self._transport.send(peer, generation, [messages.encode(gossip)])
+            if gossip.linked != saved_links or time.monotonic() - saved_s >= SAVE_S:
+                saved_s, saved_links = time.monotonic(), gossip.linked
+                for peer in self._core.configuration.removed:
+                    holders.known.pop(peer, None)
+                await holders.save()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(coalesced(GOSSIP_S)):
+                    await self._changed.wait()
+
+    async def _ask_unlinked(self) -> None:
+        """Find out whether a peer rejects this process. Without any link, also look at the seeds."""
+        links, peers = self._core.links, self._transport.peers
+        targets = [each for each in peers.items() if each[0] not in links and not self.avoids(*each)]
+        seeds = [(self._id, seed) for seed in self._seeds if peers and not links and seed != self._address]
+        replies = await self._inquire([*seeds, *targets])
+        if any(reply.objection for reply in replies.values()):
+            replies |= await self._inquire([(self._id, self._address)])
+        self._check(replies)
+        self._found({each.member_id: address for address, each in replies.items() if not each.is_moving})

@@ -1,0 +1,26 @@
+"""Reports copies of members, and keeps a copied cluster's API calls away from its original."""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftos.config import Config
+from raftos.consensus.takeover import Takeover
+from raftos.member.member import Member
+from raftos.rpc.cluster import Alarm
+
+
+def attach(member: Member, takeover: Takeover) -> None:
+    def warning(member_id: str, address: str) -> Alarm:
+        holder = takeover.holders.address_of(member_id)
+        message = f"its address is {holder}, and a copy that advertises {address} was rejected; stop the copy"
+        return Alarm("DUPLICATE_MEMBER", message, member.roster.name_of(member_id))
+
+    member.roster.avoids = takeover.avoids
+    member.warning_sources.append(lambda: [warning(*each) for each in takeover.holders.copies()])
+
+
+def without_originals(member: Member) -> Config:
+    config = member.config
+    voters = (each for each in config.voters if not member.roster.avoids(each.id, each.peer_address))
+    return msgspec.structs.replace(config, voters=tuple(voters))
