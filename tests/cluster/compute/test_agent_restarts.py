@@ -1,5 +1,6 @@
 """Real agents that restart, pause, stop with their container, or are copied."""
 
+import json
 import os
 import shutil
 import signal
@@ -14,7 +15,7 @@ import pytest
 
 from raftos.agent.teardown import stop_tasks
 from raftos.config import load_agent, task_directories
-from tests.cluster.harness.agents import needs_root
+from tests.cluster.harness.agents import needs_root, new_token
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.compat.releases import CURRENT, build
 
@@ -251,3 +252,17 @@ def test_rebooted_host_takes_over(node):
     assert node.client.machines.show(node.name).holder != before
     node.wait_for("boots", "xx")
     node.client.services.remove("db")
+
+
+def test_built_in_agent_of_a_member_is_not_displaced(cluster, node):
+    """The copy runs only the member's agent, so that consensus cannot be what rejects it."""
+    node.name = cluster.members[0].name
+    node.check_ran_once(first := node.submit("true"))
+    before = node.client.machines.show(node.name)
+    file = node.folder / "original/member.json"
+    own = {"member_id": before.id, "name": node.name, "token": new_token(cluster, "copy", "admin")}
+    file.write_text(json.dumps(json.loads(file.read_text()) | own))
+    node.start()
+    node.wait_for("original.log", "this node is a copy")
+    node.check_ran_once(first, *[node.submit("true") for _ in range(4)])
+    assert node.client.machines.show(node.name).holder == before.holder
