@@ -34,6 +34,7 @@ never falls.
 |       |         | inodes and file locks, `kv.increment`, spelling variants in chat search           |
 |       |         | late claims of chunks, assignment in the entry of the submission                  |
 | 7     | 0.6.0   | one process for each identity, the length of a task's pauses                      |
+|       |         | usage survives a cluster time that is ahead                                       |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -273,6 +274,9 @@ AGENT_HOLDERS_SINCE = 7
 
 PAUSE_REASON_SINCE = 7
 """A task that succeeded records how long it was paused."""
+
+USAGE_DATES_SINCE = 7
+"""Usage expires only once it is old by both cluster time and the wall clock."""
 
 
 def unknown(level: int) -> str:

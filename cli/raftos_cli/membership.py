@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import shlex
 import time
 import uuid
 from pathlib import Path
@@ -17,9 +18,10 @@ from typing import BinaryIO
 import click
 
 from raftos.common.durable import write_file
+from raftos.config import with_port
 from raftos.config.env import read_overrides
 from raftos.errors import REJOIN_ADVICE, Conflict, NotFound
-from raftos.host.address import own_address
+from raftos.host.address import own_address, record_origin
 from raftos.host.home import Home
 from raftos.security import keys
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
@@ -42,7 +44,9 @@ SECRET_BYTES = 32
 
 name_option = click.option("--name", type=Text(), metavar="NAME", help="Node name.  [default: the host name]")
 advertise_option = click.option(
-    "--advertise", metavar="HOST", help="The host name or address that other nodes connect to."
+    "--advertise",
+    metavar="HOST",
+    help="The host name or address that other nodes connect to.  [default: detected]",
 )
 port_option = click.option(
     "--port",
@@ -101,6 +105,7 @@ def init(
         plan = home.begin(
             name or host_name(), "voter", tls=True, host=host, port=api_port, peer_port=peer_port
         )
+        record_origin(home.config_file, host, is_detected=not advertise)
         secret = secrets.token_bytes(SECRET_BYTES)
         write_file(home.private(home.secret_file), f"{secret.hex()}\n".encode())
         home.discard_plan()  # Bootstrapping contacts no cluster, so there is no join to resume.
@@ -111,7 +116,7 @@ def init(
     save_context(context)
     pin = keys.pin_of(context.authority)
     invitation = keys.invitation(secret, pin, int(time.time()) + INVITATION_TTL_S)
-    line = f"raftos join {host}{f':{port}' if port else ''} --token {invitation}"
+    line = f"raftos join {shlex.quote(with_port(host, port)) if port else host} --token {invitation}"
     print_member(run, home, config, join=line)
     run.output.say(f"\nRun this on each other host within an hour:\n\n  {line}\n")
     if not prepare:

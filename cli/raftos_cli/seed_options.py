@@ -38,7 +38,7 @@ _OPTIONS = {
     "service": ("HOST", "With --seeds: a DNS name shared by all members, if any."),
     "advertise": (
         "HOST",
-        "With --seeds: the name that other nodes connect to.  [default: its seed name or host name]",
+        "The host that other nodes connect to.  [default: as before; with --seeds, its seed or host name]",
     ),
     "listen": (
         "HOST",

@@ -14,6 +14,7 @@ import os
 import re
 import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -22,10 +23,23 @@ import msgspec
 
 from raftos.common.durable import write_file
 from raftos.common.home import home
-from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
+from raftos.config import (
+    API_PORT,
+    EVERYWHERE,
+    MAX_PORT,
+    AgentConfig,
+    Config,
+    is_host,
+    is_loopback,
+    save,
+    split_address,
+    with_port,
+)
 from raftos.config.env import read_overrides
-from raftos.errors import InvalidInput, RaftosError, Unauthorized, Unavailable
+from raftos.errors import InvalidInput, RaftosError, StartupError, Unauthorized, Unavailable
+from raftos.host.address import adopt, follow_host
 from raftos.host.home import Home, Role
+from raftos.host.relocation import relocate
 from raftos.host.retained import CONFIG_RESTORED, REQUEST_FILE, SEAT, VOLUMES, restore_config
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
@@ -48,6 +62,7 @@ CREDENTIAL_CHECK_S = 2.0
         raftos start                       restart with existing data
         raftos start --join http://127.0.0.1:4001 --learner --data-dir D
         raftos start --join http://127.0.0.1:4001 --agent
+        raftos start --advertise db1       announce another address
         raftos start --rejoin              rejoin after data damage
         raftos start --seeds db1,db2,db3 --secret-file /etc/raftos/secret
         raftos start --seeds a,b,c --secret-file F --restore-from /mnt/backup
@@ -134,15 +149,17 @@ def start(
     with home.exclusively():
         _check_member(run, home, name)
         role: Role = "learner" if learner else "voter"
+        host = _advertised(run, home, through, place["advertise"])
         if rejoin:
             _begin_rejoin(run, through, home, role, port, purge=purge)
         elif home.plan() is None and home.config() is None:
             if not through:
                 raise _without_member(home)
-            plan_join(home, _endpoint(run, through), name or host_name(), role, port=port)
+            first = host and split_address(with_port(host, 0))[0]
+            plan_join(home, _endpoint(run, through), name or host_name(), role, first, port)
         config = _finish(run, home, through) if home.plan() else home.config()
         assert config is not None
-        config = _update_config(run, home, config, port, tasks)
+        config = _update_config(run, home, config, port, tasks, host)
     renew_admin_contexts(home)
     print_member(run, home, config)
     if not prepare:
@@ -161,15 +178,34 @@ def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:
 
 
 def _update_config(
-    run: Invocation, home: Home, before: Config, port: int | None, tasks: bool | None
+    run: Invocation, home: Home, before: Config, port: int | None, tasks: bool | None, host: str | None
 ) -> Config:
-    """Apply a directory move, `--port` and `--tasks` to the configuration, and persist it."""
-    config = home.relocate(before)
+    """Apply a directory move, `--port`, `--advertise` and `--tasks` to the configuration, and persist it."""
+    config = relocate(home, before)
     if config != before:
         run.output.say(f"{home.folder} was moved here from {Path(before.secret_file).parent}.")
     if port is not None:
         config = home.change_port(port, config)
-    return config if tasks is None else home.with_tasks(config, runs=tasks)
+    if host:
+        config = home.advertise(config, host)
+    elif config.tls and not (home.folder / SEAT).exists():
+        adopt(home.config_file, config)
+    return follow_host(home.config_file, config if tasks is None else home.with_tasks(config, runs=tasks))
+
+
+def _advertised(run: Invocation, home: Home, through: tuple[str, ...], given: str | None) -> str | None:
+    """Return `--advertise` if the member can use it. Older releases ignored it, so it is never an error."""
+    if not given:
+        return None
+    known = home.plan() or home.config()
+    has_tls = known.tls if known else bool(through) and _endpoint(run, through).startswith("https://")
+    with suppress(StartupError):
+        host, port = split_address(address := with_port(given, 0))
+        if is_host(host) and host not in EVERYWHERE and port < MAX_PORT and (has_tls or is_loopback(address)):
+            return given
+    expected = "a host, like db1 or db1:4001" if has_tls else "a loopback address, as the cluster has no TLS"
+    run.output.warn(f"--advertise {given!r} is ignored; it must be {expected}")
+    return None
 
 
 def _prepare_agent(
@@ -298,6 +334,7 @@ def _begin_rejoin(
     if config is None:
         raise InvalidInput(f"{home.folder} contains no member to rejoin")
     home.check_not_in_use()
+    home.add_to_contexts(home.peers())  # The first member's context may list no other.
     home.retire(_target(run, through), config.member_id, config.name, run.timeout_s)
     volumes = Path(config.data_dir, VOLUMES)
     if volumes.exists() and volumes.resolve() != (home.data / VOLUMES).resolve():

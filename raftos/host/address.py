@@ -1,17 +1,36 @@
-"""The addresses at which other nodes reach a member."""
+"""The addresses at which other nodes reach a member.
+
+`CONFIG.address` holds the advertised address if it was detected, and is empty if it was given. While the host
+does not have a detected address, the member advertises another. That is never saved: the first address may
+only be late, as that of a VPN is, and an interrupted move leaves nothing behind.
+"""
 
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 import msgspec
 
-from raftos.config import API_PORT, Voter, is_loopback
+from raftos.common.durable import write_file
+from raftos.config import API_PORT, EVERYWHERE, Config, Voter, is_loopback, split_address, with_port
+from raftos.config.env import read_overrides
 from raftos.errors import Unreachable
 from raftos.host.ports import LOOPBACK
 
-_ROUTE_PROBE = "192.0.2.1"
-"""An unassigned address (RFC 5737) used to look up the default route. No packet is sent to it."""
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+SUFFIX = ".address"
+_ROUTE_PROBES = ("192.0.2.1", "2001:db8::1")
+"""Unassigned addresses (RFC 5737 and 3849) used to look up the default routes. No packet is sent to them."""
+_IPV6_ADDR_PREFERENCES, _PREFER_PUBLIC = 72, 2
+"""From linux/in6.h. The default may be a temporary address, which expires within days."""
 
 
 class MemberAddress(msgspec.Struct):
@@ -36,48 +55,124 @@ class MemberAddress(msgspec.Struct):
 
     @property
     def endpoint(self) -> str:
-        return f"{self.scheme}://{bracketed(self.host)}:{self.api_port}"
+        return f"{self.scheme}://{with_port(self.host, self.api_port)}"
 
     @property
     def peer_address(self) -> str:
-        return f"{bracketed(self.host)}:{self.peer_port}"
+        return with_port(self.host, self.peer_port)
 
     @property
     def listens_on(self) -> str:
         """The host to listen on; empty for all IPv4 and IPv6 addresses."""
-        return self.host if is_loopback(f"{bracketed(self.host)}:1") else ""
+        return self.host if is_loopback(with_port(self.host, 1)) else ""
 
     def voter(self) -> Voter:
         """Return this member's entry for the list of voters."""
         return Voter(self.id, self.name, self.peer_address, self.endpoint)
 
 
-def bracketed(host: str) -> str:
-    """Enclose an IPv6 address in brackets, so that a port can follow it."""
-    return f"[{host}]" if ":" in host else host
-
-
-def own_address(towards: str = _ROUTE_PROBE) -> str:
-    """Return this host's source address on the route to `towards`, or its first address without a route.
+def own_address(towards: str = _ROUTE_PROBES[0]) -> str:
+    """Return this host's source address on the route to `towards`, or another without a route, IPv4 first.
 
     Raises Unreachable if the name cannot be resolved.
     """
     try:
-        family, kind, _, _, address = socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0])
+        targets = [str(each[4][0]) for each in socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)]
     except socket.gaierror as error:
         raise Unreachable(f"cannot resolve {towards}: {error.strerror}") from error
-    except OSError:
-        return _first_address()
+    local = _local_addresses()
+    ipv4 = (each for each in local if ":" not in each and not ip_address(each).is_loopback)
+    others = filter(_is_routable, (*_sources(*_ROUTE_PROBES), *local))
+    return [*_sources(*targets), *ipv4, *others, LOOPBACK][0]
 
 
-def _first_address() -> str:
+def _sources(*targets: str) -> Iterator[str]:
+    """The source address for each of the targets that is an IP address with a route."""
+    for target in targets:
+        family = socket.AF_INET6 if ":" in target else socket.AF_INET
+        with suppress(OSError, ValueError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            with suppress(OSError):  # Only IPv6 has the option.
+                probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _PREFER_PUBLIC)
+            probe.connect((str(ip_address(target)), API_PORT))
+            yield probe.getsockname()[0]
+
+
+def _local_addresses() -> list[str]:
     import psutil
 
-    for name, addresses in sorted(psutil.net_if_addrs().items()):
-        for each in addresses:
-            if name != "lo" and each.family == socket.AF_INET:
-                return str(each.address)
-    return LOOPBACK
+    found = (each for _, addresses in sorted(psutil.net_if_addrs().items()) for each in addresses)
+    return [each.address for each in found if each.family in {socket.AF_INET, socket.AF_INET6}]
+
+
+def _is_routable(address: str) -> bool:
+    return not (ip_address(address).is_loopback or ip_address(address).is_link_local)
+
+
+def host_of(config: Config) -> str:
+    return urlsplit(config.told_endpoint).hostname or ""
+
+
+def _peer_hosts(config: Config) -> list[str]:
+    return [urlsplit(each.endpoint).hostname or "" for each in config.voters if each.id != config.member_id]
+
+
+def record_origin(config_file: Path, host: str, *, is_detected: bool) -> None:
+    """Record whether the advertised `host` may be replaced. Raises OSError."""
+    write_file(config_file.with_suffix(SUFFIX), host.encode() if is_detected else b"")
+
+
+def adopt(config_file: Path, config: Config) -> None:
+    """Take the address of an older release as detected if detection still finds it, unlike one behind NAT."""
+    with suppress(OSError):  # A member must start on a full disk.
+        is_unknown = not config_file.with_suffix(SUFFIX).exists()
+        if is_unknown and host_of(config) in {own_address(), *_sources(*_peer_hosts(config))}:
+            record_origin(config_file, host_of(config), is_detected=True)
+
+
+def is_detected(config_file: Path, config: Config) -> bool:
+    """Whether the address follows the host. One that was edited in the configuration does not."""
+    if read_overrides().keys() & {"advertised_endpoint", "advertised_peer_address"}:
+        return False
+    with suppress(OSError):
+        listeners = {split_address(each)[0] for each in (config.api_address, config.peer_address)}
+        recorded = config_file.with_suffix(SUFFIX).read_bytes()
+        return listeners <= EVERYWHERE and recorded == host_of(config).encode()
+    return False
+
+
+def follow_host(config_file: Path, config: Config, current: str = "") -> Config:
+    """Return `config` with the address to advertise now. `current` is the one that the daemon advertises."""
+    if not is_detected(config_file, config) or (first := host_of(config)) in (local := _local_addresses()):
+        return config
+    found = filter(_is_routable, _sources(*_peer_hosts(config), first, *_ROUTE_PROBES))
+    return advertising(config, current if current in local else next(found, current or first))
+
+
+def advertising(config: Config, address: str) -> Config:
+    """Return `config` advertising HOST at its present ports, or HOST:PORT and the next port for peers."""
+    before, url = host_of(config), urlsplit(config.told_endpoint)
+    host, port = split_address(with_port(address, 0))
+    peer = config.told_peer_address
+    if peer and split_address(peer)[0] == before:  # Peers may have been given a network of their own.
+        peer = with_port(host, port + 1 if port else split_address(peer)[1])
+    endpoint = f"{url.scheme}://{with_port(host, port or url.port or 443)}"
+    changes = {"advertised_peer_address": peer, "advertised_endpoint": endpoint}
+    for setting in ("api_address", "peer_address"):
+        bound, bound_port = split_address(getattr(config, setting))
+        is_local = is_loopback(with_port(host, 1)) or host in _local_addresses()
+        if bound == before != host and (is_local or is_loopback(with_port(bound, 1))):
+            changes[setting] = with_port(host if is_local else "", bound_port)
+    return msgspec.structs.replace(config, **changes)
+
+
+async def can_connect(endpoint: str, timeout_s: float, tls: SSLContext | None = None) -> bool:
+    import asyncio  # Slow to import.
+
+    with suppress(OSError, ValueError):
+        url = urlsplit(endpoint)
+        async with asyncio.timeout(timeout_s):
+            port = url.port or (443 if url.scheme == "https" else 80)
+            _, writer = await asyncio.open_connection(url.hostname, port, ssl=tls)
+        writer.close()
+        return True
+    return False

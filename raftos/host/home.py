@@ -6,6 +6,7 @@ The CLI and the dev cluster use it directly, and a member with seeds through `no
         joining.json   the join plan (id, name, ports), written before contacting the cluster and
                        removed once the join succeeds or is rejected
         member.json    the daemon's configuration, written after joining; an agent's includes its credential
+        member.address whether the advertised address was detected (`address.py`)
         member.log     the daemon's output, if `raftos dev` started it
         secret         the cluster secret, mode 0600 (a dev cluster shares one file)
         data/          the journal, snapshots and state
@@ -36,12 +37,22 @@ import msgspec
 from raftos.common.documents import warn_about_repeated_keys
 from raftos.common.durable import make_folder, write_file, write_json
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
-from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
+from raftos.config import (
+    AgentConfig,
+    Config,
+    Voter,
+    is_loopback,
+    load,
+    load_agent,
+    save,
+    split_address,
+    with_port,
+)
 from raftos.encryption import fscrypt
 from raftos.encryption.storage import NodeStorage, locked
-from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, StartupError
-from raftos.host import retained
-from raftos.host.address import MemberAddress, bracketed
+from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, RaftosError, StartupError
+from raftos.host import address, retained
+from raftos.host.address import MemberAddress
 from raftos.host.ports import LOOPBACK, hold_port
 from raftos.security import keys
 
@@ -178,14 +189,14 @@ class Home:
             secret_file=str(self.secret_file),
             voters=voters,
             joined=joined,
-            peer_address=f"{bracketed(member.listens_on)}:{member.peer_port}",
-            api_address=f"{bracketed(member.listens_on)}:{member.api_port}",
+            peer_address=with_port(member.listens_on, member.peer_port),
+            api_address=with_port(member.listens_on, member.api_port),
             advertised_peer_address=None if member.listens_on == member.host else member.peer_address,
             advertised_endpoint=None if member.listens_on == member.host else member.endpoint,
             task_user=task_user,
             task_uid_base=default_uid_base(task_user),
             tls=member.tls,
-            etcd_listen=f"{bracketed(member.listens_on)}:{member.etcd_port}" if member.etcd_port else None,
+            etcd_listen=with_port(member.listens_on, member.etcd_port) if member.etcd_port else None,
         )
         config = self._write(retained.with_former_settings(config, self.folder))
         (self.folder / retained.FORMER_CONFIG).unlink(missing_ok=True)
@@ -298,6 +309,8 @@ class Home:
         """
         from raftos.common.sqlite_features import require_sqlite  # Most commands never load SQLite.
 
+        if with_port(host, 0) == host:
+            raise InvalidInput(f"--advertise {host!r} must not have a port; choose that with --port")
         require_sqlite()  # The cluster must not add a member that cannot start.
         make_private_folder(self.folder)
         if replaces is None and self.data.exists() and any(self.data.iterdir()):
@@ -321,15 +334,15 @@ class Home:
         self, known: Config, role: Role, *, port: int | None = None, purge: bool = False
     ) -> Plan:
         """Save the settings with which the member `known` will rejoin under a new id, on the same host."""
-        host, _, own_port = known.told_endpoint.partition("://")[2].rpartition(":")
-        host = host.strip("[]")
+        # A detected address stays the first one, which the daemon replaces at its start if necessary.
+        host, own_port = split_address(known.told_endpoint.partition("://")[2])
         stays = port is None and not is_loopback(f"[{host}]:1")
         return self.begin(
             known.name,
             role,
             tls=known.tls,
             host=host,
-            port=int(own_port) if stays else port,
+            port=own_port if stays else port,
             peer_port=split_address(known.told_peer_address)[1] if stays else port and port + 1,
             replaces=known.member_id,
             purge=purge,
@@ -414,7 +427,8 @@ class Home:
             core.open_pool().add_members([each.endpoint for each in known if each.endpoint])
             # A daemon that still runs stops its own tasks, and its removal may need its vote.
             await retire(core, member_id, name, ran_here=not self.is_in_use() and self.stop_tasks())
-            own = (name, "joining", config.told_endpoint) if (config := self.config()) else None
+            config = self.config()
+            own = config and (name, "joining", address.follow_host(self.config_file, config).told_endpoint)
             for each in known:  # An interrupted automatic repair may have given the name to a new id.
                 if (each.name, each.state, each.endpoint) == own:
                     await retire(core, each.id, name, ran_here=False)
@@ -458,64 +472,50 @@ class Home:
         with contextlib.ExitStack() as held:
             hold_port(held, 0, port)
             peer_address = f"{peer_host}:{hold_port(held, int(peer_port), None)}"
-        api_address = f"{api_host}:{port}"
-        scheme = "https" if config.tls else "http"
-        own = Voter(config.member_id, config.name, peer_address, f"{scheme}://{api_address}")
+        new = msgspec.structs.replace(config, api_address=f"{api_host}:{port}", peer_address=peer_address)
+        for told, bound in (
+            ("advertised_endpoint", "api_address"),
+            ("advertised_peer_address", "peer_address"),
+        ):
+            host, _, told_port = (getattr(config, told) or "").rpartition(":")
+            if getattr(config, bound).endswith(f":{told_port}"):  # A port that NAT maps stays.
+                new = msgspec.structs.replace(
+                    new, **{told: f"{host}:{split_address(getattr(new, bound))[1]}"}
+                )
+        endpoint = msgspec.structs.replace(new, voters=()).told_endpoint
+        own = Voter(new.member_id, new.name, new.told_peer_address or peer_address, endpoint)
         voters = tuple(own if each.id == own.id else each for each in config.voters)
-        return self._write(
-            msgspec.structs.replace(config, api_address=api_address, peer_address=peer_address, voters=voters)
-        )
+        return self._write(msgspec.structs.replace(new, voters=voters))
+
+    def advertise(self, config: Config, host: str) -> Config:
+        """Durably advertise a given HOST or HOST:PORT. The daemon announces it when it starts."""
+        if (new := address.advertising(config, host)) != config:
+            self.add_to_contexts([new.told_endpoint])
+            self._write(new)
+        with contextlib.suppress(OSError):  # A service passes the option at each start, also on a full disk.
+            address.record_origin(self.config_file, host, is_detected=False)
+        return new
+
+    def add_to_contexts(self, endpoints: list[str]) -> None:
+        """Put endpoints first in this user's contexts of the cluster, if those can be written."""
+        from raftos.client import contexts
+
+        with contextlib.suppress(OSError, ValueError, RaftosError):
+            own = self.admin_context().authority
+            for name, each in contexts.load().contexts.items():
+                if own and keys.overlap(each.authority, own):
+                    urls = tuple(dict.fromkeys((*endpoints, *each.endpoints)))
+                    contexts.put(name, msgspec.structs.replace(each, endpoints=urls), use=False)
+
+    def peers(self) -> list[str]:
+        """The endpoints of the other members, as the daemon last recorded them."""
+        with contextlib.suppress(OSError, LookupError, msgspec.MsgspecError):
+            return list(msgspec.json.decode(self.config_file.with_suffix(".repairs").read_bytes())["peers"])
+        return []
 
     def with_tasks(self, config: Config, *, runs: bool) -> Config:
         """Enable or disable tasks in the configuration durably, and return it."""
         return config if config.tasks == runs else self._write(msgspec.structs.replace(config, tasks=runs))
-
-    def relocate(self, config: Config) -> Config:
-        """Update the configuration's paths durably if the directory was moved, and return it.
-
-        A move is detected when the secret is here but missing from its configured path. Paths that
-        deliberately point elsewhere are kept. Raises Conflict if this is a copy of an existing directory,
-        InvalidInput if files are missing.
-        """
-        data, secret = Path(config.data_dir), Path(config.secret_file)
-        self._check_not_a_copy(config, {data.parent, secret.parent})
-        data_lost, secret_lost = self._is_lost(data), self._is_lost(secret)
-        whole = data_lost and secret_lost and data.parent == secret.parent
-        if secret_lost and not (self.folder / secret.name).exists():
-            raise self._incomplete(secret)
-        if data_lost and not whole and (self.folder / data.name).exists():
-            # Do not fall back to the data in this directory: it may be outdated, and the configured path only
-            # unmounted.
-            raise self._incomplete(data)
-        places: dict[str, str] = {}
-        if secret_lost:
-            places["secret_file"] = str(self.folder / secret.name)
-        # The whole directory has moved. Its data directory need not exist, since only the first start creates
-        # it.
-        if whole:
-            places["data_dir"] = str(self.folder / data.name)
-        return self._write(msgspec.structs.replace(config, **places)) if places else config
-
-    def _is_lost(self, path: Path) -> bool:
-        return path.parent.resolve() != self.folder and not path.exists()
-
-    def _incomplete(self, lost: Path) -> InvalidInput:
-        return InvalidInput(
-            f"{self.folder} seems to have been moved: its {CONFIG} names {lost}, which does not exist; move "
-            "the directory back, or correct that path"
-        )
-
-    def _check_not_a_copy(self, config: Config, places: set[Path]) -> None:
-        """Raise Conflict if this directory's original still exists: two copies break Raft's safety."""
-        for place in places:
-            with contextlib.suppress(InvalidInput):
-                there = Home(place)
-                original = there.config() if there.folder != self.folder else None
-                if original is not None and original.member_id == config.member_id:
-                    raise Conflict(
-                        f"{self.folder} is a copy of {place}, and a member cannot run from a copy; `raftos "
-                        f"start --data-dir {place}` starts the original"
-                    )
 
     def check_not_in_use(self, before: str = "this member rejoins") -> None:
         if self.is_in_use():

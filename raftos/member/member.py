@@ -121,16 +121,20 @@ class Member:
             machine,
             report=self.report,
             records=self.roster.records,
+            backup_ms=self.reads.backup_ms,
             heed=self.trust.check_verdict,
         )
         self.load_history = load_history.LoadHistory(config.member_id, consensus, self.status)
         self.peer_handlers = self._peer_handlers()
         consensus.on_ask(self._handle_peer_request)
-        consensus.on_applied(self._check_access_changes)
-        machine.on_replaced(self._check_access_changes)
+        self._follow_access_changes()
+
+    def _follow_access_changes(self) -> None:
+        self.consensus.on_applied(self._check_access_changes)
+        self.machine.on_replaced(self._check_access_changes)
         self._check_access_changes()
         # Save the state when credentials change, so that a revoked token stays revoked after a restart.
-        self.credentials.on_change(machine.try_save)
+        self.credentials.on_change(self.machine.try_save)
 
     def _connect_credentials(self) -> None:
         self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
@@ -243,6 +247,10 @@ class Member:
             disk=self.machine.space.latest,
             is_overloaded=self.admission.is_overloaded,
             busiest=self.admission.busiest(),
+            linked=status.connected,
+            unlinked=tuple(
+                sorted({*status.voters, *status.learners} - {*status.connected, status.member_id})
+            ),
             warnings=tuple(each for source in self.warning_sources for each in source()),
         )
 

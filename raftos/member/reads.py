@@ -25,6 +25,8 @@ from raftos.member.requests.queries import Admitted, answer_all
 from raftos.rpc.base import Identity
 from raftos.state import events
 from raftos.state.command import Command, Query
+from raftos.state.domains.cluster import BackupStatus, ShowBackup
+from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.machine import Machine, Reader
 
 APPLY_POLL_S = 0.01
@@ -57,6 +59,12 @@ class StateReads:
     def query_now(self, query: Query) -> Any | RaftosError:
         """Run a small query on the local state without waiting; returns its result or its error."""
         return answer_all(self._loop_reader, [query])[0]
+
+    def backup_ms(self) -> int:
+        """When the newest backup completed, or 0. A date in the future is corrected."""
+        stored_ms = backup_status(self._machine.tallies).completed_ms or 0
+        found = self.query_now(ShowBackup()) if stored_ms > 1000 * time.time() else None
+        return found.completed_ms or 0 if isinstance(found, BackupStatus) else stored_ms
 
     async def answer(
         self, who: Identity, queries: Sequence[Admitted], consistency: Consistency, deadline: float

@@ -8,10 +8,11 @@
     hear          on the leader: poll every member for liveness, and compare state hashes
     verdict       retry writing the verdict on this member's state, if the disk rejected it
     audit         record operators' actions, and once a minute the number of rejected clients
-    renew         renew the TLS certificate, since browsers reject those older than a year
+    renew         renew the TLS certificate once a day, and after the clock was set
     wrap          while there are two cluster secrets: wrap the secret store's key under both
     scan          check the state for damage (`scan.py`)
     repair        request the repair of damage, and remove a replaced voter (`repair/watcher.py`)
+    address       follow the host's address, and check the peers' endpoints (`addresses.py`)
     space         measure the disk, and notify the peers when only its reserve is left
     admission     measure the event loop's lag, and adapt the limit on writes in flight
     jobs          on the leader: delete the expired files of jobs
@@ -62,9 +63,10 @@ REFUSED_RETRY_S = 10.0
 """The retry interval after a rejected registration, whose cause is rarely transient. Each is logged."""
 VERDICT_RETRY_S = 1.0
 REPAIR_S = 0.5
+ADDRESS_S = 10.0
 WRAP_S = 0.25
 AUDIT_SUMMARY_S = 60.0
-RENEW_S = 24 * 3600.0
+RENEW_S = 5.0
 REPORTS_PER_LEASE = 5
 """How many liveness polls the leader sends each member within the failure timeout, `down_after_ms`."""
 
@@ -97,7 +99,11 @@ class Background:
         self._tasks: list[asyncio.Task[None]] = []
         member.consensus.on_role(self._follow_role)
 
-    def start(self, repair: Callable[[], Awaitable[None]] | None = None) -> None:
+    def start(
+        self,
+        repair: Callable[[], Awaitable[None]] | None = None,
+        addresses: Sequence[Callable[[], Awaitable[None]]] = (),
+    ) -> None:
         hear_interval_s = self._member.config.down_after_ms / 1000 / REPORTS_PER_LEASE
         self._control.start()
         self._scheduler.start()
@@ -114,6 +120,7 @@ class Background:
             asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
             asyncio.create_task(_every(lifecycle.INTERVAL_S, self.expire_objects), name="lifecycle"),
         ]
+        self._tasks += [asyncio.create_task(_every(ADDRESS_S, each), name="address") for each in addresses]
         if repair is not None:
             self._tasks.append(asyncio.create_task(_every(REPAIR_S, repair), name="repair"))
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))

@@ -7,7 +7,7 @@
 Startup order: data directory (encryption key, lock, identity), API port, state, consensus, API. Checks run as
 early as possible, before anything is written, and fail with a message on stderr and exit code 1. On SIGTERM
 or SIGINT a leader first transfers leadership; then the parts stop in reverse order: background jobs, requests
-in flight, consensus, state. After a repair (`repair/`), the process executes itself again.
+in flight, consensus, state. After a repair (`repair/`) or a move, the process executes itself again.
 """
 
 from __future__ import annotations
@@ -60,6 +60,7 @@ from raftos.member.auth.credentials import Credentials
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.member import Member
 from raftos.node import copies, etcd, offline
+from raftos.node.addresses import OwnAddress
 from raftos.node.agent import serve_tasks
 from raftos.node.background import Background
 from raftos.node.bootstrap.discovery import find_cluster
@@ -164,16 +165,19 @@ def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Fo
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
     _check_trust_store()
+    address = OwnAddress(file, config)
+    address.note_move()
+    config = address.config
     record, damage = RepairRecord(file, config), None
     with protected(file, config, key):
         try:
             if not record.pending and uvloop.run(
-                run(config, JournalMarker(file, config), port, folder, key, record)
+                run(config, JournalMarker(file, config), port, folder, key, record, address)
             ):
                 return
         except (StateDamaged, LogLost) as error:
             damage = error
-        if not uvloop.run(Repairer(record).run(damage)):
+        if (damage or record.pending) and not uvloop.run(Repairer(record).run(damage)):
             return
     sys.stderr.flush()
     os.execv(sys.executable, sys.orig_argv)  # noqa: S606
@@ -199,8 +203,9 @@ async def run(
     folder: Folder | None = None,
     key: bytes | None = None,
     record: RepairRecord | None = None,
+    address: OwnAddress | None = None,
 ) -> bool:
-    """Serve until SIGTERM or SIGINT, and return True; or until a repair is pending, and return False.
+    """Serve until SIGTERM or SIGINT, and return True; or until a repair or a move, and return False.
 
     `folder` is given for a member started with seeds. `key` is the data key of an encrypted node. Raises
     StartupError, or Fault if continuing could lose data.
@@ -208,18 +213,21 @@ async def run(
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    stops = (stop, record and record.is_due, address and address.has_changed)
     secrets = read_secrets(Path(config.secret_file))
     user_of(config)  # Reject an invalid task user before anything is written.
     with DataDirectory(config) as directory, port.take() as listener:
         directory.claim()
-        async with running(config, secrets, directory, listener, begun, key, folder, record) as driver:
+        async with running(
+            config, secrets, directory, listener, begun, key, folder, record, address
+        ) as driver:
             gc.freeze()  # Startup objects are permanent, so exclude them from Python's GC.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
             belonging = (
                 asyncio.create_task(_record_membership(driver, folder.record_incarnation)) if folder else None
             )
             try:
-                await _wait_for_stop([stop, record.is_due] if record else [stop], driver.failed)
+                await _wait_for_stop([each for each in stops if each], driver.failed)
             except Expelled as removed:
                 # This member was removed, so stop its tasks: service instances would otherwise run forever.
                 stop_supervisor(directory.path / "agent")
@@ -250,6 +258,7 @@ async def running(
     key: bytes | None = None,
     folder: Folder | None = None,
     record: RepairRecord | None = None,
+    address: OwnAddress | None = None,
 ) -> AsyncIterator[Driver]:
     """Start all parts of a member in order, and stop them in reverse when the block ends."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
@@ -259,10 +268,7 @@ async def running(
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
         machine = opened.machine
         stack.callback(machine.close)
-        directory.record_format()
-        if record:
-            record.note_start(is_first=not begun.is_remembered() and opened.journal.last_index == 0)
-        begun.remember()
+        _record_start(directory, opened, begun, record)
         driver = Driver(
             config,
             secrets,
@@ -286,7 +292,7 @@ async def running(
         stack.callback(member.close)
         copies.attach(member, driver.takeover)
         member.restore_problem = lambda: folder.restore_problem if folder else None
-        renew, audit = certificates.renew if certificates else None, Audit(member, refusals.counts)
+        renew, audit = certificates.renew_if_due if certificates else None, Audit(member, refusals.counts)
         background = Background(member, probe, renew, audit, _checks(stack, member, driver, opened))
         await driver.start()
         stack.push_async_callback(driver.stop)
@@ -304,13 +310,23 @@ async def running(
         stack.push_async_callback(files.stop)
         await stack.enter_async_context(etcd.served(member, foreign, refusals, certificates))
         await stack.enter_async_context(_dns(member))
-        background.start(RepairWatcher(member, record, opened.journal).step if record else None)
+        checks = address.checks(member, authority) if address else ()
+        background.start(RepairWatcher(member, record, opened.journal).step if record else None, checks)
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running(record.is_due if record else None))
         announcing = asyncio.create_task(_announce(config, member.endpoint, pin_of(authority)))
         stack.callback(announcing.cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
+
+
+def _record_start(
+    directory: DataDirectory, opened: Opened, begun: JournalMarker, record: RepairRecord | None
+) -> None:
+    directory.record_format()
+    if record:
+        record.note_start(is_first=not begun.is_remembered() and opened.journal.last_index == 0)
+    begun.remember()
 
 
 def _checks(stack: AsyncExitStack, member: Member, driver: Driver, opened: Opened) -> Scanner:

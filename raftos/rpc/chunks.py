@@ -39,7 +39,10 @@ PATIENCE_S = 10.0
 WARM_S = 60.0
 MAX_LOST = 10_000
 """Maximum number of lost file versions that one check lists."""
-RESTORE_HINT = "restore the contents with `raftos backup restore TARGET --contents-only`"
+RESTORE_HINT = (
+    "restore the contents with `raftos backup restore TARGET --contents-only`, or run `raftos start "
+    "--rejoin` on a removed member that still has them"
+)
 LOST = "the contents of this file are lost"
 """Prefix of the error message for a file whose contents are lost.
 

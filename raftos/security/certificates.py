@@ -223,15 +223,21 @@ class Certificates:
         self.renew()
         return context
 
+    def renew_if_due(self) -> None:
+        """Renew once the wall clock has moved by a day, in either direction."""
+        if abs(self._clock() - self._issued) >= timedelta(days=1):
+            self.renew()
+
     def renew(self) -> None:
         """Generate a new key and certificate. Established connections are unaffected."""
         first, *others = self._authorities
         key = ec.generate_private_key(ec.SECP256R1())
-        chain = [first.sign(key.public_key(), self._names, self._clock())]
+        chain = [first.sign(key.public_key(), self._names, now := self._clock())]
         chain += [other.cross_sign(first) for other in others]
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
         for context in self._contexts:
             load_chain(context, private + "".join(map(_pem, chain)))
+        self._issued: datetime = now
 
 
 def load_chain(context: ssl.SSLContext, chain: str) -> None:

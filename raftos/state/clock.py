@@ -31,6 +31,8 @@ change is ignored as drift.
 """
 LAST_DATE_MS = 253_402_300_799_999
 """The latest wall-clock time that is accepted: the end of the year 9999."""
+CORRECTION_MS = 60_000
+"""A clock that is set back by more than this is taken to have been wrong before."""
 MAX_OFFSETS = 1_000
 """The number of clock offset changes retained; older times are shown as cluster time."""
 
@@ -39,10 +41,23 @@ _TRIM_OFFSETS = """
 DELETE FROM clock WHERE from_ms IN
     (SELECT from_ms FROM clock WHERE from_ms > 0 ORDER BY from_ms DESC LIMIT -1 OFFSET ?)
 """
-_EARLIEST = """
-SELECT min(max(from_ms, ?1 - ahead_ms)) FROM (
-    SELECT from_ms, ahead_ms, lead(from_ms, 1, 1 << 62) OVER (ORDER BY from_ms) AS until_ms FROM clock
-) WHERE ?1 - ahead_ms < until_ms
+_PERIODS = f"""
+WITH periods AS (
+    SELECT from_ms, ahead_ms, lead(from_ms, 1, 1 << 62) OVER (ORDER BY from_ms) AS until_ms,
+        ahead_ms - first_value(ahead_ms) OVER (ORDER BY from_ms DESC) > {CORRECTION_MS} AS is_wrong
+    FROM clock
+), corrected AS (
+    SELECT lag(until_ms, 1, 0) OVER (ORDER BY from_ms) AS from_ms, ahead_ms, until_ms
+    FROM periods WHERE NOT is_wrong
+)
+"""  # noqa: S608 - a constant
+"""A period in which the clock was ahead, and has been set back since, gets the offset of the next one."""
+_EARLIEST = "SELECT min(max(from_ms, ?1 - ahead_ms)) FROM corrected WHERE ?1 - ahead_ms < until_ms"
+_CORRECTED = """
+SELECT ?1 - periods.ahead_ms + corrected.ahead_ms FROM periods, corrected, machine
+WHERE ?1 - periods.ahead_ms BETWEEN periods.from_ms AND min(periods.until_ms - 1, machine.time_ms)
+    AND periods.until_ms <= corrected.until_ms
+ORDER BY periods.from_ms DESC, corrected.until_ms LIMIT 1
 """
 
 
@@ -69,6 +84,12 @@ def wall_of(time_ms: str) -> str:
 
 
 def cluster_time_of(db: sqlite3.Connection, wall_ms: int) -> int:
-    """Return the earliest cluster time at which the wall-clock time was at least `wall_ms`."""
-    (time_ms,) = db.execute(_EARLIEST, (wall_ms,)).fetchone()
+    """Return the earliest cluster time at which the corrected wall-clock time was at least `wall_ms`."""
+    (time_ms,) = db.execute(_PERIODS + _EARLIEST, (wall_ms,)).fetchone()
     return int(time_ms)
+
+
+def corrected(db: sqlite3.Connection, wall_ms: int) -> int:
+    """Return the true date of a stored wall-clock time, if the clock was ahead then. Not for apply."""
+    row = db.execute(_PERIODS + _CORRECTED, (wall_ms,)).fetchone()
+    return int(row[0]) if row else wall_ms

@@ -72,7 +72,7 @@ def without(*silent: str) -> dict[str, Reading]:
 TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({}, []),
     ({"tallies": {STATE_BYTES: 0, "backup.completed_ms": 5}, "wall_ms": 99}, []),
-    ({"tallies": {STATE_BYTES: 0, "backup.completed_ms": 90, "backup.max_age_ms": 9}, "wall_ms": 99}, []),
+    ({"tallies": {STATE_BYTES: 0, "backup.max_age_ms": 9}, "backup_ms": 90, "wall_ms": 99}, []),
     ({"tallies": {STATE_BYTES: 0, "backup.max_age_ms": 9}, "wall_ms": 99}, [("BACKUP_OVERDUE", None)]),
     ({"tallies": {STATE_BYTES: 899}}, []),
     ({"tallies": {STATE_BYTES: 900}}, [("SPACE_LOW", None)]),
@@ -92,6 +92,8 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"readings": clock_readings(-1_021)}, [("CLOCK_SKEW", "n3")]),
     ({"readings": clock_readings(1_500, doubt_ms=260)}, []),
     ({"readings": clock_readings(0, leader_ms=9_000)}, [("CLOCK_SKEW", "n2")]),
+    ({"readings": clock_readings(9_000), "clock": "m3"}, [("CLOCK_SKEW", "n3")]),
+    ({"readings": clock_readings(-9_000), "clock": "m3"}, [("CLOCK_SKEW", "n3")]),
     ({"readings": clock_readings(9_000), "clock": "gone"}, []),
     ({"readings": without("m3")}, [("NO_SPARE", None)]),
     ({"readings": without("m3"), "down": ["m3"]}, [("NO_SPARE", None), ("DOWN", "n3")]),

@@ -14,7 +14,7 @@ from msgspec import structs
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import API_PORT, PEER_PORT, is_loopback, with_port
 from raftos.errors import Conflict, Unauthorized
-from raftos.host.address import own_address
+from raftos.host.address import own_address, record_origin
 from raftos.host.ports import LOOPBACK
 from raftos.security import keys
 
@@ -65,6 +65,7 @@ def plan_join(
     else:
         api_port, peer_port = ports_from(port)
         home.begin(name, role, tls=tls, host=host, port=api_port, peer_port=peer_port)
+        record_origin(home.config_file, host, is_detected=not advertise)
 
 
 def renew_admin_contexts(home: Home) -> None:

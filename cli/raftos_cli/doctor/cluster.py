@@ -9,7 +9,6 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -24,6 +23,7 @@ from raftos.client.services import AsyncServices
 from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
+from raftos.host.address import can_connect
 from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.levels import ETCD_VALUES_SINCE
 from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
@@ -77,7 +77,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
     for finding in _members(status, ahead_ms):
         yield finding
     alive = [node for node in status.nodes if node.state == "alive" and node.role != "agent"]
-    reached = await asyncio.gather(*(_can_connect(node.endpoint, timeout_s) for node in alive))
+    reached = await asyncio.gather(*(can_connect(node.endpoint, timeout_s) for node in alive))
     for node, is_reached in zip(alive, reached, strict=True):
         if not is_reached:
             text = f"this host cannot connect to {node.endpoint}, so it cannot fail over to it"
@@ -134,17 +134,6 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         text = f"this host is {abs(ahead_ms) / 1000:.0f} s {direction} the cluster"
         yield Finding("problem", "clock", text, "turn on time synchronization: `timedatectl set-ntp true`")
-
-
-async def _can_connect(endpoint: str, timeout_s: float) -> bool:
-    with suppress(OSError, ValueError):
-        url = urlsplit(endpoint)
-        async with asyncio.timeout(timeout_s):
-            port = url.port or (443 if url.scheme == "https" else 80)
-            _, writer = await asyncio.open_connection(url.hostname, port)
-        writer.close()
-        return True
-    return False
 
 
 async def _clients(core: Core) -> AsyncIterator[Finding]:

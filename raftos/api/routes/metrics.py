@@ -27,7 +27,6 @@ from raftos.files.store import Store
 from raftos.member.health import alarms
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
-from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
@@ -171,7 +170,7 @@ class Metrics(Collector):
         yield GaugeMetricFamily(
             "raftos_backup_last_success_timestamp_seconds",
             "When the newest backup completed; 0 if none has.",
-            (backup_status(machine.tallies).completed_ms or 0) / 1000,
+            self._member.reads.backup_ms() / 1000,
         )
 
     def _consensus_metrics(self) -> Iterator[Metric]:

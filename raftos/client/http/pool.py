@@ -8,6 +8,7 @@ attempts may have been applied.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import re
 import time
@@ -68,6 +69,8 @@ _UNKNOWN_REQUEST = {
 """Patterns, by error code, of the messages with which older members reject an unknown route, command or
 query.
 """
+MEMBERS_VALID_S = 5.0
+"""The other members may all get new addresses while the one in use keeps responding."""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
 _VERSION_HEADER = f"Raftos-Client: {VERSION}; level={LEVEL}\r\n"
 _STREAM_HEADERS = "Accept: text/event-stream\r\nAccept-Encoding: gzip\r\n"
@@ -184,7 +187,7 @@ class Pool:
     """All endpoints of one cluster and the connections to them.
 
     `on_members(url, members)` is called when the member at `url` reports the endpoints of all members: with
-    the first response, and again after a member was unreachable.
+    the first response, after a member was unreachable, and when they have changed.
     """
 
     def __init__(
@@ -197,7 +200,7 @@ class Pool:
         self.clock = ClusterClock()
         self._identity = _VERSION_HEADER + (f"Authorization: Bearer {token}\r\n" if token else "")
         self._on_members = on_members
-        self._members_header = _ASK_MEMBERS if on_members else ""
+        self._members, self._members_due_s = "", 0.0 if on_members else math.inf
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
         self._is_overloaded = False
         self._dialling = Dialer()
@@ -268,9 +271,11 @@ class Pool:
     def _process_response(self, answer: Answer, endpoint: Endpoint) -> Answer | RaftosError:
         if answer.time_ms is not None:
             self.clock.observe(answer.time_ms, answer.ahead_ms)
-        if answer.members and self._members_header and self._on_members:
-            self._members_header = ""
-            self._on_members(endpoint.address.url, answer.members.split())
+        if answer.members and self._on_members:
+            self._members_due_s = time.monotonic() + MEMBERS_VALID_S
+            if answer.members != self._members:
+                self._members = answer.members
+                self._on_members(endpoint.address.url, answer.members.split())
         return answer if answer.status == 200 else _parse_error(answer, endpoint)
 
     def rotate(self) -> Endpoint:
@@ -323,7 +328,7 @@ class Pool:
         elif trouble.retryable:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
             if self._on_members and isinstance(trouble, Unreachable):
-                self._members_header = _ASK_MEMBERS
+                self._members, self._members_due_s = "", 0.0
 
     async def back_off(self, failures: int, longest_s: float = LONGEST_PAUSE_S) -> None:
         """Back off exponentially after `failures` failed attempts, unless a member is ready to be tried.
@@ -347,7 +352,8 @@ class Pool:
         # informative client timeout.
         return (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
-            f"{self._members_header}Content-Type: {request.content_type}\r\nContent-Length: "
+            f"{_ASK_MEMBERS if time.monotonic() >= self._members_due_s else ''}"
+            f"Content-Type: {request.content_type}\r\nContent-Length: "
             f"{len(request.body)}\r\n"
             f"Raftos-Timeout-Ms: {min(max(1, int(timeout_s * 800)), LONGEST_TIMEOUT_MS)}\r\n{more}\r\n"
         ).encode("ascii")

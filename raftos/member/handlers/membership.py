@@ -31,6 +31,7 @@ from raftos.consensus import configuration
 from raftos.consensus.base import Status
 from raftos.consensus.configuration import MAX_PEERS, Add, Change, Standing, check
 from raftos.errors import (
+    REJOIN_ADVICE,
     Busy,
     Conflict,
     InvalidInput,
@@ -64,6 +65,9 @@ from raftos.state.domains.access import Use
 
 RETRY_S = 0.05
 """Delay before retrying a membership change that is blocked by another one."""
+
+RESPOND_S = 1.0
+"""The time that a waiting request keeps for its response."""
 
 TRANSFER_PAUSE_S = 0.5
 """Pause between attempts to transfer leadership. Each attempt blocks writes; the pause lets them run."""
@@ -127,7 +131,7 @@ class MembershipService:
         found = await self._find(request.target, deadline)
         if found.role != "none":
             if not request.force:
-                await self._check_fault_tolerance(found)
+                await self._check_fault_tolerance(found, deadline)
                 await drain_store(self._member, found.id, found.name, deadline)
             await self._transfer_leadership(found, deadline)
             await self._change(configuration.Remove(found.id), deadline)
@@ -139,10 +143,12 @@ class MembershipService:
     # Steps of a membership change.
 
     async def _require_capacity(self, newcomer_id: str, deadline: float) -> None:
-        """Raise LimitReached if the cluster has its maximum of members, before the new name is reserved."""
+        """Reject a removed id, and a member beyond the maximum, before the new name is reserved."""
         await self._member.consensus.read_barrier(deadline)
         status = self._member.consensus.status()
         member_ids = (*status.voters, *status.learners)
+        if newcomer_id in status.removed:
+            raise Conflict(f"member {newcomer_id} was removed; {REJOIN_ADVICE}")
         if newcomer_id not in member_ids and len(member_ids) >= MAX_PEERS:
             raise LimitReached(f"the cluster has {len(member_ids)} members already; remove one first")
 
@@ -205,18 +211,19 @@ class MembershipService:
             # The member is already out of the Raft configuration; the leader will delete its record later.
             return
 
-    async def _check_fault_tolerance(self, found: Known) -> None:
+    async def _check_fault_tolerance(self, found: Known, deadline: float) -> None:
         """Raise Conflict if removing a healthy voter, while others are down, would leave no fault
         tolerance.
         """
+        while self._is_quorum_at_stake(found.id) and deadline - time.monotonic() > RESPOND_S:  # noqa: ASYNC110
+            await asyncio.sleep(RETRY_S)  # A member may only be restarting.
         voters = self._member.consensus.status().voters
         responding = await self._member.reports()
         unresponsive = [voter for voter in voters if voter != found.id and voter not in responding]
         left = len(voters) - 1
         spare = left - len(unresponsive) - (left // 2 + 1)
         names = " and ".join(sorted(map(self._member.roster.name_of, unresponsive)))
-        offline = set(unresponsive).difference(self._member.consensus.status().connected)
-        if offline and 2 * len(offline) >= left and found.id in voters:  # Its files could never be moved.
+        if self._is_quorum_at_stake(found.id):  # Its files could never be moved.
             raise Conflict(
                 f"the cluster would lose its quorum, as {names} cannot be reached; bring members back first, "
                 "or see the disaster recovery guide"
@@ -226,6 +233,11 @@ class MembershipService:
                 f"without {found.name} no other member could fail, as {names} cannot be reached; bring it "
                 "back or remove it first, or add --force"
             )
+
+    def _is_quorum_at_stake(self, member_id: str) -> bool:
+        status = self._member.consensus.status()
+        offline = set(status.voters) - {*status.connected, status.member_id, member_id}
+        return member_id in status.voters and bool(offline) and 2 * len(offline) >= len(status.voters) - 1
 
     # Lookups.
 

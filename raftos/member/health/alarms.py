@@ -11,7 +11,7 @@
 | `TROUBLE`    | a member reports any other problem                                                   |
 | `LAGGING`    | a member has been `lagging_entries` behind for `lagging_after_ms`                    |
 | `OVERLOADED` | a member keeps rejecting requests, or delaying them by more than half a second       |
-| `CLOCK_SKEW` | a member's wall clock is certainly more than `clock_skew_ms` from the leader's       |
+| `CLOCK_SKEW` | a member's wall clock is certainly more than `clock_skew_ms` from most others'       |
 | `DOWN`       | a member is recorded as down, and is still unresponsive                              |
 | `NO_STARTS`  | three tasks in a row failed to start on a node, which then gets none for a minute    |
 | `SUSPENDED`  | a service's owner may no longer run tasks, or a restore has paused scheduling        |
@@ -79,6 +79,8 @@ NAMES = (
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
     SHARED_UID, TRIGGER_FAILED, OVERLOADED, SLOW_DISK, BACKUP_OVERDUE,
 )  # fmt: skip
+NO_ENDPOINT, NO_LINK, REPAIRED, REPLACED = "NO_ENDPOINT", "NO_LINK", "REPAIRED", "REPLACED"
+"""The names of warnings."""
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.
 
@@ -105,7 +107,7 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     readings: Mapping[str, Reading] = {}
     """The reports of the members that responded, by id."""
     clock: str = ""
-    """The id of the member whose clock is the reference for skew: the leader, if it responded."""
+    """The member whose clock is the reference, unless it is far from the median: normally the leader."""
     down: Collection[str] = ()
     """The ids of the members that the replicated state records as down."""
     lagging: Mapping[str, int] = {}
@@ -113,6 +115,8 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     """Nodes on which tasks fail to start: name -> reason."""
     judgement: Judgement = Judgement({}, {})
     wall_ms: int = 0
+    backup_ms: int = 0
+    """When the newest backup completed."""
 
     def name(self, member_id: str) -> str:
         return self.names.get(member_id, member_id)
@@ -131,7 +135,16 @@ def raised(inputs: AlarmInputs) -> list[Alarm]:
 def warnings(inputs: AlarmInputs) -> list[Alarm]:
     """Return the conditions that do not fail a health check. Equal ones from several members appear once."""
     found = [each for _, report in inputs.reports() for each in (*report.warnings, *report.machines.warnings)]
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys([*found, *_cut_links(inputs)]))
+
+
+def _cut_links(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Name the running members that have no link. One that responds, or has another link, is running."""
+    running = set(inputs.readings).union(*(report.linked for _, report in inputs.reports()))
+    for name, report in inputs.reports():
+        for peer in sorted(running.intersection(report.unlinked)):
+            pair = " and ".join(sorted((name, inputs.name(peer))))
+            yield Alarm(NO_LINK, f"{pair} are running, but not connected; check the network between them")
 
 
 def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
@@ -259,17 +272,24 @@ def _overload(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _clocks(inputs: AlarmInputs) -> Iterable[Alarm]:
-    reference = inputs.readings.get(inputs.clock)
-    if reference is None:
+    readings = inputs.readings
+    if inputs.clock not in readings:
         return
-    for member_id, reading in sorted(inputs.readings.items()):
-        skew_ms = reading.ahead_ms - reference.ahead_ms
-        min_skew_ms = abs(skew_ms) - reading.doubt_ms - reference.doubt_ms
-        if member_id != inputs.clock and min_skew_ms > inputs.config.clock_skew_ms:
+
+    def differs(one: str, other: str) -> bool:
+        doubt_ms = readings[one].doubt_ms + readings[other].doubt_ms
+        return abs(readings[one].ahead_ms - readings[other].ahead_ms) - doubt_ms > inputs.config.clock_skew_ms
+
+    ordered = sorted(readings, key=lambda each: readings[each].ahead_ms)
+    medians = ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2]
+    reference = medians[0] if all(differs(inputs.clock, each) for each in medians) else inputs.clock
+    for member_id, reading in sorted(readings.items()):
+        if differs(member_id, reference):
+            skew_ms = reading.ahead_ms - readings[reference].ahead_ms
             direction = "ahead of" if skew_ms > 0 else "behind"
             yield Alarm(
                 CLOCK_SKEW,
-                f"its clock is about {abs(skew_ms)} ms {direction} that of {inputs.name(inputs.clock)}; "
+                f"its clock is about {abs(skew_ms)} ms {direction} that of {inputs.name(reference)}; "
                 "synchronize the clocks of the machines",
                 inputs.name(member_id),
             )
@@ -317,7 +337,7 @@ def _secret_key(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 def _backups(inputs: AlarmInputs) -> Iterable[Alarm]:
     backup = backup_status(inputs.tallies)
-    if backup.max_age_ms and inputs.wall_ms - (backup.completed_ms or 0) > backup.max_age_ms:
+    if backup.max_age_ms and inputs.wall_ms - inputs.backup_ms > backup.max_age_ms:
         remedy = "see `raftos backup status`, and check the job that runs `raftos backup create`"
         yield Alarm(BACKUP_OVERDUE, f"no backup has completed within the maximum age; {remedy}")
 

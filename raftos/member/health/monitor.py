@@ -70,6 +70,7 @@ class ClusterMonitor:
         *,
         report: Callable[[], Report],
         records: Callable[[], Records],
+        backup_ms: Callable[[], int],
         heed: Callable[[Verdict], None],
     ) -> None:
         self._config = config
@@ -77,6 +78,7 @@ class ClusterMonitor:
         self._machine = machine
         self._report = report
         self._records = records
+        self._backup_ms = backup_ms
         self._on_verdict = heed
         self._last_judgement = Judgement({}, {})
         self.lag_tracker = LagTracker(config)
@@ -205,6 +207,7 @@ class ClusterMonitor:
             failing=failing,
             judgement=judge(reports, voters),
             wall_ms=wall_ms(),
+            backup_ms=self._backup_ms(),
         )
 
     def _names(self, records: Records) -> dict[str, str]:

@@ -92,6 +92,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Damage that the running member has found in its journal, and that would prevent its next start."""
     warnings: tuple[Alarm, ...] = ()
     """This member's entries for `Status.warnings`."""
+    linked: tuple[str, ...] = ()
+    unlinked: tuple[str, ...] = ()
+    """The ids of the other members with which it has a connection, and has none."""
 
     @property
     def is_independent(self) -> bool:

@@ -30,6 +30,7 @@ from raftos.config import Config, Restore, Start, Voter, load, next_port, save, 
 from raftos.config.env import apply_overrides
 from raftos.errors import Conflict, StartupError
 from raftos.host import retained
+from raftos.host.address import SUFFIX
 from raftos.host.home import Home
 from raftos.node.directory import REMOVED
 
@@ -171,6 +172,9 @@ class Folder:
     def update_addresses(self, config: Config) -> Config:
         """Apply this start's addresses and paths to the configuration, and save it if it changed."""
         updated = self._with_options(config)
+        with self._writing():  # With seeds, the address is always a given one.
+            if (origin := self.config_file.with_suffix(SUFFIX)).exists():
+                origin.unlink()
         if updated != config or not self.config_file.exists():
             with self._writing():
                 save(self.config_file, updated)

@@ -52,6 +52,8 @@ class Contents(msgspec.Struct):
     """The ids of the members that have not responded since this one joined."""
     joined_s: int = 0
     repairs: list[Repair] = []
+    replaced: str = ""
+    """The name of the dead voter that this member has removed."""
 
 
 class RepairRecord:

@@ -10,18 +10,21 @@ from contextlib import suppress
 import structlog
 
 from raftos.agent.lease_renewer import save_endpoints
+from raftos.common.cron import time_text
 from raftos.config import Config
 from raftos.consensus.journal import Journal
 from raftos.consensus.journal.scrub import find_missing
-from raftos.errors import RaftosError
+from raftos.errors import REJOIN_ADVICE, RaftosError
 from raftos.member.handlers.membership import MembershipService
 from raftos.member.handlers.repair_permits import request_permit
+from raftos.member.health.alarms import REPAIRED, REPLACED
 from raftos.member.member import Member
 from raftos.node.repair.record import RepairRecord
 from raftos.rpc.base import MEMBER
-from raftos.rpc.cluster import CHANGE_S, Remove, RequestRepair
-from raftos.state.domains import members
+from raftos.rpc.cluster import CHANGE_S, Alarm, Remove, RequestRepair
+from raftos.state.domains import members, volumes
 
+REPORT_S = 7 * 24 * 3600
 RETRY_S = 3.0
 """Each request for a repair costs a sync, and a poll of all members."""
 REJOIN_MS = 3_600_000
@@ -35,6 +38,25 @@ class RepairWatcher:
         self._member, self._record, self._journal = member, record, journal
         self._started_s = self._retry_s = time.monotonic()
         self._renewer_peers: list[str] = []
+        member.warning_sources.append(self._warnings)
+
+    def _warnings(self) -> list[Alarm]:
+        """What this member has done automatically in the last week."""
+        member, contents, found = self._member, self._record.contents, []
+        for each in contents.repairs:
+            if abs(time.time() - each.at_s) < REPORT_S:
+                text = f"it repaired itself at {time_text(1000 * each.at_s)}: {each.reason}"
+                found.append(Alarm(REPAIRED, f"{text}; check its disk and memory", member.config.name))
+        if contents.replaced and abs(time.time() - contents.joined_s) < REPORT_S:
+            name = contents.replaced
+            if all(each.name != name for each in member.roster.records().values()):
+                listed = member.reads.query_now(volumes.ListVolumes())
+                items = () if isinstance(listed, RaftosError) else listed.items
+                count = sum(each.node == name and each.state != "removing" for each in items)
+                text = f"{member.config.name} replaced it, and it had {count} volume(s)"
+                check = "`raftos fs fsck` and `raftos volume ls` show what is missing"
+                found.append(Alarm(REPLACED, f"{text}; {REJOIN_ADVICE}. {check}", name))
+        return found
 
     async def step(self) -> None:
         member, record = self._member, self._record
@@ -88,7 +110,10 @@ class RepairWatcher:
         if not silent or has_taken_a_place(member.config, contents.joined_s, status.removed, removed.items):
             await self._keep([])
         elif [records[each].state for each in silent] == ["down"]:  # Of several, one may only be rebooting.
-            _log.warning("removing the dead voter that this member replaces", name=records[silent[0]].name)
+            name = records[silent[0]].name
+            contents.replaced = name
+            await asyncio.to_thread(self._record.save)
+            _log.warning("removing the dead voter that this member replaces", name=name, note=REJOIN_ADVICE)
             await MembershipService(member).remove(Remove(silent[0], force=True), MEMBER, deadline)
 
     async def _keep(self, replaceable: list[str]) -> None:

@@ -12,15 +12,18 @@ Besides linearizability, these invariants hold while clocks jump:
 from __future__ import annotations
 
 import os
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from raftos.client import Client
 from raftos.client.lock import BlockingLock
@@ -219,3 +222,27 @@ def test_write_from_client_with_wrong_clock_is_applied_once(
     assert shim.count("clock_reads") > 0
     with cluster.client() as client:
         assert client.kv.get("a").version == 1
+
+
+def test_corrected_clock_renews_the_certificate_and_ages_the_backup(tmp_path, monkeypatch):
+    def is_valid():
+        pem = ssl.get_server_certificate(("127.0.0.1", member.api_port))
+        certificate = x509.load_pem_x509_certificate(pem.encode())
+        return certificate.not_valid_before_utc < datetime.now(UTC) < certificate.not_valid_after_utc
+
+    def alarms():
+        client.kv.put("a", "1")
+        return [(each.alarm, each.node) for each in client.status().alarms if each.alarm != "SLOW_DISK"]
+
+    monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
+    with shimmed_cluster(tmp_path) as cluster:
+        cluster.start()
+        with cluster.client() as client:
+            cluster.of(member := cluster.leader()).set_clock_ahead(5 * 365 * 24 * HOUR_S)
+            wait_until("the leader is named", lambda: alarms() == [("CLOCK_SKEW", member.name)])
+            client.backup.create(str(tmp_path / "backups"))
+            wait_until("the certificate follows the clock", lambda: not is_valid(), 30)
+            cluster.of(member).heal()
+            client.backup.set_max_age(1)
+            wait_until("the backup is old", lambda: alarms() == [("BACKUP_OVERDUE", None)])
+            wait_until("the certificate is valid", is_valid, 30)

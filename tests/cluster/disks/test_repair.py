@@ -269,6 +269,31 @@ def test_all_hosts_are_replaced_under_new_names(hosts):
     wait_healthy(hosts)
 
 
+def test_replaced_voter_is_reported_and_rejoins_with_the_only_copies(hosts):
+    def warnings():
+        return {(each.alarm, each.node) for each in client.status().warnings}
+
+    fill(hosts, RAFTOS_REMOVE_DEAD_VOTERS="true")
+    files = {f"/one/{number}": os.urandom(100_000) for number in range(30)}
+    with hosts.client(1) as client:
+        for path, content in files.items():
+            client.files.put(path, content, copies=1)
+        hosts.kill(0)
+        hosts.start(3)
+        wait_until("it is reported", lambda: warnings() == {("REPLACED", "n0")}, 90)
+        hosts.start(0)
+        assert hosts.processes[0].wait(60) == 7
+        assert "--rejoin" in (hosts.folder / "n0.log").read_text().splitlines()[-1]
+        hosts.kill(0)
+        assert hosts.run("start", "--rejoin", "--offline", "--data-dir", hosts.directory(0)).returncode == 0
+        hosts.start(0)
+        wait_healthy(hosts)
+        assert {path: client.files.cat(path) for path in files} == files
+        faults.delete_journal(data_of(hosts, 2))
+        wait_until("the repair is reported", lambda: warnings() == {("REPAIRED", "n2")}, 90)
+        assert "REPAIRED n2" in hosts.run("doctor").stdout
+
+
 def test_host_is_replaced_under_its_name_at_a_new_address(hosts):
     fill(hosts, RAFTOS_REMOVE_DEAD_VOTERS="true")
     hosts.kill(2)

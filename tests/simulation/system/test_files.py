@@ -160,5 +160,9 @@ def test_removal_that_would_end_the_quorum_is_rejected_before_files_move():
             await asyncio.sleep(10)
             with pytest.raises(Conflict, match="lose its quorum"):
                 await asyncio.wait_for(client.members.remove(healthy.name), 30)
+            removal = asyncio.create_task(client.members.remove(healthy.name))
+            await asyncio.sleep(2)
+            cluster.boot(dead)
+            assert (await asyncio.wait_for(removal, 120)).changed
 
     simulate(scenario)

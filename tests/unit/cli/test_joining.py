@@ -156,6 +156,17 @@ def test_start_renews_only_the_admin_token_after_secret_rotation(raftos: Raftos,
     assert known["own"] == home.admin_context()
 
 
+def test_advertise_and_port_move_a_member(raftos, tmp_path):
+    data, port = ("--data-dir", str(tmp_path), "--prepare"), free_port()
+    assert raftos("init", "--advertise", "db1:4001", *data).exit_code == 2
+    assert raftos("init", "--advertise", "127.0.0.1", "--port", str(free_port()), *data).exit_code == 0
+    assert raftos("start", "--advertise", "db1", *data).exit_code == 0
+    done = raftos("start", "--advertise", "no host", "--port", str(port), *data)
+    assert (done.exit_code, "is ignored" in done.stderr) == (0, True)
+    config = load_config(tmp_path)
+    assert (config.told_endpoint, config.api_address) == (f"https://db1:{port}", f":{port}")
+
+
 def edit_config(folder: Path, **settings: object) -> Config:
     """Override settings in `member.json`, and return the resulting configuration."""
     file = folder / "member.json"

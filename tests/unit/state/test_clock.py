@@ -10,10 +10,12 @@ import pytest
 
 from raftos.state.clock import DIFFERENCE_MS, MAX_OFFSETS
 from raftos.state.command import Command, decode_result, encode_entry, encode_request
-from raftos.state.domains import chat, kv, members
+from raftos.state.domains import agents, chat, cluster, kv, members, tasks
+from raftos.state.domains.usage.apply import MeterTasks
+from tests.unit.enabling import enabled
 from tests.unit.state.feeder import START_MS, Feeder
 
-OFF_MS = 78_000
+OFF_MS, YEAR_MS = 78_000, 365 * 86_400_000
 
 
 def at(feeder: Feeder, time_ms: int, wall_ms: int, *commands: Command) -> None:
@@ -98,3 +100,42 @@ def test_clock_offsets_are_bounded_and_independent_of_batching(feeders: Callable
     assert one.rows()["clock"] == other.rows()["clock"]
     assert len(one.rows()["clock"]) == MAX_OFFSETS + 1
     assert one.machine.state_hash == other.machine.state_hash
+
+
+@pytest.mark.parametrize(
+    "offsets_ms",
+    [(0, 5 * YEAR_MS, 0, OFF_MS), (0, 0, -3 * YEAR_MS, -3 * YEAR_MS)],
+    ids=["a jump", "wrong from the start"],
+)
+def test_history_and_backup_have_true_dates_after_a_correction(feeder, offsets_ms):
+    enabled(feeder.machine)
+    feeder.ok(chat.Create("r"))
+    for number, offset_ms in enumerate(offsets_ms, 1):
+        now_ms, backup = START_MS + 1000 * number, [cluster.RecordBackup(revision=1)] * (number == 2)
+        at(feeder, now_ms, now_ms + offset_ms, chat.Post("r", "ada", "hello"), *backup)
+    start_ms = START_MS + offsets_ms[2]
+    pages = (feeder.ask(chat.History("r", since_ms=start_ms + each)) for each in (0, 1500, 2500, 4000, 10**6))
+    assert [len(page.items) for page in pages] == [4, 3, 2, 1, 0]
+    assert feeder.ask(cluster.ShowBackup()).completed_ms == start_ms + 2000
+    at(feeder, now_ms + 1, now_ms + 1 + offset_ms, cluster.RecordBackup(revision=2))
+    assert feeder.ask(cluster.ShowBackup()).completed_ms == now_ms + 1 + offset_ms
+
+
+def test_history_keeps_the_messages_from_before_a_clock_was_behind(night):
+    for later_ms, offset_ms in ((5, -YEAR_MS), (6, OFF_MS)):
+        at(night, START_MS + later_ms, START_MS + later_ms + offset_ms, chat.Post("r", "ada", "hello"))
+    assert len(night.ask(chat.History("r", since_ms=START_MS)).items) == 4
+
+
+@pytest.mark.parametrize(("offset_ms", "later_offset_ms"), [(-3 * YEAR_MS, -3 * YEAR_MS), (0, 5 * YEAR_MS)])
+def test_usage_expires_only_once_it_is_old_by_both_clocks(feeder, offset_ms, later_offset_ms):
+    enabled(feeder.machine)
+    feeder.ok(agents.Register(1, "id1", "n1"))
+    feeder.ok(tasks.Submit(tasks.Spec(("true",))))
+    task = tasks.task_of(str(feeder.machine.revision))
+    feeder.ok(tasks.Assign(1, (tasks.Assignment("n1", (task,), start=True),)))
+    at(feeder, START_MS + 1000, START_MS + 1000 + offset_ms, MeterTasks((task,)))
+    for now_ms, rows in ((START_MS + 2000, 1), (START_MS + 4 * YEAR_MS, 0)):
+        assert (MeterTasks(()) in feeder.due(now_ms)) == (not rows)
+        at(feeder, now_ms, now_ms + later_offset_ms, MeterTasks(()))
+        assert len(feeder.rows()["usage"]) == rows

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Mapping
 
 from raftos.levels import BACKUP_RECORD_SINCE
+from raftos.state.clock import corrected
 from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.cluster.types import BackupStatus, RecordBackup, SetBackupMaxAge, ShowBackup
@@ -37,4 +38,7 @@ def apply_max_age(_db: sqlite3.Connection, command: SetBackupMaxAge, context: Co
 
 
 def show(db: sqlite3.Connection, _query: ShowBackup) -> BackupStatus:
-    return backup_status(dict(db.execute("SELECT name, value FROM tallies WHERE name IN (?, ?, ?)", _NAMES)))
+    tallies = dict(db.execute("SELECT name, value FROM tallies WHERE name IN (?, ?, ?)", _NAMES))
+    if tallies.get(_COMPLETED_MS):
+        tallies[_COMPLETED_MS] = corrected(db, tallies[_COMPLETED_MS])
+    return backup_status(tallies)

@@ -13,7 +13,8 @@ from typing import Annotated, ClassVar
 from msgspec import UNSET
 
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound
-from raftos.levels import USAGE_SINCE
+from raftos.levels import USAGE_DATES_SINCE, USAGE_SINCE
+from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Command, Ok, described
 from raftos.state.domain import Context
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, principals
@@ -124,7 +125,10 @@ def _check_budget(db: sqlite3.Connection, principal: str, name: str, *, is_new: 
 
 def meter_tasks(db: sqlite3.Connection, command: MeterTasks, context: Context) -> Ok:
     metering.meter(db, dict.fromkeys(command.tasks), context)
-    db.execute(_OLD, (context.time_ms // metering.DAY_MS - KEPT_DAYS, MAX_ROWS - len(command.tasks)))
+    now_ms = context.time_ms
+    if context.level >= USAGE_DATES_SINCE:  # Either clock may be ahead.
+        now_ms = min(now_ms, context.wall_of(now_ms))
+    db.execute(_OLD, (now_ms // metering.DAY_MS - KEPT_DAYS, MAX_ROWS - len(command.tasks)))
     return Ok(Done([]))
 
 
@@ -153,7 +157,8 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     commands: list[Command] = [
         MeterTasks(tuple(tasks[at : at + MAX_ROWS])) for at in range(0, len(tasks), MAX_ROWS)
     ]
-    if db.execute("SELECT 1 FROM usage WHERE day < ?", (now_ms // metering.DAY_MS - KEPT_DAYS,)).fetchone():
+    [(date_ms,)] = db.execute(f"SELECT min(?1, {wall_of('?1')})", (now_ms,))
+    if db.execute("SELECT 1 FROM usage WHERE day < ?", (date_ms // metering.DAY_MS - KEPT_DAYS,)).fetchone():
         commands.append(MeterTasks(()))
     busy = {account for _, _, account in running}
     accounts = [

@@ -1,0 +1,170 @@
+"""Hosts that were set up with `init` and `join` get other addresses, each in its own network namespace."""
+
+import getpass
+import json
+import os
+import subprocess
+
+import pytest
+
+from raftos.agent.teardown import stop_tasks
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.hosts import RAFTOS
+from tests.network.namespaces import Switch, inside
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(500)]
+
+MEMBERS = ("n1", "n2", "n3")
+
+
+class Site:
+    def __init__(self, folder, switch):
+        self.folder, self.switch, self.daemons = folder, switch, {}
+
+    def spawn(self, name, *arguments, **streams):
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("RAFTOS_")}
+        environment |= {"RAFTOS_TASK_USER": getpass.getuser(), "RAFTOS_TASK_UID_BASE": "0"}
+        environment["RAFTOS_HOME"] = str(self.folder / name)
+        with inside(self.switch.namespace(name)):
+            return subprocess.Popen([RAFTOS, *arguments], env=environment, text=True, **streams)
+
+    def run(self, name, *arguments, check=True):
+        with self.spawn(name, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+            output, errors = process.communicate()
+        assert not (check and process.returncode), (arguments, output, errors)
+        return output.strip()
+
+    def start(self, name, *options):
+        with (self.folder / f"{name}.log").open("a") as log:
+            self.daemons[name] = self.spawn(name, "start", *options, stdout=log, stderr=log)
+
+    def power_off(self, name):
+        with self.daemons.pop(name) as daemon:
+            daemon.kill()
+        stop_tasks(self.folder / name / "member/data")
+
+    def set_address(self, name, address):
+        ip = ["ip", "-n", self.switch.namespace(name), "addr"]
+        subprocess.run([*ip, "flush", "dev", "eth0", "scope", "global"], check=True)
+        if address:
+            added = [f"{address}/64", "nodad"] if ":" in address else [f"{address}/24"]
+            subprocess.run([*ip, "add", *added, "dev", "eth0"], check=True)
+
+    def create(self, **options):
+        made = json.loads(self.run("n1", "init", "--name", "n1", "--prepare", "-o", "json"))
+        self.start("n1")
+        self.wait("n1 leads", lambda status: status["leader"])
+        for name in MEMBERS[1:]:
+            self.run(name, *made["join"].split()[1:], "--name", name, "--prepare", *options.get(name, ()))
+            self.start(name)
+        self.wait(
+            "all vote", lambda status: [each["role"] for each in status["nodes"]].count("follower") == 2
+        )
+        return made["endpoint"]
+
+    def wait(self, what, holds, at="n1"):
+        wait_until(what, lambda: holds(json.loads(self.run(at, "status", "-o", "json", check=False))), 60)
+
+    def wait_for_address(self, name, address):
+        url = f"https://[{address}]:4001" if ":" in address else f"https://{address}:4001"
+
+        def has_moved(status):
+            found = [(each["name"], each["endpoint"], each["state"]) for each in status["nodes"]]
+            return (name, url, "alive") in found and not status["alarms"] + status["warnings"]
+
+        self.wait(f"{name} is healthy at {address}", has_moved, at=name)
+
+    def check_work(self, name, address):
+        self.run(name, "kv", "put", name, address)
+        assert self.run("n2", "kv", "get", name) == address
+        (file := self.folder / "upload").write_text(content := os.urandom(1 << 20).hex())
+        self.run(name, "fs", "put", file, f"/{name}")
+        assert self.run("n3", "fs", "cat", f"/{name}") == content
+        script = f'test "$RAFTOS_TASK_ADDRESS" = {address}'
+        self.run("n1", "task", "submit", "--node", name, "--wait", "--", "sh", "-c", script)
+
+
+@pytest.fixture
+def site(tmp_path):
+    with Switch([*MEMBERS, "a1"]) as switch:
+        yield (made := Site(tmp_path, switch))
+        for name in list(made.daemons):
+            made.power_off(name)
+    assert not [log for log in tmp_path.glob("*.log") if "Traceback" in log.read_text()]
+
+
+@pytest.mark.parametrize("prefix", ["10.77.0.", "fd77::"])
+def test_hosts_reboot_with_new_addresses_one_after_another(site, prefix):
+    for number, name in enumerate([*MEMBERS, "a1"], 1):
+        site.set_address(name, f"{prefix}{number}")
+    endpoint = site.create()
+    token = site.run("n1", "token", "create", "--role", "admin")
+    site.run("a1", "login", endpoint, "--token", token)
+    site.start("a1", "--agent", "--name", "a1")
+    site.wait("the agent has joined", lambda status: len(status["nodes"]) == 4)
+    for name, number in (("n3", 13), ("n1", 11 if ":" in prefix else 3), ("n2", 12), ("a1", 14)):
+        if name == "a1":
+            saved = site.folder / "a1/member/member.json"
+            wait_until(
+                "the agent has saved a new endpoint", lambda file=saved: f"{prefix}13" in file.read_text(), 60
+            )
+        site.power_off(name)
+        site.set_address(name, address := f"{prefix}{number}")
+        site.start(name)
+        if name in MEMBERS:
+            site.wait_for_address(name, address)
+        site.check_work(name, address)
+
+
+def test_running_member_follows_its_host_and_rejoins_there(site):
+    site.create()
+    site.power_off("n1")
+    (site.folder / "n1/member/member.address").unlink()  # As in a directory of 0.5.0.
+    site.run("n1", "start", "--prepare")
+    site.set_address("n1", None)  # The daemon starts before DHCP has answered.
+    site.start("n1")
+    wait_until("it serves", lambda: (site.folder / "n1.log").read_text().count('"serving"') == 2, 60)
+    for address in ("10.77.0.21", "10.77.0.1", "10.77.0.31"):
+        site.set_address("n1", address)
+        site.wait_for_address("n1", address)
+    site.run("n2", "node", "remove", "n1", "--yes", "--force")
+    assert site.daemons["n1"].wait(60) == 7
+    assert "--rejoin" in (site.folder / "n1.log").read_text().splitlines()[-1]
+    for address, options in (("10.77.0.41", ["--rejoin"]), ("10.77.0.51", [])):
+        site.power_off("n1")
+        site.set_address("n1", address)
+        site.start("n1", *options)
+        site.wait_for_address("n1", address)
+    site.check_work("n1", address)
+
+
+def warnings_of(status):
+    return {(each["alarm"], each["node"]) for each in status["warnings"]}
+
+
+def test_given_address_stays_and_is_reported_until_another_is_given(site):
+    site.create(n3=("--advertise", "10.77.0.3"))
+    site.power_off("n3")
+    site.set_address("n3", "10.77.0.13")
+    site.start("n3")
+    site.wait("it is reported", lambda status: warnings_of(status) == {("NO_ENDPOINT", "n3")})
+    site.run("n1", "status", "--check")
+    assert '"refused"' not in (site.folder / "n2.log").read_text()
+    assert "NO_ENDPOINT n3" in site.run("n1", "doctor")
+    for options in (["--advertise", "10.77.0.13"], []):
+        site.power_off("n3")
+        site.start("n3", *options)
+        site.wait_for_address("n3", "10.77.0.13")
+    site.check_work("n3", "10.77.0.13")
+
+
+def test_cut_link_is_named_at_every_member(site):
+    site.create()
+    site.switch.drop("n1", "n2")
+    for name in MEMBERS:
+        url = f"https://{site.switch.address(name)}:4001"
+        status = ("status", "-o", "json", "--endpoint", url)
+        wait_until("it is named", lambda status=status: "n1 and n2" in site.run("n3", *status), 60)
+    site.run("n3", *status, "--check")
+    site.switch.heal()
+    site.wait_for_address("n2", "10.77.0.2")
