@@ -35,6 +35,7 @@ never falls.
 |       |         | late claims of chunks, assignment in the entry of the submission                  |
 | 7     | 0.6.0   | one process for each identity, the length of a task's pauses                      |
 |       |         | usage survives a cluster time that is ahead                                       |
+|       |         | the number of each principal's queued tasks                                       |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -277,6 +278,9 @@ PAUSE_REASON_SINCE = 7
 
 USAGE_DATES_SINCE = 7
 """Usage expires only once it is old by both cluster time and the wall clock."""
+
+QUEUE_COUNTS_SINCE = 7
+"""The state counts each principal's queued tasks, so that checking their limit reads one row."""
 
 
 def unknown(level: int) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 
+from raftos.levels import QUEUE_COUNTS_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import LIMITED_RESOURCES, Origin, principals
@@ -21,6 +22,7 @@ from raftos.state.domains.tasks.spec import (
     amount_of,
 )
 
+_QUEUED = "SELECT ifnull(sum(queued), 0) FROM task_queues WHERE principal = ?"
 _UNFINISHED = """
 SELECT ifnull(sum(open), 0) FROM submissions INDEXED BY submissions_unfinished
 WHERE principal = ? AND principal > 0 AND ended_ms IS NULL
@@ -37,6 +39,7 @@ class Admission:
 
     def __init__(self, db: sqlite3.Connection, origin: Origin | None, context: Context) -> None:
         self._db = db
+        self._is_counted = context.level >= QUEUE_COUNTS_SINCE
         self._principal = origin.principal if origin else ""
         self._limits = limits_of(db, origin.principal, context.level) if origin else {}
 
@@ -64,8 +67,8 @@ class Admission:
         if not count or (limit := self._limits.get("queued")) is None:
             return None
         number = None if is_later else principals.number_of(self._db, self._principal)
-        [(queued,)] = self._db.execute(_UNFINISHED, (number,))
-        if queued + count > limit.amount:
+        [(queued,)] = self._db.execute(_QUEUED if self._is_counted else _UNFINISHED, (number,))
+        if queued + count > limit.amount and not self._is_counted:
             queued -= self._db.execute(_RUNNING, (number,)).fetchone()[0]
         if queued + count <= limit.amount:
             return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import PAUSE_SINCE, TASKS_SINCE
+from raftos.levels import PAUSE_SINCE, QUEUE_COUNTS_SINCE, TASKS_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.tasks.apply import (
     apply_assign,
@@ -23,7 +23,7 @@ from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.queries import due, list_tasks, show
-from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, SUCCEEDED
+from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, RUNNING, SUCCEEDED
 from raftos.state.domains.tasks.summaries import (
     SUMMARY_ANSWERS,
     GetDefinition,
@@ -62,7 +62,7 @@ from raftos.state.domains.tasks.types import (
     TasksSubmitted,
     Trim,
 )
-from raftos.state.tally import ROW_BYTES, Tally
+from raftos.state.tally import ROW_BYTES, Tally, enabled_level
 
 SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS submissions (
@@ -134,6 +134,10 @@ submissions.id << {NUMBER_BITS}
         AND submissions.id << {NUMBER_BITS} | {NUMBER_MASK})
 FROM submissions
 """
+_QUEUED = f"""
+SELECT principal, count(*) FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE state < {RUNNING} AND principal > 0 GROUP BY principal
+"""
 _KEPT_BYTES = """
 SELECT (SELECT ifnull(sum(?1 + length(kept)), 0) FROM submissions)
     + (SELECT ifnull(sum(?1 + ifnull(length(item), 0) + ifnull(length(result), 0)), 0) FROM tasks)
@@ -174,6 +178,9 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
         yield f"{tallied} tasks are counted, {tasks} are stored, {total} belong to a submission"
     strays = db.execute("SELECT task FROM task_attempts WHERE task NOT IN (SELECT id FROM tasks)")
     yield from (f"task {task} does not exist, but has a stored attempt" for (task,) in strays)
+    if enabled_level(db) >= QUEUE_COUNTS_SINCE:
+        wrong = set(db.execute(_QUEUED)) ^ set(db.execute("SELECT principal, queued FROM task_queues"))
+        yield from (f"the queued tasks of principal {number} are miscounted" for number in dict(wrong))
 
 
 DOMAIN = Domain(

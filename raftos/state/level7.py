@@ -1,0 +1,30 @@
+"""The step that level 7 takes. It only adds to format 13, so that 0.4.0 can still make backups."""
+
+import sqlite3
+
+_COUNT_QUEUED = """
+INSERT INTO task_queues SELECT principal, iif(new.state < 2, 1, -1) FROM submissions
+WHERE id = new.id >> 20 AND principal > 0
+ON CONFLICT (principal) DO UPDATE SET queued = queued + excluded.queued
+"""
+
+
+def _count_queued_tasks(db: sqlite3.Connection) -> None:
+    """Keep the number of each principal's tasks that have not started, which is a state below 2."""
+    if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'tasks'").fetchone():
+        return
+    for statement in (
+        "CREATE TABLE task_queues (principal INTEGER PRIMARY KEY, queued INTEGER NOT NULL) STRICT",
+        """INSERT INTO task_queues SELECT principal, count(*)
+        FROM tasks CROSS JOIN submissions ON submissions.id = tasks.id >> 20
+        WHERE state < 2 AND principal > 0 GROUP BY principal""",
+        f"CREATE TRIGGER task_added AFTER INSERT ON tasks WHEN new.state < 2 BEGIN {_COUNT_QUEUED}; END",
+        f"""CREATE TRIGGER task_moved AFTER UPDATE OF state ON tasks WHEN (old.state < 2) != (new.state < 2)
+        BEGIN {_COUNT_QUEUED}; END""",
+        """CREATE TRIGGER task_queue_emptied AFTER UPDATE ON task_queues WHEN new.queued = 0
+        BEGIN DELETE FROM task_queues WHERE principal = new.principal; END""",
+    ):
+        db.execute(statement)
+
+
+ACTIONS = (_count_queued_tasks,)
