@@ -1,11 +1,10 @@
 """The leader's in-memory view of nodes and unfinished tasks.
 
 The cache is loaded from the tables when a member becomes leader, and then follows committed events. Planning
-does not modify it, so a plan that is rejected or lost leaves no trace, and the next round plans from scratch.
+assigns nothing in it, so a plan that is rejected or lost leaves no trace.
 
-The tasks of a submission are interchangeable, and so are one principal's submissions with the same demand.
-These share a `DemandQueue`, oldest first, so a round examines only the heads of a few queues however many
-tasks wait. Nodes are in `ranking`, a heap with the least used first, whose outdated entries are skipped.
+The submissions that can be placed are in the index `ready`. Nodes are in `ranking`, a heap with the least
+used first, whose outdated entries are skipped.
 """
 
 from __future__ import annotations
@@ -13,16 +12,20 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 
 from raftos.common.histogram import Histogram
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE
+from raftos.scheduler.fleet import Fleet
+from raftos.scheduler.index import ReadyIndex
 from raftos.scheduler.nodes import Hold, Node, Ranked, Reservation, TaskLocation
-from raftos.scheduler.queues import DemandKey, DemandQueue, Queue, key_of
-from raftos.scheduler.shares import Owner, Shares
+from raftos.scheduler.queues import Queue
+from raftos.scheduler.search import Search
+from raftos.scheduler.shares import Owner, Shares, add_needs
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import (
     ASSIGNED,
@@ -46,8 +49,8 @@ NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
 """Node load is rounded down to tenths, so that the order of nodes does not change with every heartbeat."""
-LOADED_SUBMISSIONS, LOADED_TASKS = 500, 10_000
-"""How many a new leader loads in one iteration of the event loop."""
+AHEAD_MS = 300
+"""How much work is queued on a node in advance. A task is short if two fit into this time."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
@@ -55,7 +58,7 @@ _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 class SchedulerCache:
     """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
-    def __init__(self, owner_of: Callable[[int], Owner] = lambda _: Owner()) -> None:
+    def __init__(self, owner_of: Callable[[int], Owner] = lambda _: Owner()) -> None:  # noqa: PLR0915 - fields
         self._owner_of = owner_of
         self._now_ms = 0
         self.shares = Shares()
@@ -68,15 +71,23 @@ class SchedulerCache:
         self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}
         """The tasks and nodes of the `tasks.AssignNew` commands in flight, by log index."""
         self.nodes: dict[str, Node] = {}
+        self.fleet = Fleet(self.nodes)
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
         self.queues: dict[int, Queue] = {}
-        self.demand_queues: dict[DemandKey, DemandQueue] = {}
+        self.ready = ReadyIndex()
+        self.searches: defaultdict[tuple[str, int], Search] = defaultdict(Search)
+        self.is_searching = False
+        """Whether the last round of placement spent its budget before it placed a task."""
+        self.short: set[int] = set()
+        """The submissions whose tasks may be prefetched."""
         self.places: dict[int, TaskLocation] = {}
-        self.ahead: set[int] = set()
+        self.ahead: dict[int, None] = {}
         """Tasks that are assigned to a node but not yet allowed to start."""
         self.instances: dict[int, str] = {}
         """The service of each task that is an instance, as the service planner last saw it."""
+        self.changed_services: dict[str, None] = {}
+        """The services that have changed, or whose tasks have, since their controller read them."""
         self.holds: dict[str, dict[int, Hold]] = {}
         """By node, and by the instance to replace. The service planner releases those that are not needed."""
         self.avoid: dict[int, str] = {}
@@ -90,7 +101,7 @@ class SchedulerCache:
         self.ranking: list[Ranked] = []
         self._used: dict[str, None] = {}
         self.changes = 0
-        """Counts the applied log entries with task or agent events, so the scheduler knows when to plan."""
+        """Grows with every change of the tasks or nodes, so that the scheduler knows when to plan."""
         self._updates: dict[str, list[tuple[int, int]]] = {}
         """The nodes to notify of changed assignments, each with the attempts newly allowed to start."""
         self._ended_now: set[int] = set()
@@ -101,7 +112,9 @@ class SchedulerCache:
         self.unchecked: set[int] = set()
         """Submissions that must not be placed before checking that their secrets can be delivered."""
         self.unexplained: set[int] = set()
-        """Submissions whose reason for being blocked has changed, and is not committed to the log yet."""
+        """The submissions that are not ready, and whose stored reason is outdated."""
+        self.explained: set[int] = set()
+        """The submissions that are ready, and have a stored reason."""
         self.has_blocked = False
         """Whether any submission was blocked in this term because its secrets could not be delivered."""
         self.has_ended = False
@@ -122,10 +135,11 @@ class SchedulerCache:
         agents: Iterable[Agent],
         now_ms: int,
     ) -> None:
-        """Fill an empty cache. It may be filled in parts, in the order of the arguments."""
-        self._now_ms = now_ms
+        """Add a part of the stored state. A submission must be added before its tasks."""
+        self._now_ms = max(self._now_ms, now_ms)
         for each in submissions:
-            self._queue(each.id, each.demand, each.created_ms, waits=each.waits).explained = each.explained
+            queue = self._queue(each.id, each.demand, each.created_ms, waits=each.waits)
+            queue.since_ms, queue.explained = each.created_ms, each.explained
         for task in tasks:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
@@ -134,22 +148,6 @@ class SchedulerCache:
         for agent in agents:
             self.update_agent(agent)
         self._rank_used()
-
-    async def load_in_steps(
-        self,
-        submissions: Sequence[OpenSubmission],
-        tasks: Sequence[OpenTask],
-        agents: Iterable[Agent],
-        now_ms: int,
-    ) -> None:
-        """Like `load`, but lets the event loop run meanwhile."""
-        for at in range(0, len(submissions), LOADED_SUBMISSIONS):
-            self.load(submissions[at : at + LOADED_SUBMISSIONS], (), (), now_ms)
-            await asyncio.sleep(0)
-        for at in range(0, len(tasks), LOADED_TASKS):
-            self.load((), tasks[at : at + LOADED_TASKS], (), now_ms)
-            await asyncio.sleep(0)
-        self.load((), (), agents, now_ms)
 
     def update_agent(self, agent: Agent) -> None:
         """Add or update a node from its agent's record."""
@@ -162,26 +160,21 @@ class SchedulerCache:
         node.draining = agent.draining or agent.labels.get(SHUTTING_DOWN) == "yes"
         node.capacity, node.free = agent.capacity, agent.capacity.copy()
         node.level = agent.supported_level
-        node.too_large.clear()
         # Recompute the node's free resources from its tasks, because its capacity may have changed.
         for task in node.tasks:
-            demand = self.queues[task >> NUMBER_BITS].demand
-            self._use(node, demand, 1)
-            if any(agent.capacity.get(name, 0) < amount for name, amount in demand.needs.items()):
-                node.too_large.add(task)
+            self._use(node, self.queues[task >> NUMBER_BITS].demand, 1)
         node.labels = {**agent.labels, "node": agent.name}
+        node.update_emptied()
+        self.fleet = Fleet(self.nodes)
         self.rank(node)
 
     def note_explained(self, explained: Iterable[tuple[int, str]]) -> None:
         """Record the committed explanations, as (submission, reason), of why tasks are still pending."""
         for number, reason in explained:
-            if number in self.queues:
-                queue = self.queues[number]
+            if (queue := self.queues.get(number)) is not None:
                 queue.explained = reason
-                if reason == queue.blocked or queue.placeable() > 0:
-                    self.unexplained.discard(number)
-                else:  # It left the queue while the reason was being committed.
-                    self.unexplained.add(number)
+                self._track_reason(queue)
+                self._note_service(queue)
 
     def forget(self, name: str) -> None:
         """Mark a node as removed. Its tasks stay assigned to it until they are declared lost."""
@@ -190,12 +183,16 @@ class SchedulerCache:
             if node.agent is not None:
                 self.names.pop(node.agent.id, None)
             node.is_known = node.alive = False
+            self.fleet = Fleet(self.nodes)
             self.rank(node)
 
     # Updating the cache from committed events
 
     def follow(self, batch: EventBatch) -> list[str]:
         """Apply the events of one log entry; return the names of the agents whose records changed."""
+        if b"services.changed" in batch.body:
+            events = (event for _, event in _decode(batch.body) if event["type"] == "services.changed")
+            self.changed_services |= {event["name"]: None for event in events}
         if b"tasks." not in batch.body and b"agents." not in batch.body:
             return []
         agents, self._now_ms = [], batch.time_ms
@@ -215,13 +212,13 @@ class SchedulerCache:
         queue = self._queue(number, _demand(event["demand"]), now_ms, waits=event["waits"])
         at = number << NUMBER_BITS | first
         queue.waiting.update(dict.fromkeys(range(at, at + event["count"])))
-        self._sync_demand_queue(queue)
+        self._sync(queue)
 
     def _released(self, event: dict[str, Any], _now_ms: int) -> None:
         queue = self.queues.get(int(event["id"]))
         if queue is not None:
             queue.waits = False
-            self._sync_demand_queue(queue)
+            self._sync(queue)
 
     def _assigned(self, event: dict[str, Any], now_ms: int) -> None:
         state = RUNNING if event["started"] else ASSIGNED
@@ -238,7 +235,8 @@ class SchedulerCache:
         for task in map(task_of, event["tasks"]):
             self.places[task].state = RUNNING
             self._set_end(task, self.places[task], now_ms + self.queues[task >> NUMBER_BITS].limit_ms)
-            self.ahead.discard(task)
+            self.ahead.pop(task, None)
+            self._note_service(self.queues[task >> NUMBER_BITS])
             started.append((task, self.places[task].attempt))
             self._observe_wait(task, now_ms)
             together = self.queues[task >> NUMBER_BITS].demand.together or 1
@@ -254,7 +252,8 @@ class SchedulerCache:
     def _stopping(self, event: dict[str, Any], _now_ms: int) -> None:
         for task in map(task_of, event["tasks"]):
             self.places[task].state = STOPPING
-            self.ahead.discard(task)
+            self.ahead.pop(task, None)
+            self._note_service(self.queues[task >> NUMBER_BITS])
             self.cancelled.add(task >> NUMBER_BITS)
         self._updates.setdefault(event["node"], [])
 
@@ -272,7 +271,9 @@ class SchedulerCache:
                 self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
             # One log entry can requeue a task and then cancel it, because a task that must run together with
             # it failed. The `ended` event is delivered first, so do not queue such a task again.
-            if task not in self._ended_now:
+            if task not in self._ended_now and (queue := self.queues.get(number)):
+                if queue.demand.together:
+                    queue.requeued[task] = None
                 self._wait(task, event["not_before_ms"], now_ms)
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
@@ -285,8 +286,8 @@ class SchedulerCache:
                 self._leave_queue(task)
             elif event["state"] == "succeeded":
                 self._note_start(place.node, now_ms, failed=False)
-        if ended:
-            self._sync_demand_queue(self.queues[first >> NUMBER_BITS])
+        if queue := self.queues.get(first >> NUMBER_BITS):
+            self._sync(queue)
         if event["state"] != "succeeded":
             self._ended_now.update(ended)
         if event["state"] == "cancelled" and event["open"]:
@@ -300,51 +301,48 @@ class SchedulerCache:
         self.has_ended = True
         if (queue := self.queues.get(number)) is not None:
             queue.waits = True
-            self._sync_demand_queue(queue)
+            self._sync(queue)
 
     def block(self, number: int, reason: str) -> None:
         """Block the placement of a submission's tasks; an empty reason unblocks it."""
         queue = self.queues[number]
         if queue.blocked != reason:
             queue.blocked, self.has_blocked = reason, True
-            self.unexplained.add(number)
-            self._sync_demand_queue(queue)
-
-    def contenders(self) -> list[Queue]:
-        """The oldest submission of each demand queue that its owner's policies let start."""
-        heads = (self.queues[each.order[0]] for each in self.demand_queues.values())
-        return [queue for queue in heads if not self.shares[queue.line.principal].obstacle(queue.demand)]
+            self.changes += 1
+            self._sync(queue)
 
     # Tracking pending and assigned tasks
 
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
         queue = self.queues.get(number)
         if queue is None:
-            principal, is_sensitive, limit_ms = self._owner_of(number)
-            key = key_of(principal, demand)
-            queue = self.queues[number] = Queue(number, demand, key, since_ms, waits, is_sensitive, limit_ms)
+            principal, is_sensitive, limit_ms, service = self._owner_of(number)
+            queue = Queue(number, demand, principal, since_ms, waits, is_sensitive, limit_ms, service)
+            self.queues[number] = queue
             self.shares.add_submission(principal)
             if demand.secrets:
                 self.unchecked.add(number)
         return queue
 
-    def _sync_demand_queue(self, queue: Queue) -> None:
-        """Add a submission to the scheduling queue if it has tasks ready to place; otherwise remove it."""
-        demand_queue = self.demand_queues.get(queue.line)
+    def _sync(self, queue: Queue) -> None:
+        """Add a submission to the index if it has tasks ready to place; otherwise remove it."""
         if queue.placeable() > 0:
-            if demand_queue is None:
-                demand_queue = self.demand_queues[queue.line] = DemandQueue(queue.line)
-            demand_queue.add(queue.number)
-        elif demand_queue is not None:
-            self._leave_demand_queue(demand_queue, queue.number)
-            if queue.explained:
-                self.unexplained.add(queue.number)
+            self.ready.changed[queue.number] = queue
+        else:
+            self.ready.remove(queue.number)
+            self.reserving.pop(queue.number, None)
+        self._track_reason(queue)
+        self._note_service(queue)
 
-    def _leave_demand_queue(self, demand_queue: DemandQueue, number: int) -> None:
-        demand_queue.discard(number)
-        self.reserving.pop(number, None)
-        if not demand_queue.members:
-            del self.demand_queues[demand_queue.key]
+    def _track_reason(self, queue: Queue) -> None:
+        self.explained.discard(queue.number)
+        self.unexplained.discard(queue.number)
+        if queue.explained != queue.blocked and not queue.waits:
+            (self.explained if queue.placeable() > 0 else self.unexplained).add(queue.number)
+
+    def _note_service(self, queue: Queue) -> None:
+        if queue.service:
+            self.changed_services[queue.service] = None
 
     def _wait(self, task: int, not_before_ms: int, now_ms: int) -> None:
         queue = self.queues[task >> NUMBER_BITS]
@@ -356,13 +354,14 @@ class SchedulerCache:
         else:
             self.asleep.discard(task)
             queue.waiting[task] = None
-        self._sync_demand_queue(queue)
+        self._sync(queue)
 
     def release_due(self, now_ms: int) -> None:
         """Requeue the delayed tasks whose earliest start time has passed."""
         while self.resting and self.resting[0][0] <= now_ms:
             _, task = heapq.heappop(self.resting)
             if task in self.asleep:
+                self.changes += 1
                 self._wait(task, 0, now_ms)
 
     def _leave_queue(self, task: int) -> None:
@@ -371,19 +370,20 @@ class SchedulerCache:
         queue = self.queues.get(task >> NUMBER_BITS)
         if queue is not None:
             queue.waiting.pop(task, None)
+            queue.requeued.pop(task, None)
 
     def _place(self, task: int, place: TaskLocation, since_ms: int) -> None:
         queue = self.queues[task >> NUMBER_BITS]
         queue.under_way += 1
-        self.shares[queue.line.principal].hold(queue.demand, 1, self._now_ms)
+        self.shares[queue.principal].hold(queue.demand, 1, self._now_ms)
         self.reserving.pop(queue.number, None)
-        self._sync_demand_queue(queue)
+        self._sync(queue)
         self.places[task] = place
         if place.state == ASSIGNED:
-            self.ahead.add(task)
+            self.ahead[task] = None
         node = self._node(place.node)
         node.tasks.add(task)
-        self._use(node, queue.demand, 1)
+        self._occupy(node, queue, 1)
         if place.state == RUNNING or queue.demand.ports:  # Otherwise it is queued behind other tasks.
             self._set_end(task, place, since_ms + queue.limit_ms)
         if self.holds and (ended := self.hold_for(task, place.node)) is not None:
@@ -414,14 +414,14 @@ class SchedulerCache:
         """Remove a task from its node, and return its former location, if any."""
         place = self.places.pop(task, None)
         if place is not None:
-            self.ahead.discard(task)
+            self.ahead.pop(task, None)
             queue, node = self.queues[task >> NUMBER_BITS], self._node(place.node)
             queue.under_way -= 1
-            self.shares[queue.line.principal].hold(queue.demand, -1, self._now_ms)
+            self.shares[queue.principal].hold(queue.demand, -1, self._now_ms)
             node.tasks.discard(task)
             self._set_end(task, place, math.inf)
-            self._use(node, queue.demand, -1)
-            self._sync_demand_queue(queue)
+            self._occupy(node, queue, -1)
+            self._sync(queue)
             self._updates.setdefault(place.node, [])
             if task in self.instances and place.state != ASSIGNED:
                 self._hold(task, place.node, queue.demand)
@@ -434,16 +434,16 @@ class SchedulerCache:
         elif any(task in held for held in self.holds.values()):
             return
         self.holds.setdefault(node, {})[task] = Hold(
-            self.instances[task], demand, self.queues[task >> NUMBER_BITS].line.principal
+            self.instances[task], demand, self.queues[task >> NUMBER_BITS].principal
         )
 
     def _drop(self, number: int) -> None:
-        self.unchecked.discard(number)
-        self.unexplained.discard(number)
+        for numbers in (self.unchecked, self.unexplained, self.explained, self.short):
+            numbers.discard(number)
+        self.ready.remove(number)
+        self.reserving.pop(number, None)
         if (queue := self.queues.pop(number, None)) is not None:
-            self.shares[queue.line.principal].submissions -= 1
-            if (demand_queue := self.demand_queues.get(queue.line)) is not None:
-                self._leave_demand_queue(demand_queue, number)
+            self.shares[queue.principal].submissions -= 1
 
     # Tracking the usage and ranking of nodes
 
@@ -452,6 +452,12 @@ class SchedulerCache:
         if node is None:
             node = self.nodes[name] = Node(name)
         return node
+
+    def _occupy(self, node: Node, queue: Queue, times: int) -> None:
+        self._use(node, queue.demand, times)
+        if (queue.service or queue.demand.session) and queue.limit_ms == math.inf:
+            add_needs(node.lasting, queue.demand, times)
+            node.update_emptied()
 
     def _use(self, node: Node, demand: Demand, times: int) -> None:
         free = node.free
@@ -500,10 +506,15 @@ class SchedulerCache:
         if queue is not None:
             before = wall_ms if queue.usual_ms is None else queue.usual_ms
             queue.usual_ms = max(wall_ms, before + (wall_ms - before) / 8)
+            if 2 * queue.usual_ms <= AHEAD_MS and not (queue.demand.ports or queue.demand.together):
+                self.short.add(queue.number)
+            else:
+                self.short.discard(queue.number)
 
     def rank(self, node: Node) -> None:
         """Update a node's position in the heap of least used nodes, after its usage or state changed."""
         node.rank += 1
+        node.room = node.room_with(node.free.copy(), MAX_TASKS_PER_NODE - len(node.tasks))
         if node.alive and not node.draining:
             heapq.heappush(self.ranking, Ranked(node.used(node.free), node.load, node.name, node.rank))
         if len(self.ranking) > 4 * len(self.nodes) + 16:

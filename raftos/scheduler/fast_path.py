@@ -54,7 +54,7 @@ class FastPath:
             return []
         now_ms = member.consensus.cluster_time_ms()
         is_retry_due = cache.resting and cache.resting[0][0] <= now_ms
-        if is_retry_due or cache.demand_queues or cache.placing or cache.ahead or cache.holds:
+        if is_retry_due or cache.ready or cache.placing or cache.ahead or cache.holds:
             return []
         self.applied(member.machine.applied_index)  # An entry can be built before the listeners are called.
         if not (tasks := member.read_now(lambda db: self._read(db, submits))):

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
-from raftos.scheduler.nodes import Node
+import msgspec
+
+from raftos.scheduler.queues import Queue
 from raftos.state.domains.tasks import Demand
 
 MAX_TASKS_PER_NODE = 4_000
@@ -13,28 +16,51 @@ lists them all (`MAX_HELD`).
 """
 
 
-def matches(node: Node, demand: Demand) -> bool:
-    return node.level >= demand.level and has_labels(node, demand)
+class Room(msgspec.Struct, frozen=True, gc=False):
+    """What a node offers to more tasks. Its dictionaries never change."""
+
+    free: dict[str, int] = {}
+    labels: dict[str, str] = {}
+    level: int = 0
+    slots: int = 0
+    limit_ms: float = math.inf
+    """On a reserved node, a task that can run for longer than this must fit into `spare` too."""
+    spare: dict[str, int] | None = None
+
+    def count(self, queue: Queue) -> int:
+        """How many tasks of a submission may start here."""
+        demand = queue.demand
+        count = min(self.slots, count_fitting(self.free, demand))
+        if count <= 0 or self.level < demand.level or not demand.where.items() <= self.labels.items():
+            return 0
+        if queue.limit_ms <= self.limit_ms:
+            return count
+        return 0 if self.spare is None else min(count, count_fitting(self.spare, demand))
+
+    def covers(self, other: Room) -> bool:
+        """Whether everything that fits into `other` fits here."""
+        return (
+            self.slots >= other.slots
+            and self.limit_ms >= other.limit_ms
+            and (self.level, self.labels) == (other.level, other.labels)
+            and _covers(self.free, other.free)
+            and (other.spare is None or (self.spare is not None and _covers(self.spare, other.spare)))
+        )
 
 
-def has_labels(node: Node, demand: Demand) -> bool:
-    return all(node.labels.get(label) == value for label, value in demand.where.items())
+def _covers(amounts: Mapping[str, int], others: Mapping[str, int]) -> bool:
+    return all(amounts.get(name, 0) >= amount for name, amount in others.items())
 
 
 def fits(amounts: Mapping[str, int], demand: Demand) -> bool:
-    return all(amounts.get(name, 0) >= amount for name, amount in demand.needs.items())
+    return _covers(amounts, demand.needs)
 
 
 def count_fitting(amounts: Mapping[str, int], demand: Demand) -> int:
-    counts = (amounts.get(name, 0) // amount for name, amount in demand.needs.items() if amount)
-    return min((*counts, MAX_TASKS_PER_NODE))
-
-
-def can_take(node: Node, demand: Demand) -> bool:
-    """Whether the node could run a task with this demand if it were idle."""
-    return matches(node, demand) and fits(node.capacity, demand)
-
-
-def room_of(node: Node, demand: Demand) -> int:
-    """How many tasks with this demand the node could run if it were idle."""
-    return count_fitting(node.capacity, demand)
+    count = MAX_TASKS_PER_NODE
+    for name, amount in demand.needs.items():
+        if amount and (times := amounts.get(name, 0) // amount) < count:
+            if times <= 0:
+                return 0
+            count = times
+    return count

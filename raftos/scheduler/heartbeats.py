@@ -32,7 +32,6 @@ import msgspec
 from raftos.common.limits import LEASE_SHARE
 from raftos.levels import GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
-from raftos.scheduler import stealing
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.endings import ending_of
 from raftos.scheduler.holders import COPY_WAIT_MS, Holders
@@ -172,9 +171,6 @@ class HeartbeatTracker:
                 )
                 if not ended.started and ended.reason:
                     self.cache.nodes[name].obstacle = ended.reason
-            ended_tasks = (task_of(each.task) for each in sync.ends)
-            recalled = stealing.in_the_way_of_successors(self.cache, self.cache.nodes[name], ended_tasks)
-            commands += [tasks.Recall(self._term, tuple(part)) for part in _batches(recalled)]
             starts += [
                 Starting(name, task_of(wanted.task), wanted.attempt, wanted.ports)
                 for wanted in sync.starts

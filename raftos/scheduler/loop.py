@@ -3,8 +3,8 @@
 | step    | action                                                                                  |
 |---------|-----------------------------------------------------------------------------------------|
 | claim   | commit `agents.lead` for this term, which fences off earlier leaders                    |
-| load    | load the cache from one read of the tables, then apply the events buffered meanwhile    |
-| round   | on each change or tick: plan, submit the commands and wait for their results            |
+| load    | load the running tasks and begin to respond, then load the queue (`loading.py`)         |
+| round   | on each change or tick: plan within a budget, and submit the commands                   |
 | respond | record heartbeats, submit their commands, confirm leadership, and respond (`commits.py`)|
 | notify  | push updates to the agents that are long-polling at a member                            |
 
@@ -15,7 +15,6 @@ leases are safe.
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -36,26 +35,24 @@ from raftos.member.health.reports import Machines
 from raftos.member.member import Member
 from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
-from raftos.scheduler import metrics, placement, shares, stealing, waiting
+from raftos.scheduler import loading, metrics, placement, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.commits import HeartbeatCommits
 from raftos.scheduler.environment import with_environment
 from raftos.scheduler.fast_path import FastPath
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.queues import AGEING_MS
+from raftos.scheduler.search import Budget
 from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.controller import ServiceController
 from raftos.scheduler.triggers.controller import TriggerController
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import access, agents, tasks
-from raftos.state.domains.agents.domain import everyone, found
+from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.queries import (
-    OpenSubmission,
-    OpenTask,
     Work,
     is_ending,
-    open_submissions,
-    open_tasks,
     work_of,
 )
 from raftos.state.domains.volumes.domain import has_volumes
@@ -69,7 +66,12 @@ AWAITING_RESTORE = (
 TICK_S, IDLE_TICK_S = 0.2, 0.25
 LIVENESS_S = 0.05
 """The minimum interval between checks for unresponsive nodes, because each check visits every node."""
-EXPLAIN_S = 1.0
+PERIOD_S = 1.0
+"""How often tasks are placed without a change, because ageing and backoffs depend on time."""
+EXPLAIN_STEPS_PER_S = 4_000
+"""A longer pass of explanations is followed by a longer pause."""
+YIELD_S = 0.002
+"""The pause between two parts of a long job. A request needs several iterations of the event loop."""
 MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
 LEFT_AFTER_MS = 3_600_000
@@ -98,33 +100,37 @@ class SchedulerTerm:
         self._services: ServiceController | None = None
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
-        self._explained_s = self._ticked_s = 0.0
-        self._planned = -1
-        """The cache's change counter at the last completed planning round. A different value means that there
-        is new work to plan.
-        """
+        self._periodic_s = self._ticked_s = self._explain_at_s = 0.0
+        self._is_placement_due = True
+        self._explained: object = None
+        """What the last explanation depended on, if it was final."""
 
     async def run(self) -> None:
         """Fence off earlier leaders, load the cache, then run planning rounds until cancelled."""
-        step = self._begin
+        steps = [self._begin, self._load_queue]
         while not self._member.machine.level:  # noqa: ASYNC110 - only until a new cluster's members register
             await asyncio.sleep(RETRY_S)
         try:
             while True:
-                if not await self._try(step):
+                if not await self._try(steps[0] if steps else self._round):
                     await asyncio.sleep(RETRY_S)
-                    continue
-                step = self._round
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(TICK_S if self._cache.queues else coalesced(IDLE_TICK_S)):
-                        await self._wakeup.wait()
-                self._wakeup.clear()
+                elif steps:
+                    del steps[0]
+                else:
+                    await self._wait_for_change()
         finally:
             for part in (self._services, self._triggers, self._commits):
                 if part is not None:
                     part.close()
             for task in self._cache.placing:
                 task.cancel()
+
+    async def _wait_for_change(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TICK_S if self._cache.queues else coalesced(IDLE_TICK_S)):
+                await self._wakeup.wait()
+        self._is_placement_due |= self._wakeup.is_set()
+        self._wakeup.clear()
 
     async def _try(self, step: Callable[[], Awaitable[object]]) -> bool:
         """Run a step, log any error, and return whether it succeeded."""
@@ -149,10 +155,11 @@ class SchedulerTerm:
         now_ms = member.consensus.cluster_time_ms()
         wall_ms = now_ms + member.machine.tallies[CLOCK_AHEAD]
         _, usage = await member.read_at_once(lambda db: shares.recent_usage(db, now_ms, wall_ms))
-        revision, opened = await member.read_at_once(_read_all)
+        revision, placed = await member.read_at_once(loading.read_placed)
         cache, early = SchedulerCache(self._owner_of), self._buffered
         cache.shares.load_usage(usage, now_ms)
-        await cache.load_in_steps(*opened, member.consensus.cluster_time_ms())
+        for _ in loading.load_placed(cache, placed, now_ms):
+            await asyncio.sleep(0)
         self._cache, self._buffered = cache, None
         self._agents = HeartbeatTracker(
             cache,
@@ -165,6 +172,12 @@ class SchedulerTerm:
         for batch in early:
             if batch.last_revision > revision:
                 self._follow_one(batch)
+
+    async def _load_queue(self) -> None:
+        assert self._agents is not None
+        member, cache = self._member, self._cache
+        for _ in loading.load_queue(cache, member.read_now, member.consensus.cluster_time_ms()):
+            await asyncio.sleep(YIELD_S)
         self._fast_path = FastPath(member, cache, self._term)
         self._triggers = TriggerController(member, self._term, self._submit)
         self._services = ServiceController(member, self._agents, self._term, self._submit)
@@ -186,8 +199,8 @@ class SchedulerTerm:
             self._notify_soon()
 
     def _follow_one(self, batch: events.EventBatch) -> None:
-        if self._services is not None and b"services.changed" in batch.body:
-            self._services.wake()
+        if self._services is not None:
+            self._services.follow(batch)
         changes = self._cache.changes
         names = self._cache.follow(batch)
         for name in dict.fromkeys(names):
@@ -215,51 +228,61 @@ class SchedulerTerm:
 
     async def _round(self) -> None:
         assert self._agents is not None
-        now_s, now_ms = time.monotonic(), self._member.consensus.cluster_time_ms()
-        self._cache.release_due(now_ms)
-        self._secrets.update(self._cache)
-        if self._cache.shares.is_outdated(access_changes := self._access_changes()):
-            self._member.read_now(partial(self._cache.shares.read_policies, changes=access_changes))
+        cache, now_s, now_ms = self._cache, time.monotonic(), self._member.consensus.cluster_time_ms()
+        cache.release_due(now_ms)
+        if cache.shares.is_outdated(access_changes := self._access_changes()):
+            self._member.read_now(partial(cache.shares.read_policies, changes=access_changes))
         commands: list[Command] = []
         if now_s - self._ticked_s >= LIVENESS_S:
             self._ticked_s, commands = now_s, self._agents.tick(now_s)
-        changes = self._cache.changes
-        is_periodic_round = now_s - self._explained_s >= EXPLAIN_S
-        is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        if self._cache.demand_queues and not is_paused and self._services and self._services.has_planned:
-            self._place(now_ms)
-        if recalled := stealing.out_of_turn(self._cache):
-            commands.append(tasks.Recall(self._term, tuple(recalled)))
-        # Look for queued tasks to move to idle nodes. While tasks are pending, nodes are seldom idle, so
-        # check only periodically then.
-        if is_periodic_round or (changes != self._planned and not self._cache.demand_queues):
-            stolen = stealing.plan(self._cache, now_ms)
-            commands += [tasks.Recall(self._term, tuple(stolen))] if stolen else []
-        explained: list[tuple[int, str]] = []
-        if is_periodic_round:
-            self._explained_s = now_s
-            ahead_ms = self._member.machine.tallies[CLOCK_AHEAD]
-            explained = waiting.explain(
-                self._cache, now_ms, AWAITING_RESTORE if is_paused else None, ahead_ms
-            )
-            if explained:
-                commands.append(tasks.Explain(self._term, tuple(explained)))
+        if now_s - self._periodic_s >= PERIOD_S:
+            self._periodic_s, self._is_placement_due = now_s, True
             commands += self._forget_commands()
+        is_paused = self._member.machine.limits.get(SCHEDULING) == 0
+        is_done = self._secrets.update(cache) and (
+            cache.ready.refresh() if is_paused else self._place(now_ms)
+        )
+        if recalled := stealing.plan(cache, now_ms):
+            commands.append(tasks.Recall(self._term, tuple(recalled)))
         if commands:
             await self._submit(commands)
-            self._cache.note_explained(explained)
-        self._planned = changes
+        if now_s >= self._explain_at_s:
+            await self._explain(now_ms, AWAITING_RESTORE if is_paused else "")
+        if not is_done:
+            await asyncio.sleep(YIELD_S)
+            self._wakeup.set()
 
-    def _place(self, now_ms: int) -> None:
-        """Submit new assignments without waiting for earlier rounds to commit."""
-        if len(self._cache.placing) < MAX_ROUNDS_IN_FLIGHT and not self._cache.placing_new:
-            in_flight = chain.from_iterable(self._cache.placing.values())
-            assignments = placement.plan(self._cache, now_ms, under_way=in_flight)
-            if assignments:
-                assign = tasks.Assign(self._term, tuple(assignments))
-                task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
-                self._cache.placing[task] = assignments
-                task.add_done_callback(self._on_placed)
+    def _place(self, now_ms: int) -> bool:
+        """Submit new assignments without waiting for earlier rounds to commit. False if work is left."""
+        cache, budget = self._cache, Budget(placement.ROUND_STEPS)
+        can_place = len(cache.placing) < MAX_ROUNDS_IN_FLIGHT and not cache.placing_new
+        is_due = cache.ready and (self._is_placement_due or cache.ready.changed)
+        if not (can_place and is_due and self._services and self._services.has_planned):
+            return True
+        in_flight = chain.from_iterable(cache.placing.values())
+        if assignments := placement.plan(cache, now_ms, under_way=in_flight, budget=budget):
+            assign = tasks.Assign(self._term, tuple(assignments))
+            task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
+            cache.placing[task] = assignments
+            task.add_done_callback(self._on_placed)
+        self._is_placement_due = bool(cache.holds)  # They are released without an event.
+        return not (budget.is_spent or cache.ready.changed)
+
+    async def _explain(self, now_ms: int, common: str) -> None:
+        cache, steps = self._cache, 0
+        self._explain_at_s = time.monotonic() + PERIOD_S
+        inputs = cache.changes, self._access_changes(), list(cache.reserving), common, now_ms // AGEING_MS
+        if inputs == self._explained:
+            return
+        explanation = waiting.Explanation(cache, now_ms, common, self._member.machine.tallies[CLOCK_AHEAD])
+        for done in explanation.slices():
+            steps += done
+            await asyncio.sleep(YIELD_S if done >= waiting.SLICE_STEPS else 0)
+        self._explain_at_s = time.monotonic() + max(PERIOD_S, steps / EXPLAIN_STEPS_PER_S)
+        if changes := tuple(explanation.changes.items()):
+            await self._submit([tasks.Explain(self._term, changes)])
+            cache.note_explained(changes)
+        self._explained = inputs if explanation.is_final else None
 
     def extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
         try:
@@ -270,13 +293,13 @@ class SchedulerTerm:
         return []
 
     def applied(self, index: int) -> None:
-        if self._fast_path and self._fast_path.applied(index) and self._cache.demand_queues:
+        if self._fast_path and self._fast_path.applied(index) and self._cache.ready:
             self._wakeup.set()
 
     def _on_placed(self, task: asyncio.Task[bool]) -> None:
         del self._cache.placing[task]
         # Plan again, after a delay if placement failed.
-        if not task.cancelled() and self._cache.demand_queues:
+        if not task.cancelled() and self._cache.ready:
             asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)
 
     def _forget_commands(self) -> list[Command]:
@@ -343,12 +366,12 @@ class SchedulerTerm:
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         # The scheduler cache is still loading, and reporting zero demand would mislead an autoscaler.
-        if self._agents is None:
+        if self._agents is None or self._services is None:
             yield from metrics.load_metrics(own_load)
             return
         yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
         yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
-        yield from self._services.metrics() if self._services else ()
+        yield from self._services.metrics()
         yield from self._triggers.metrics() if self._triggers else ()
         yield from metrics.node_metrics(self._cache)
         yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
@@ -406,12 +429,6 @@ class SchedulerTerm:
                 member=member_id,
                 reason=error.message,
             )
-
-
-def _read_all(
-    db: sqlite3.Connection,
-) -> tuple[list[OpenSubmission], list[OpenTask], list[agents.Agent]]:
-    return open_submissions(db), open_tasks(db), everyone(db)
 
 
 class Scheduler:

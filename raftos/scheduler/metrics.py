@@ -9,8 +9,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from raftos.rpc.agents import Load
 from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.shares import add_needs
-from raftos.state.domains.tasks import CORE, NUMBER_BITS
+from raftos.scheduler.shares import Holdings, add_needs
+from raftos.state.domains.tasks import CORE, NUMBER_BITS, Demand
 
 STANDARD_RESOURCES = ("cpu", "memory", "gpu")
 MAX_RESOURCES = 64
@@ -106,26 +106,34 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
         buckets=cache.waits.cumulative(),
         sum_value=cache.waits.sum_s,
     )
-    # Only tasks that more capacity would start: not those held by dependencies, backoff or a limit.
-    ready = Counter(task >> NUMBER_BITS for task in cache.ahead)
-    held = {principal: share.held.copy() for principal, share in cache.shares.items()}
-    # The oldest submission stands for all that have the same owner and demand.
-    for equal in sorted(cache.demand_queues.values(), key=lambda each: each.order[0]):
-        queue, principal = cache.queues[number := equal.order[0]], equal.key.principal
-        placeable = sum([cache.queues[each].placeable() for each in equal.members])
-        if (count := min(placeable, cache.shares[principal].allowance(queue.demand, held[principal]))) > 0:
-            ready[number] += count
-            add_needs(held[principal], queue.demand, count)
-    needed = dict.fromkeys(STANDARD_RESOURCES, 0)
-    for number, count in ready.items():
-        if "node" in cache.queues[number].demand.where:  # A new node would not start it.
-            continue
-        for resource, amount in cache.queues[number].demand.needs.items():
-            if resource in needed or len(needed) < MAX_RESOURCES:
-                needed[resource] = needed.get(resource, 0) + amount * count
+    needed, oldest_ms = dict.fromkeys(STANDARD_RESOURCES, 0), now_ms
+    for needs, since_ms in _waiting_for_capacity(cache):
+        oldest_ms = min(oldest_ms, since_ms)
+        for resource, amount in needs.items():
+            if resource in needed or (amount and len(needed) < MAX_RESOURCES):
+                needed[resource] = needed.get(resource, 0) + amount
     demand = (((resource,), _amount(resource, amount)) for resource, amount in needed.items())
     yield _gauge("pending_resources", "Resources needed by tasks that wait for capacity.", "resource", demand)
-    oldest_s = max(((now_ms - cache.queues[number].since_ms) / 1000 for number in ready), default=0)
+    oldest_s = (now_ms - oldest_ms) / 1000
     yield _gauge(
         "oldest_pending_seconds", "Age of the oldest task that waits for capacity.", "", [((), oldest_s)]
     )
+
+
+def _waiting_for_capacity(cache: SchedulerCache) -> Iterator[tuple[dict[str, int], int]]:
+    """What the tasks need that more capacity would start, in parts, each with its oldest submission's time.
+
+    A new node would not start a task that is pinned to another, so that counts only with its time.
+    """
+    held = Holdings(cache.shares)
+    for page in cache.ready.pages():
+        share, own = cache.shares[page.principal], held[page.principal]
+        if share.has_grant and (rows := page.allowed(page.rows, left := share.left(own))):
+            # A limit admits only a part of the tasks.
+            parts = (
+                max(0, left[name]) / total for name, total in page.unpinned.items() if total and name in left
+            )
+            part = min((1, *parts))
+            needs = {name: round(total * part) for name, total in page.unpinned.items()}
+            add_needs(own, Demand(needs=needs), 1)
+            yield needs, page.entries[page.since_ms.lowest(rows)].queue.since_ms

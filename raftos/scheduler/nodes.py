@@ -8,6 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from raftos.levels import TASKS_SINCE
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room, count_fitting
 from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import Agent
 from raftos.state.domains.tasks import Demand
@@ -69,8 +70,11 @@ class Node(msgspec.Struct):
     tasks: set[int] = set()
     ends: dict[tuple[float, int], int] = {}
     """How many of its tasks have a time limit, by their latest end and their submission."""
-    too_large: set[int] = set()
-    """Assigned tasks that no longer fit because the node's capacity has shrunk."""
+    lasting: dict[str, int] = {}
+    """What its sessions and service instances hold, which are not expected to end."""
+    room: Room = Room()
+    emptied: Room = Room()
+    """Its room once all other tasks have ended."""
     load: int = 0
     forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
     failed_starts: int = 0
@@ -84,3 +88,22 @@ class Node(msgspec.Struct):
         """The fraction in use of the node's scarcest resource, given these free amounts."""
         shares = [1 - free[name] / total for name, total in self.capacity.items() if total]
         return max(shares, default=0.0)
+
+    def room_with(self, free: dict[str, int], slots: int = MAX_TASKS_PER_NODE) -> Room:
+        return Room(free, self.labels, self.level, slots)
+
+    def update_emptied(self) -> None:
+        self.emptied = self.room_with(
+            {name: total - self.lasting.get(name, 0) for name, total in self.capacity.items()}
+        )
+
+
+def has_labels(node: Node, demand: Demand) -> bool:
+    return demand.where.items() <= node.labels.items()
+
+
+def can_take(node: Node, demand: Demand) -> bool:
+    """Whether the node could run a task with this demand if it were idle."""
+    return (
+        node.level >= demand.level and has_labels(node, demand) and count_fitting(node.capacity, demand) > 0
+    )

@@ -1,34 +1,18 @@
-"""The pending tasks in the scheduler cache, by submission and by demand."""
+"""The pending tasks of one submission in the scheduler cache."""
 
 from __future__ import annotations
 
-import heapq
 import math
-from collections.abc import Iterator
-from functools import lru_cache
-from typing import NamedTuple
+from collections.abc import Container, Iterator
+from itertools import chain
 
 import msgspec
 
-from raftos.state.domains.tasks import Demand
+from raftos.state.domains.tasks import MAX_PRIORITY, NUMBER_BITS, Demand, rank_of
 
-Shape = tuple[frozenset[tuple[str, int]], frozenset[tuple[str, str]], int, int]
-"""What decides where tasks fit: their resources, labels, group size and feature level."""
-
-
-class DemandKey(NamedTuple):
-    principal: str
-    priority: int
-    shape: Shape
-
-
-_shared_key = lru_cache(maxsize=1_024)(DemandKey)
-"""A key for each submission would lengthen the pauses of Python's garbage collector."""
-
-
-def key_of(principal: str, demand: Demand) -> DemandKey:
-    needs, where = frozenset(demand.needs.items()), frozenset(demand.where.items())
-    return _shared_key(principal, demand.priority, (needs, where, demand.together or 1, demand.level))
+AGEING_MS = 60_000
+ID_BITS = 63 - NUMBER_BITS
+SHAPE_BITS = 48
 
 
 class Queue(msgspec.Struct, gc=False):
@@ -36,7 +20,7 @@ class Queue(msgspec.Struct, gc=False):
 
     number: int
     demand: Demand
-    line: DemandKey
+    principal: str
     since_ms: int
     waits: bool
     """Whether placing this submission's tasks is paused, as it depends on other submissions or is being
@@ -46,13 +30,31 @@ class Queue(msgspec.Struct, gc=False):
     """Whether its tasks get secrets or credentials."""
     limit_ms: float = math.inf
     """The longest that an attempt can run: its time limit and its stop timeout."""
+    service: str = ""
     waiting: dict[int, None] = {}
+    requeued: dict[int, None] = {}
+    """The tasks of groups that have returned to the queue. They go first, as the rest may be running."""
     under_way: int = 0
     explained: str = ""
     usual_ms: float | None = None
     """The estimated task duration, biased upwards; None until a task has ended."""
     blocked: str = ""
     """Why the submission's secrets cannot be delivered now; empty if they can."""
+
+    @property
+    def order(self) -> int:
+        """Lower for a more urgent submission, and then for an older one. It does not change with time."""
+        return self.since_ms + (MAX_PRIORITY - self.demand.priority) * AGEING_MS << ID_BITS | self.number
+
+    @property
+    def shape(self) -> int:
+        """A hash of what decides where its tasks fit: resources, labels, group size and feature level."""
+        demand = self.demand
+        parts = frozenset(demand.needs.items()), frozenset(demand.where.items()), demand.together or 1
+        return hash((*parts, demand.level)) % (1 << SHAPE_BITS)
+
+    def urgency(self, now_ms: int) -> int:
+        return self.demand.priority + max(0, now_ms - self.since_ms) // AGEING_MS
 
     def placeable(self) -> int:
         """How many of the submission's tasks may be placed now."""
@@ -61,40 +63,15 @@ class Queue(msgspec.Struct, gc=False):
         parallel = self.demand.parallel
         return len(self.waiting) if parallel is None else min(len(self.waiting), parallel - self.under_way)
 
+    def next_group(self, taken: Container[int] = ()) -> list[int]:
+        """The next tasks that must be placed together; empty if all are taken."""
+        return next(self.groups(taken), [])
 
-class DemandQueue(msgspec.Struct):
-    """One principal's submissions whose tasks have equal requirements, such as CPU and memory.
-
-    `order` is a heap of submission ids, oldest first. A removed id stays in the heap and is skipped.
-    """
-
-    key: DemandKey
-    members: set[int] = set()
-    order: list[int] = []
-    known: set[int] = set()
-    """The submission ids in the heap `order`, as a set for fast membership tests."""
-
-    def add(self, number: int) -> None:
-        self.members.add(number)
-        if number not in self.known:
-            self.known.add(number)
-            heapq.heappush(self.order, number)
-        if len(self.order) > 2 * len(self.members) + 16:
-            self.order = sorted(self.members)
-            self.known = set(self.members)
-
-    def discard(self, number: int) -> None:
-        self.members.discard(number)
-        while self.order and self.order[0] not in self.members:
-            self.known.discard(heapq.heappop(self.order))
-
-    def oldest_first(self) -> Iterator[int]:
-        """Yield submission ids, oldest first, reading the heap lazily instead of copying or sorting it."""
-        order = self.order
-        frontier = [(order[0], 0)] if order else []
-        while frontier:
-            number, position = heapq.heappop(frontier)
-            for child in range(2 * position + 1, min(2 * position + 3, len(order))):
-                heapq.heappush(frontier, (order[child], child))
-            if number in self.members:
-                yield number
+    def groups(self, taken: Container[int]) -> Iterator[list[int]]:
+        """Yield the pending tasks of each group. Add them to `taken` before asking for the next."""
+        together = self.demand.together or 1
+        for task in chain(self.requeued, self.waiting):
+            if task in self.waiting and task not in taken:
+                first = task - rank_of(task, together)
+                ranks = range(first, first + together)
+                yield [each for each in ranks if each in self.waiting and each not in taken]

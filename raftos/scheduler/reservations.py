@@ -9,19 +9,21 @@ accept only short tasks. Once the tasks without a limit are gone, the start is a
 
 from __future__ import annotations
 
+import heapq
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from functools import cache as memoize
-from itertools import chain, islice
+from itertools import chain, islice, tee
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.fit import MAX_TASKS_PER_NODE, can_take, count_fitting, fits, matches
+from raftos.scheduler.fit import Room, count_fitting
 from raftos.scheduler.nodes import Node, Reservation
 from raftos.scheduler.queues import Queue
 from raftos.scheduler.shares import add_needs
-from raftos.state.domains.tasks import NUMBER_BITS, Demand
+from raftos.state.domains.tasks import Demand
 
 SHORT_MS = 11 * 60_000
 """A time limit of ten minutes, and a stop timeout of up to one."""
@@ -49,50 +51,40 @@ class Reservations(dict[str, Reservation]):
         if queue.limit_ms < math.inf:
             self._ends[node][self._now_ms + queue.limit_ms, queue.number] += count
 
-    def has_idle_room(self, demand: Demand) -> bool:
-        nodes = (self._cache.nodes[name] for name in self)
-        return any(
-            fits(self._free.get(each.name, each.free), demand) and matches(each, demand) for each in nodes
-        )
-
-    def allowance(self, node: str, queue: Queue) -> int:
-        """How many tasks of a submission may start on a node, if they fit."""
+    def limit(self, node: str, room: Room) -> Room:
+        """What is left of a node's room for backfill, if the node is reserved."""
         if (reservation := self.get(node)) is None:
-            return MAX_TASKS_PER_NODE
+            return room
         if not reservation.slots:
-            return MAX_TASKS_PER_NODE if queue.limit_ms <= SHORT_MS else 0
-        if self._now_ms + queue.limit_ms <= reservation.start_ms:
-            return MAX_TASKS_PER_NODE
+            return replace(room, limit_ms=SHORT_MS)
         spare = self._free_at(self._cache.nodes[node], reservation.start_ms)
         add_needs(spare, self._cache.queues[reservation.submission].demand, -reservation.slots)
-        return count_fitting(spare, queue.demand)
+        return replace(room, limit_ms=reservation.start_ms - self._now_ms, spare=spare)
 
-    def reserve(self, queue: Queue) -> bool:
-        """Reserve nodes for one task or group of a submission; False if there are too few."""
-        demand, count = queue.demand, queue.demand.together or 1
-        slots = sorted(
-            slot
-            for node in self._cache.nodes.values()
-            if node.alive and not node.draining and node.name not in self and can_take(node, demand)
-            for slot in islice(self._slots(node, demand), count)
-        )
-        if len(slots) < count:
-            return False
-        start_ms = slots[count - 1].free_ms
-        chosen = {each.node: each.number for each in slots[:count]} if start_ms < math.inf else {}
+    def reserve(self, queue: Queue, count: int) -> list[str]:
+        """Reserve nodes for `count` tasks; return their names, or none if there are too few."""
+        by_node = [
+            tee(self._slots(node, queue.demand, most))
+            for node in self._cache.fleet.nodes
+            if node.name not in self and (most := node.emptied.count(queue))
+        ]
+        earliest = list(islice(heapq.merge(*(slots for slots, _ in by_node)), count))
+        if len(earliest) < count:
+            return []
+        start_ms = earliest[-1].free_ms
+        chosen = {each.node: each.number for each in earliest} if start_ms < math.inf else {}
         if start_ms > self._now_ms + SHORT_MS:
-            room = memoize(lambda name: self._room_once_emptied(self._cache.nodes[name], demand))
-            slots.sort(key=lambda each: each.shortfall)
-            closest = list(islice((each for each in slots if each.number <= room(each.node)), count))
-            if len(closest) == count and any(each.free_ms == math.inf for each in closest):
+            merged = heapq.merge(*(slots for _, slots in by_node), key=lambda each: (each.shortfall, each))
+            closest = list(islice(merged, count))
+            if any(each.free_ms == math.inf for each in closest):
                 chosen |= {each.node: 0 for each in closest}
         self.update({name: Reservation(queue.number, start_ms, number) for name, number in chosen.items()})
-        return bool(chosen)
+        return list(chosen)
 
-    def _slots(self, node: Node, demand: Demand) -> Iterator[_Slot]:
-        free, soon = self._free_at(node, -math.inf), self._free_at(node, self._now_ms + SHORT_MS)
+    def _slots(self, node: Node, demand: Demand, most: int) -> Iterator[_Slot]:
+        free, soon = self._free.get(node.name, node.free).copy(), self._free_at(node, self._now_ms + SHORT_MS)
         ends, free_ms = sorted(self._ends_on(node), reverse=True), float(self._now_ms)
-        for number in range(1, count_fitting(node.capacity, demand) + 1):
+        for number in range(1, most + 1):
             while ends and count_fitting(free, demand) < number:
                 (free_ms, submission), count = ends.pop()
                 add_needs(free, self._cache.queues[submission].demand, count)
@@ -109,12 +101,3 @@ class Reservations(dict[str, Reservation]):
             if end_ms <= time_ms:
                 add_needs(free, self._cache.queues[submission].demand, count)
         return free
-
-    def _room_once_emptied(self, node: Node, demand: Demand) -> int:
-        """How many such tasks fit beside the node's sessions and service instances, which do not end soon."""
-        capacity = node.capacity.copy()
-        for task in node.tasks:
-            other = self._cache.queues[task >> NUMBER_BITS].demand
-            if other.session or task in self._cache.instances:
-                add_needs(capacity, other, -1)
-        return count_fitting(capacity, demand)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sqlite3
+from collections import defaultdict
 from functools import partial
+from itertools import islice
 
 from raftos.errors import RaftosError
 from raftos.member.handlers.secret_cipher import TaskSecrets
@@ -16,6 +18,8 @@ from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.queries import submission_of
 
+MAX_CHECKED = 100
+
 
 def read_secrets(member: Member, spec: Spec, origin: Origin | None, db: sqlite3.Connection) -> TaskSecrets:
     """A task's secrets, under the current grants of its owner. Raises RaftosError."""
@@ -27,30 +31,53 @@ def read_secrets(member: Member, spec: Spec, origin: Origin | None, db: sqlite3.
 
 
 class SecretGate:
-    """Checks each submission when it is queued, and again after a change to secrets or access."""
+    """Checks each submission when it is queued, and again after a change to secrets or access.
+
+    Submissions with the same owner and secrets share a result, so one of them is checked again for all.
+    """
 
     def __init__(self, member: Member) -> None:
         self._member = member
         self._changes = (-1, -1)
+        self._alike: defaultdict[object, set[int]] = defaultdict(set)
+        self._reasons: dict[object, str] = {}
+        self._outdated: list[object] = []
+        self._until_cleanup = 0
 
-    def update(self, cache: SchedulerCache) -> None:
+    def update(self, cache: SchedulerCache) -> bool:
+        """Do some of the checks; return whether all are done, so that tasks may be placed."""
         tallies = self._member.machine.tallies
-        if (changes := (tallies[secrets.CHANGES], tallies[access.CHANGES])) != self._changes:
-            self._changes = changes
-            cache.unchecked.update(number for number, queue in cache.queues.items() if queue.demand.secrets)
-        if cache.unchecked:
+        changes = tallies[secrets.CHANGES], tallies[access.CHANGES]
+        if (changes != self._changes or self._until_cleanup < 0) and not self._outdated:
+            self._changes, self._until_cleanup = changes, len(cache.queues) + MAX_CHECKED
+            self._outdated = list(self._alike)
+        if self._outdated or cache.unchecked:
             self._member.read_now(partial(self._check, cache))
+        return not (self._outdated or cache.unchecked)
 
     def _check(self, cache: SchedulerCache, db: sqlite3.Connection) -> None:
-        reasons: dict[object, str] = {}
-        for number in cache.unchecked:
+        for _ in range(min(MAX_CHECKED, len(self._outdated))):
+            self._check_again(cache, db, self._outdated[-1])
+            self._outdated.pop()
+        for number in list(islice(cache.unchecked, MAX_CHECKED)):
             kept = submission_of(db, str(number))
-            if (
-                key := (kept.origin, *kept.spec.secrets.values(), None, *kept.spec.secret_files.values())
-            ) not in reasons:
-                reasons[key] = self._reason(db, kept.spec, kept.origin)
-            cache.block(number, reasons[key])
-        cache.unchecked.clear()
+            key = (kept.origin, *kept.spec.secrets.values(), None, *kept.spec.secret_files.values())
+            if key not in self._reasons:
+                self._reasons[key] = self._reason(db, kept.spec, kept.origin)
+            self._alike[key].add(number)
+            self._until_cleanup -= 1
+            cache.block(number, self._reasons[key])
+            cache.unchecked.remove(number)
+
+    def _check_again(self, cache: SchedulerCache, db: sqlite3.Connection, key: object) -> None:
+        numbers = self._alike[key] = cache.queues.keys() & self._alike[key]
+        if not numbers:
+            del self._alike[key], self._reasons[key]
+            return
+        kept = submission_of(db, str(min(numbers)))
+        if (reason := self._reason(db, kept.spec, kept.origin)) != self._reasons[key]:
+            self._reasons[key] = reason
+            cache.unchecked |= numbers
 
     def _reason(self, db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> str:
         if origin and principals.role_refusal(db, origin):

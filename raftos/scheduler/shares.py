@@ -33,6 +33,7 @@ class Owner(NamedTuple):
     principal: str = CLUSTER_PRINCIPAL
     is_sensitive: bool = False
     limit_ms: float = math.inf
+    service: str = ""
 
 
 def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
@@ -40,7 +41,10 @@ def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
         return Owner()
     limit_ms = math.inf if kept.service else (kept.spec.time_limit_ms or math.inf) + kept.spec.stop_timeout_ms
     return Owner(
-        kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL, kept.spec.is_sensitive, limit_ms
+        kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL,
+        kept.spec.is_sensitive,
+        limit_ms,
+        kept.service.name if kept.service else "",
     )
 
 
@@ -78,6 +82,10 @@ class Share(msgspec.Struct):
             if amount := demand.needs.get(name):
                 count = min(count, max(0, limit.amount - held.get(name, 0)) // amount)
         return count
+
+    def left(self, held: Mapping[str, int]) -> dict[str, int]:
+        """What is left of each limit beside `held`."""
+        return {name: limit.amount - held.get(name, 0) for name, limit in self.limits.items()}
 
     def exceeded(self, demand: Demand, held: Mapping[str, int]) -> list[str]:
         """The resources whose limit leaves no room for one task, or one group, in addition to `held`."""
@@ -136,6 +144,17 @@ class Shares(dict[str, Share]):
             if (share := self[principal]).submissions:
                 share.read_policies(db, principal, level)
         self._unread, self._changes = set(), changes
+
+
+class Holdings(dict[str, dict[str, int]]):
+    """A copy of each principal's resources, to which a round adds what it plans."""
+
+    def __init__(self, shares: Shares) -> None:
+        super().__init__()
+        self._shares = shares
+
+    def __missing__(self, principal: str) -> dict[str, int]:
+        return self.setdefault(principal, self._shares[principal].held.copy())
 
 
 def _has_grant(db: sqlite3.Connection, principal: str) -> bool:

@@ -1,9 +1,9 @@
 """The order in which pending submissions are served: by priority, then by fair share.
 
 A submission's **urgency** is its priority plus one per minute of waiting. Each principal offers its most
-urgent submission. The most urgent of all sets the **bar**, which is its priority without the waiting. Among
-the offers that reach the bar, the principal with the smallest running share goes first, then the one with the
-least recent usage.
+urgent submission that can be served. The most urgent of all sets the **bar**, which is its priority without
+the waiting. Among the offers that reach the bar, the principal with the smallest running share goes first,
+then the one with the least recent usage.
 
 For example, an array of priority 50 that has waited for an hour has urgency 110, and sets the bar at 50. It
 goes before its owner's newer submissions, but takes turns with another principal's new task of priority 50.
@@ -12,113 +12,99 @@ goes before its owner's newer submissions, but takes turns with another principa
 from __future__ import annotations
 
 import heapq
-from collections import Counter, defaultdict
-from collections.abc import Iterable
-from functools import cached_property
+from bisect import insort
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 
 from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.queues import DemandKey, Queue
-from raftos.scheduler.shares import add_needs
-
-AGEING_MS = 60_000
-
-Head = tuple[int, int]
-"""The negated urgency and the id of the first submission of a demand queue."""
+from raftos.scheduler.index import Entry, Page
+from raftos.scheduler.queues import Queue
+from raftos.scheduler.shares import Holdings
 
 
 class Turns:
-    """The order for one round. Call `next`, then `again`, `advance` or `skip` with the result."""
+    """The order for one round.
 
-    def __init__(self, cache: SchedulerCache, now_ms: int, keys: Iterable[DemandKey]) -> None:
-        self._cache = cache
-        self._now_ms = now_ms
-        self._orders = {key: cache.demand_queues[key].oldest_first() for key in keys}
-        self._held: dict[str, dict[str, int]] = {}
-        self._heads: defaultdict[str, list[Head]] = defaultdict(list)
-        self._urgent: list[Head] = []
-        """A heap of the heads of all principals, including those in `_served`."""
-        self._served: set[int] = set()
-        self._bar: int | None = None
-        self._offers: list[tuple[float, float, Head, str]] = []
-        self._is_shared = len({key.principal for key in self._orders}) > 1
-        for key in self._orders:
-            self._push_head(key)
+    `head_of` returns the most urgent entry of a page that can be served. It is called only for pages whose
+    turn it might be, judging by their last head, and at first by `heads`, which may be more urgent.
+    """
+
+    def __init__(
+        self,
+        cache: SchedulerCache,
+        now_ms: int,
+        held: Holdings,
+        heads: Iterable[Entry | None],
+        head_of: Callable[[Page], Entry | None],
+    ) -> None:
+        self._cache, self._now_ms, self._held, self._head_of = cache, now_ms, held, head_of
+        self._heads: defaultdict[str, list[tuple[int, Entry]]] = defaultdict(list)
+        """A heap for each principal."""
+        for entry in filter(None, heads):
+            heapq.heappush(self._heads[entry.queue.principal], (entry.queue.order, entry))
+        self._urgent = sorted((heap[0][0], principal) for principal, heap in self._heads.items())
+        self._ranks = {principal: self._rank(principal) for principal in self._heads}
+        self._by_share = sorted(self._ranks.values())
+        self._bar = 0
 
     @property
     def rivals(self) -> int:
-        """How many principals compete with the one whose turn it is."""
-        return len(self._offers)
+        """How many principals may compete with the one whose turn it is."""
+        return len(self._ranks) - 1
 
-    @property
-    def has_more(self) -> bool:
-        return any(self._heads.values())
-
-    def held(self, principal: str) -> dict[str, int]:
-        """A principal's resources, including those that were charged in this round."""
-        if principal not in self._held:
-            self._held[principal] = self._cache.shares[principal].held.copy()
-        return self._held[principal]
-
-    def charge(self, queue: Queue, count: int) -> None:
-        add_needs(self.held(queue.line.principal), queue.demand, count)
-
-    def next(self) -> Queue | None:
-        while self._urgent and self._urgent[0][1] in self._served:
-            heapq.heappop(self._urgent)
-        if not self._urgent:
+    def next(self) -> Entry | None:
+        """The submission whose turn it is. It remains so until `head_of` or its owner's share changes."""
+        if (urgent := self._most_urgent()) is None:
+            self._bar = 0
             return None
-        if (bar := self._cache.queues[self._urgent[0][1]].line.priority) != self._bar:
-            self._bar, self._offers = bar, []
-            for principal in self._heads:
-                self._offer(principal)
-        return self._cache.queues[heapq.heappop(self._offers)[2][1]]
+        self._bar, at = urgent.queue.demand.priority, 0
+        while True:
+            *_, order, principal = self._by_share[at]
+            if (heap := self._heads[principal]) and not self.reaches_bar(heap[0][1].queue):
+                at += 1
+                continue
+            offer = urgent if principal == urgent.queue.principal else self._offer(principal)
+            if offer is not None and offer.queue.order <= order:
+                return offer
+            self._move(principal, (*self._by_share[at][:2], offer.queue.order, principal) if offer else None)
 
-    def again(self, queue: Queue) -> None:
-        """The submission has more tasks to place, in a later turn."""
-        self._offer(queue.line.principal)
-
-    def advance(self, queue: Queue) -> None:
-        """The submission has no more tasks to place; the next with the same demand follows."""
-        self._served.add(heapq.heappop(self._heads[queue.line.principal])[1])
-        self._push_head(queue.line)
-        self._offer(queue.line.principal)
-
-    def skip(self, queue: Queue) -> None:
-        """The submission does not fit, so the later ones with the same demand do not either."""
-        self._orders[queue.line] = iter(())
-        self.advance(queue)
+    def charged(self, principal: str) -> None:
+        """The principal holds more than before."""
+        if len(self._ranks) > 1 and self._heads.get(principal):
+            self._move(principal, self._rank(principal))
 
     def reaches_bar(self, queue: Queue) -> bool:
-        return self._bar is None or self._urgency(queue) >= self._bar
+        return queue.urgency(self._now_ms) >= self._bar
 
-    def _urgency(self, queue: Queue) -> int:
-        return queue.line.priority + max(0, self._now_ms - queue.since_ms) // AGEING_MS
+    def _move(self, principal: str, rank: tuple[float, float, int, str] | None) -> None:
+        self._by_share.remove(self._ranks.pop(principal))
+        if rank is not None:
+            self._ranks[principal] = rank
+            insort(self._by_share, rank)
 
-    def _push_head(self, key: DemandKey) -> None:
-        if (number := next(self._orders[key], None)) is not None:
-            head = -self._urgency(self._cache.queues[number]), number
-            heapq.heappush(self._heads[key.principal], head)
-            heapq.heappush(self._urgent, head)
+    def _most_urgent(self) -> Entry | None:
+        while self._urgent:
+            _, principal = heapq.heappop(self._urgent)
+            if (offer := self._offer(principal)) is not None:
+                heapq.heappush(self._urgent, (offer.queue.order, principal))
+                if self._urgent[0][1] == principal:
+                    return offer
+        return None
 
-    def _offer(self, principal: str) -> None:
-        heads = self._heads[principal]
-        if heads and self._bar is not None and -heads[0][0] >= self._bar:
-            usage = self._cache.shares[principal].recent_usage(self._now_ms) if self._is_shared else 0.0
-            heapq.heappush(self._offers, (self._running_share(principal), usage, heads[0], principal))
+    def _offer(self, principal: str) -> Entry | None:
+        heap = self._heads[principal]
+        while heap:
+            if (head := self._head_of(heapq.heappop(heap)[1].page)) is not None:
+                heapq.heappush(heap, (head.queue.order, head))
+                if heap[0][1] is head:
+                    return head
+        return None
 
-    def _running_share(self, principal: str) -> float:
-        """The largest fraction that the principal holds of any resource of the cluster."""
-        if not self._is_shared:
-            return 0.0
-        total = self._capacity
-        return max(
-            (held / total[name] for name, held in self.held(principal).items() if total[name]), default=0
+    def _rank(self, principal: str) -> tuple[float, float, int, str]:
+        """The running share is the largest fraction that it holds of any resource of the cluster."""
+        total = self._cache.fleet.capacity
+        share = max(
+            (held / total[name] for name, held in self._held[principal].items() if total[name]), default=0
         )
-
-    @cached_property
-    def _capacity(self) -> Counter[str]:
-        total: Counter[str] = Counter()
-        for node in self._cache.nodes.values():
-            for name, amount in node.capacity.items() if node.alive else ():
-                total[name] += amount
-        return total
+        usage = self._cache.shares[principal].recent_usage(self._now_ms)
+        return share, usage, self._heads[principal][0][0], principal

@@ -4,77 +4,148 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections import Counter, deque
+from collections.abc import Iterator
+from itertools import chain, islice
 
 from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.fit import fits, has_labels, matches, room_of
-from raftos.scheduler.nodes import Node, Reservation
-from raftos.scheduler.queues import DemandKey, Shape
+from raftos.scheduler.index import Entry, Page
+from raftos.scheduler.nodes import Reservation
+from raftos.scheduler.queues import Queue
+from raftos.scheduler.search import Budget
+from raftos.scheduler.shares import Holdings, add_needs
 from raftos.scheduler.turns import Turns
-from raftos.state.domains.tasks import NUMBER_BITS, Demand, amount_of
+from raftos.state.domains.tasks import NUMBER_BITS
 
 EXPLAIN_AFTER_MS = 1_000
 MAX_EXPLAINED = 100
+"""How many reasons one pass changes, and how many equal submissions of a page are told of an obstacle."""
 MAX_POSITION = 1_000
+MAX_OBSTRUCTED = 1_000
 EXACT_POSITIONS = 20
 """Later positions are rounded, so that a moving queue writes few of them to the log."""
-MAX_NAMED = 5
+SLICE_STEPS = 250
+REASON_STEPS = 4
+
+Reasons = Iterator[tuple[Queue, str]]
 
 
-def explain(
-    cache: SchedulerCache, now_ms: int, common: str | None = None, ahead_ms: int = 0
-) -> list[tuple[int, str]]:
-    """Explain why submissions wait, as (submission, reason) for changed reasons only.
+class Explanation:
+    """One pass, which collects the changed reasons in `changes`, by submission.
 
     `common` is a reason that applies to all submissions. The wall clock is `ahead_ms` ahead of cluster time.
     """
-    changed = (cache.queues[number] for number in cache.unexplained)
-    found = {queue.number: queue.blocked for queue in changed if not queue.waits}
-    obstacles: dict[Shape, str] = {}
-    reasons: list[tuple[int, str]] = []
-    in_line: list[DemandKey] = []
-    for key, demand_queue in islice(cache.demand_queues.items(), MAX_POSITION):
-        demand = cache.queues[demand_queue.order[0]].demand
-        if key.shape not in obstacles:
-            if len(obstacles) == MAX_EXPLAINED:
+
+    def __init__(self, cache: SchedulerCache, now_ms: int, common: str = "", ahead_ms: int = 0) -> None:
+        self._cache, self._now_ms, self._common, self._ahead_ms = cache, now_ms, common, ahead_ms
+        self._fleet = cache.fleet
+        self._budget = Budget(math.inf)
+        self._in_line: dict[Page, int] = {}
+        self.changes: dict[int, str] = {}
+        self.is_final = True
+        """Whether another pass would find nothing more, as long as the cache does not change."""
+
+    def slices(self) -> Iterator[int]:
+        """Do the pass, and yield the steps of each slice. The cache may follow events between slices."""
+        for _ in self._run():
+            if self._budget.steps >= SLICE_STEPS:
+                yield self._budget.steps
+                self._budget.steps = 0
+        yield self._budget.steps
+
+    def _run(self) -> Iterator[None]:
+        cache = self._cache
+        self.is_final = cache.ready.refresh()
+        for page in list(cache.ready.pages()):
+            share = cache.shares[page.principal]
+            rows = (
+                self._fleet.possible.exact(page, self._budget) if share.has_grant and not self._common else 0
+            )
+            self._in_line[page] = page.allowed(rows, share.left(share.held))
+            self._budget.steps += 1
+            yield
+        seen: set[int] = set()
+        for queue, reason in chain(self._not_ready(), self._in_turns(), self._outdated(seen)):
+            seen.add(queue.number)
+            if reason != queue.explained:
+                self.is_final = False
+                if self._now_ms - queue.since_ms >= EXPLAIN_AFTER_MS or reason == queue.blocked:
+                    self.changes[queue.number] = reason
+            if len(self.changes) == MAX_EXPLAINED:
+                return
+            self._budget.steps += REASON_STEPS
+            yield
+
+    def _not_ready(self) -> Reasons:
+        """Submissions that have left the queue, or wait for their secrets. They get up to half of a pass."""
+        cache = self._cache
+        queues = [cache.queues[number] for number in islice(cache.unexplained, MAX_EXPLAINED // 2)]
+        return ((queue, queue.blocked) for queue in queues)
+
+    def _in_turns(self) -> Reasons:
+        """Alternate between both kinds of reason, so that neither uses up every pass."""
+        sources = deque([self._obstacles(), self._positions()])
+        while sources:
+            if found := next(source := sources.popleft(), None):
+                yield found
+                sources.append(source)
+
+    def _outdated(self, seen: set[int]) -> Reasons:
+        """A submission that has fallen too far behind to get a reason loses its old one."""
+        cache = self._cache
+        for number in list(islice((each for each in cache.explained if each not in seen), MAX_EXPLAINED)):
+            if number in cache.explained:
+                yield cache.queues[number], ""
+
+    def _obstacles(self) -> Reasons:
+        """The submissions that free capacity would not start, from each page in turn."""
+        pages = deque((page, page.rows & ~rows) for page, rows in self._in_line.items())
+        known, equal, count = self._fleet.obstacles, Counter[tuple[Page, int]](), 0
+        if len(known) > 2 * MAX_OBSTRUCTED:
+            known.clear()
+        while pages and count < MAX_OBSTRUCTED:
+            page, rows = pages.popleft()
+            if (entry := page.first(rows)) is None:
                 continue
-            obstacles[key.shape] = obstacle(cache, demand)
-        if reason := common or obstacles[key.shape] or cache.shares[key.principal].obstacle(demand):
-            reasons += ((number, reason) for number in islice(demand_queue.oldest_first(), MAX_EXPLAINED))
-        else:
-            in_line.append(key)
-    for number, reason in (*reasons, *_positions(cache, now_ms, in_line, ahead_ms)):
-        queue = cache.queues[number]
-        if now_ms - queue.since_ms >= EXPLAIN_AFTER_MS and (queue.explained != reason or number in found):
-            found[number] = reason
-    return list(islice(found.items(), MAX_EXPLAINED))
+            count += 1
+            equal[page, entry.shape] += 1
+            is_last = equal[page, entry.shape] == MAX_EXPLAINED
+            pages.append((page, rows ^ (page.shape.equal(rows, entry.shape) if is_last else 1 << entry.row)))
+            demand = entry.queue.demand
+            if entry.shape not in known:
+                known[entry.shape] = self._fleet.obstacle(demand)
+                self._budget.steps += len(self._fleet.nodes)
+            limit = self._cache.shares[page.principal].obstacle(demand)
+            yield entry.queue, self._common or known[entry.shape] or limit
 
+    def _positions(self) -> Reasons:
+        """Number the submissions in the order in which each would start its next task if no task ended."""
+        cache, rows, held = self._cache, self._in_line.copy(), Holdings(self._cache.shares)
 
-def _positions(
-    cache: SchedulerCache, now_ms: int, keys: Iterable[DemandKey], ahead_ms: int
-) -> Iterator[tuple[int, str]]:
-    """Number the submissions in the order in which each would start its next task if no task ended."""
-    turns = Turns(cache, now_ms, keys)
-    reserved = {name: each for name, each in cache.reservations.items() if each.submission in cache.reserving}
-    own = {each.submission: each for each in reserved.values()}
-    in_the_way: dict[Shape, Reservation | None] = {}
-    for position, queue in enumerate(islice(iter(turns.next, None), MAX_POSITION), 1):
-        turns.charge(queue, queue.placeable())
-        turns.advance(queue)
-        shown = (
-            position if position <= EXACT_POSITIONS else f"about {round(position, 1 - len(str(position)))}"
-        )
-        # An instance with a reason stays on its node, but one that only waits for capacity should move.
-        is_instance = queue.number << NUMBER_BITS in cache.instances
-        if (shape := queue.line.shape) not in in_the_way:
-            nodes = (cache.nodes[name] for name in reserved)
-            idle = (node for node in nodes if fits(node.free, queue.demand) and matches(node, queue.demand))
-            in_the_way[shape] = next((reserved[node.name] for node in idle), None)
-        reason = f"free capacity; its position in the queue is {shown}"
-        if reservation := own.get(queue.number) or in_the_way[shape]:
-            reason += _describe(reservation, queue.number, ahead_ms)
-        yield queue.number, "" if is_instance else reason
+        def head_of(page: Page) -> Entry | None:
+            return page.first(rows[page])
+
+        turns = Turns(cache, self._now_ms, held, map(head_of, rows), head_of)
+        reserved = {
+            name: each for name, each in cache.reservations.items() if each.submission in cache.reserving
+        }
+        own = {each.submission: each for each in reserved.values()}
+        for position, entry in enumerate(islice(iter(turns.next, None), MAX_POSITION), 1):
+            queue = entry.queue
+            rows[entry.page] ^= 1 << entry.row
+            add_needs(held[queue.principal], queue.demand, entry.tasks)
+            turns.charged(queue.principal)
+            shown = (
+                position
+                if position <= EXACT_POSITIONS
+                else f"about {round(position, 1 - len(str(position)))}"
+            )
+            reason = f"free capacity; its position in the queue is {shown}"
+            in_the_way = (each for name, each in reserved.items() if cache.nodes[name].room.count(queue))
+            if reservation := own.get(queue.number) or next(in_the_way, None):
+                reason += _describe(reservation, queue.number, self._ahead_ms)
+            # An instance with a reason stays on its node, but one that only waits for capacity should move.
+            yield queue, "" if queue.number << NUMBER_BITS in cache.instances else reason
 
 
 def _describe(reservation: Reservation, waiting: int, ahead_ms: int) -> str:
@@ -85,39 +156,3 @@ def _describe(reservation: Reservation, waiting: int, ahead_ms: int) -> str:
         text += time.strftime(" until %Y-%m-%d %H:%M UTC at the latest", minute)
     limit = "that ends before then" if reservation.slots else "of up to 10m"
     return text if is_own else f"{text}, but take tasks with a --time-limit {limit}"
-
-
-def obstacle(cache: SchedulerCache, demand: Demand) -> str:
-    """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
-    alive = [node for node in cache.nodes.values() if node.alive and not node.draining]
-    if not alive:
-        return "a node that accepts tasks; none is available"
-    matching = [node for node in alive if has_labels(node, demand)]
-    if not matching:
-        labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
-        return f"a node with {labels}; no schedulable node matches"
-    outdated = [node for node in matching if node.level < demand.level and fits(node.capacity, demand)]
-    current = [node for node in matching if node.level >= demand.level]
-    if outdated and sum(room_of(node, demand) for node in current) < (demand.together or 1):
-        names = sorted(node.name for node in outdated)
-        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-        return (
-            f"a node with feature level {demand.level}; upgrade {', '.join(names[:MAX_NAMED])}{more} "
-            "(an upgraded node gains the level once it is idle)"
-        )
-    if room := sum(room_of(node, demand) for node in matching):
-        together = demand.together or 1
-        return (
-            ""
-            if room >= together
-            else (f"capacity for {together} tasks together; there is capacity for {room}")
-        )
-    nearest = min(matching, key=lambda node: (_excess(node, demand)[0], node.name))
-    _, name = _excess(nearest, demand)
-    needed, available = demand.needs[name], nearest.capacity.get(name, 0)
-    return f"{amount_of(name, needed)}; {nearest.name} is closest with {amount_of(name, available)}"
-
-
-def _excess(node: Node, demand: Demand) -> tuple[float, str]:
-    """The highest ratio of a demanded resource to the node's capacity, and that resource's name."""
-    return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())

@@ -13,10 +13,9 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from raftos.scheduler import waiting
 from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.fit import can_take, fits
-from raftos.scheduler.nodes import Hold, Node
+from raftos.scheduler.fit import fits
+from raftos.scheduler.nodes import Hold, Node, can_take
 from raftos.scheduler.services.view import Footprint, Instance, ServiceView
 from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, Demand, amount_of
 
@@ -29,9 +28,10 @@ class Capacity:
         self._ports: defaultdict[str, set[int]] = defaultdict(set)
         self._promised: defaultdict[str, list[Footprint]] = defaultdict(list)
         """The holds that no instance accounts for, each with its service's ports."""
-        for service in services:
+        holders = {hold.service for held in cache.holds.values() for hold in held.values()}
+        for service in (each for each in services if each.instances or each.record.name in holders):
             unplaced = {each.node for each in service.instances if each.task not in cache.places}
-            for node in cache.holds.keys() - unplaced:
+            for node in cache.holds.keys() - unplaced if service.record.name in holders else ():
                 own = (each for each in cache.holds[node].values() if each.service == service.record.name)
                 self._promised[node] += (replace(service.footprint, demand=each.demand) for each in own)
             for instance in service.instances:
@@ -39,7 +39,7 @@ class Capacity:
                     cache.queues.get(instance.task >> NUMBER_BITS),
                     instance.task in cache.places,
                 )
-                if queue and not is_assigned and cache.shares[queue.line.principal].obstacle(queue.demand):
+                if queue and not is_assigned and cache.shares[queue.principal].obstacle(queue.demand):
                     # Over its owner's limit, it must not keep other services off the node.
                     self._ports[instance.node] |= instance.footprint.ports
                 else:
@@ -53,10 +53,7 @@ class Capacity:
 
     def eligible(self, footprint: Footprint) -> list[Node]:
         """The nodes that could run such an instance if they were empty."""
-        nodes = self._cache.nodes.values()
-        return [
-            node for node in nodes if node.alive and not node.draining and can_take(node, footprint.demand)
-        ]
+        return [node for node in self._cache.fleet.nodes if can_take(node, footprint.demand)]
 
     def has_room(self, node: Node, footprint: Footprint, replaces: Instance | None = None) -> bool:
         ports, held = self._ports[node.name], self._held[node.name]
@@ -132,9 +129,7 @@ class Capacity:
     def obstacle(self, footprint: Footprint) -> str:
         """Describe the resources that an instance is waiting for when it fits on no node."""
         ports = f" and port {', '.join(map(str, sorted(footprint.ports)))} free" if footprint.ports else ""
-        return (
-            waiting.obstacle(self._cache, footprint.demand) or f"a node with room for another instance{ports}"
-        )
+        return self._cache.fleet.obstacle(footprint.demand) or f"a node with room for another instance{ports}"
 
 
 def _fits(footprint: Footprint, amounts: dict[str, int], taken: Counter[str]) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import sqlite3
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -21,16 +21,20 @@ from raftos.member.member import Member
 from raftos.probes.health import HealthMonitor, Prober
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.services.agenda import Agenda
 from raftos.scheduler.services.outages import Outages, healthy_since
 from raftos.scheduler.services.planner import ServicePlanner
+from raftos.scheduler.services.transfers import users_of
 from raftos.scheduler.services.view import ServiceView, read_services
 from raftos.state.command import Command
+from raftos.state.domains import access
 from raftos.state.domains.services import SERVICES, HealthCheck, host_for_checks
-from raftos.state.domains.services.steps import MarkExternal
+from raftos.state.domains.services.steps import MarkExternal, Step
 from raftos.state.domains.transfers import StartTransfer, Transfer
 from raftos.state.domains.transfers.records import unfinished
 from raftos.state.domains.volumes import VOLUMES, ForgetVolume, ListVolumes, Volume
 from raftos.state.domains.volumes.domain import list_volumes
+from raftos.state.events import EventBatch
 from raftos.state.tally import SCHEDULING
 
 TICK_S = 0.5
@@ -53,10 +57,16 @@ class ServiceController:
         self._term = term
         self._submit = submit
         self._planner = ServicePlanner(tracker, term)
-        self._services: list[ServiceView] = []
+        self._agenda = Agenda(tracker)
+        self._services = self._agenda.views.values()
+        self._is_loaded = self._is_transferring = False
+        self._unplanned: set[str] = set()
+        """The services that this leader found, and has not planned yet."""
+        self._volumes_revision = 0
+        self._ticked_s = 0.0
         self._monitors: dict[tuple[tuple[str, int], HealthCheck, str, str], HealthMonitor] = {}
         self.has_planned = False
-        """Whether the first round has secured the room of stopped services, or has failed."""
+        """Whether the first rounds have secured the room of stopped services, or one has failed."""
         self._woken = asyncio.Event()
         self.wake = tracker.on_health_change = self._woken.set
         self._task = asyncio.create_task(self._run(), name="services")
@@ -66,48 +76,90 @@ class ServiceController:
         for monitor in self._monitors.values():
             monitor.close()
 
+    def follow(self, batch: EventBatch) -> None:
+        self._agenda.follow(batch)
+        if b"services.changed" in batch.body:
+            self.wake()
+
     async def _run(self) -> None:
         while True:
             self._woken.clear()
+            has_failed = True
             try:
                 await self._round()
+                has_failed = False
             except RaftosError as error:
                 _log.warning("services: the next round tries again", code=error.code, reason=error.message)
             except Exception:  # noqa: BLE001 - a bug in one round must not end the planning
                 _log.error("services: a round failed unexpectedly", traceback=format_exc())
-            self.has_planned = True
+            self.has_planned |= has_failed or not self._unplanned
+            self._is_loaded &= not has_failed
             await asyncio.sleep(PAUSE_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    LOCKED_TICK_S if any(each.is_locked for each in self._services) else coalesced(TICK_S)
-                ):
-                    await self._woken.wait()
+            if not (self._agenda.due and self._is_loaded):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOCKED_TICK_S if self._is_transferring else coalesced(TICK_S)):
+                        await self._woken.wait()
 
     async def _round(self) -> None:
-        member = self._member
-        is_needed = member.machine.tallies.get(SERVICES) and member.machine.limits.get(SCHEDULING) != 0
-        may_transfer = (
-            member.machine.level >= StartTransfer.since and member.machine.limits.get(SCHEDULING) != 0
-        )
-
-        def read(db: sqlite3.Connection) -> tuple[list[ServiceView], list[Transfer]]:
-            return read_services(db) if is_needed else [], unfinished(db) if may_transfer else []
-
-        self._services, transfers = (
-            (await member.read_at_once(read))[1] if is_needed else member.read_now(read)
-        )
-        self._volumes = []
-        if member.machine.tallies.get(VOLUMES) and member.machine.limits.get(SCHEDULING) != 0:
-            self._volumes = member.read_now(lambda db: list_volumes(db, ListVolumes())).items
-        now_ms = member.consensus.cluster_time_ms()
-        self._outages.observe(self._services, self._nodes, now_ms)
-        commands = (
+        member, agenda = self._member, self._agenda
+        if member.machine.limits.get(SCHEDULING) == 0:
+            self._outages, self._volumes, self._volumes_revision, self._is_loaded = Outages(), [], 0, False
+            agenda.views.clear()
             self._check_externals()
-            + self._remove_volumes()
-            + self._planner.plan(self._services, now_ms, transfers)
-        )
+            self._remove_volumes()
+            return
+        await self._read_volumes()
+        if not agenda.due or time.monotonic() - self._ticked_s >= TICK_S:
+            self._ticked_s = time.monotonic()
+            rights = member.machine.tallies.get(access.CHANGES), member.machine.level
+            agenda.tick(member.consensus.cluster_time_ms(), (self._tracker.cache.fleet, rights))
+        names, transfers = await self._read()
+        now_ms = member.consensus.cluster_time_ms()
+        deadlines = {
+            name: self._outages.observe(name, agenda.views.get(name), self._nodes, now_ms) for name in names
+        }
+        steps = self._planner.plan(self._services, now_ms, transfers, names) if names or transfers else []
+        deadlines |= {each.name: now_ms for each in steps if isinstance(each, Step)}  # It may be rejected.
+        agenda.planned(names, now_ms, deadlines)
+        self._unplanned.difference_update(names)
+        commands = self._check_externals() + self._remove_volumes() + steps
         for at in range(0, len(commands), COMMANDS_AT_ONCE):
             await self._submit(commands[at : at + COMMANDS_AT_ONCE])
+
+    async def _read(self) -> tuple[list[str], list[Transfer]]:
+        """Read the services that have changed or are to be planned; return the latter, and the transfers."""
+        member, agenda, cache = self._member, self._agenda, self._tracker.cache
+        transfers = member.read_now(unfinished) if member.machine.level >= StartTransfer.since else []
+        users = [each.record.name for each in users_of(transfers, self._services).values()]
+        changed, cache.changed_services = cache.changed_services, {}
+        agenda.add(changed)
+        names = dict.fromkeys((*changed, *agenda.next_round(), *users)) if self._is_loaded else None
+        views: list[ServiceView] = []
+        if names != {} and member.machine.tallies.get(SERVICES):
+            _, (views, transfers) = await member.read_at_once(
+                lambda db: (read_services(db, names), transfers and unfinished(db))
+            )
+        if names is None:
+            names = dict.fromkeys((*agenda.due, *agenda.views, *(each.record.name for each in views)))
+            agenda.add(names)
+            self._is_loaded, self._unplanned = True, set(names)
+        agenda.update(names, views)
+        self._is_transferring = any(each.is_locked for each in views)
+        return [
+            name for name in agenda.next_round() if name in names and name not in users
+        ] + users, transfers
+
+    async def _read_volumes(self) -> None:
+        machine, before = self._member.machine, self._volumes
+        if not machine.tallies.get(VOLUMES):
+            self._volumes = []
+        elif machine.revision != self._volumes_revision:
+            self._volumes_revision, page = await self._member.read_at_once(
+                lambda db: list_volumes(db, ListVolumes())
+            )
+            self._volumes = page.items
+        if self._volumes != before:
+            self._agenda.add(each.record.name for each in self._services if each.held_volumes)
 
     def _remove_volumes(self) -> list[Command]:
         """Ask nodes to delete the directories of removed volumes, and delete the records of those done."""
@@ -129,7 +181,7 @@ class ServiceController:
     def _check_externals(self) -> list[Command]:
         commands: list[Command] = []
         unused = set(self._monitors)
-        for service in self._services:
+        for service in [each for each in self._services if each.externals]:
             head = (service.record.name, self._term, service.record.revision)
             host = host_for_checks(service.record.settings.routes)
             for each in service.externals:

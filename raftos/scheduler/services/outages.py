@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Mapping
 
 from raftos.scheduler.nodes import Node
 from raftos.scheduler.services.planner import WATCH_MS
@@ -30,18 +31,23 @@ class Outages:
         self._began_ms: dict[str, int] = {}
         self.down: set[str] = set()
 
-    def observe(self, services: Sequence[ServiceView], nodes: Mapping[str, Node], now_ms: int) -> None:
-        began_ms, down = {}, set()
-        for service in services:
-            record, since = service.record, healthy_since(service, nodes)
-            is_wanted = service.externals if record.settings.mode == "external" else record.desired
-            is_stable = any(now_ms - each >= WATCH_MS for each in since)
-            # A rollout has its own deadline, and ends as failed or rolled back if it misses that.
-            is_deploying = record.rollout.state == "running" and record.name not in self.down
-            if is_wanted and not is_stable and not is_deploying:
-                began_ms[record.name] = self._began_ms.get(record.name, now_ms)
-                if now_ms - began_ms[record.name] >= DOWN_AFTER_MS and (
-                    not since or record.name in self.down
-                ):
-                    down.add(record.name)
-        self._began_ms, self.down = began_ms, down
+    def observe(
+        self, name: str, service: ServiceView | None, nodes: Mapping[str, Node], now_ms: int
+    ) -> float:
+        """Update one service, which is None once it is removed. Returns when it may become down."""
+        began_ms, was_down = self._began_ms.pop(name, now_ms), name in self.down
+        self.down.discard(name)
+        if service is None:
+            return math.inf
+        record, since = service.record, healthy_since(service, nodes)
+        is_wanted = service.externals if record.settings.mode == "external" else record.desired
+        is_stable = any(now_ms - each >= WATCH_MS for each in since)
+        # A rollout has its own deadline, and ends as failed or rolled back if it misses that.
+        is_deploying = record.rollout.state == "running" and not was_down
+        if not is_wanted or is_stable or is_deploying:
+            return math.inf
+        self._began_ms[name] = began_ms
+        if now_ms - began_ms < DOWN_AFTER_MS or (since and not was_down):
+            return began_ms + DOWN_AFTER_MS
+        self.down.add(name)
+        return math.inf

@@ -1,4 +1,4 @@
-"""Plans the next steps for every service, from the replicated state and the latest heartbeats. No I/O.
+"""Plans the next steps of services, from the replicated state and the latest heartbeats. No I/O.
 
 An **outdated** instance has an old version or is on a draining node. It is retired only when enough **ready**
 instances (current, and healthy for `min_healthy_ms`) take its place. A quarter of the instances, at least
@@ -10,15 +10,14 @@ A rollout is complete once every new instance has been healthy for `WATCH_MS`, a
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from raftos.rpc.agents import InstanceReport
-from raftos.scheduler.fit import can_take
 from raftos.scheduler.heartbeats import HeartbeatTracker
-from raftos.scheduler.nodes import Node
+from raftos.scheduler.nodes import Node, can_take
 from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.scheduler.services.capacity import Capacity
-from raftos.scheduler.services.transfers import plan_transfer
+from raftos.scheduler.services.transfers import plan_transfer, users_of
 from raftos.scheduler.services.view import Instance, ServiceView
 from raftos.state.command import Command
 from raftos.state.domains.agents import SHUTTING_DOWN
@@ -60,27 +59,34 @@ class ServicePlanner:
         self._autoscalers: dict[str, Autoscaler] = {}
 
     def plan(
-        self, services: Sequence[ServiceView], now_ms: int, transfers: Sequence[Transfer] = ()
+        self,
+        services: Collection[ServiceView],
+        now_ms: int,
+        transfers: Sequence[Transfer] = (),
+        names: Iterable[str] | None = None,
     ) -> list[Command]:
+        """Plan the transfers, their services, and the named services; by default all."""
         capacity, reports = Capacity(self._tracker.cache, services), self._tracker.instance_reports()
         managed = {each.record.name: each for each in services if each.record.settings.mode != "external"}
-        self._autoscalers = {name: self._autoscalers.get(name) or Autoscaler() for name in managed}
+        users = users_of(transfers, services)
+        chosen = {*(managed if names is None else names), *(each.record.name for each in users.values())}
+        self._autoscalers = {name: each for name, each in self._autoscalers.items() if name in managed}
         commands: list[Command] = []
-        self._update_holds(managed)
-        users = {volume.name: each for each in services for volume in each.held_volumes}
+        self._update_holds(managed, chosen)
         for transfer in transfers:
-            user = next((users[each.name] for each in transfer.volumes if each.name in users), None)
-            commands += plan_transfer(transfer, user, self._tracker, capacity, self._term, now_ms)
-        for name, service in managed.items():
-            commands += _Round(service, self._tracker, capacity, self._term, now_ms).plan(
-                reports, self._autoscalers[name]
+            commands += plan_transfer(
+                transfer, users.get(transfer.id), self._tracker, capacity, self._term, now_ms
+            )
+        for name in sorted(chosen & managed.keys()):
+            commands += _Round(managed[name], self._tracker, capacity, self._term, now_ms).plan(
+                reports, self._autoscalers.setdefault(name, Autoscaler())
             )
         return commands
 
-    def _update_holds(self, services: dict[str, ServiceView]) -> None:
+    def _update_holds(self, services: dict[str, ServiceView], chosen: set[str]) -> None:
         """Keep one hold for each instance that a service is missing, the newest first.
 
-        Those of instances that still run are released, and secured again in each round.
+        Those of instances that still run are released, and secured again whenever their service is planned.
         """
         cache = self._tracker.cache
         cache.instances = {
@@ -92,6 +98,8 @@ class ServicePlanner:
         kept: Counter[str] = Counter()
         for task, node, name in sorted(holds, reverse=True):
             service = services.get(name)
+            if service and name not in chosen:
+                continue
             if (
                 service
                 and not service.suspended
@@ -123,6 +131,7 @@ class _Round:
         self._head = (record.name, term, record.revision)
         """The first fields of every step."""
         self._eligible = capacity.eligible(service.footprint)
+        service.has_nodes = bool(self._eligible)
         self._launches = 0
         self._waits_for = ""
         self._commands: list[Command] = []
@@ -340,10 +349,8 @@ class _Round:
         for instance in current:
             if instance.phase == "unhealthy":
                 return f"an instance on {instance.node} became unhealthy"
-        started = (each.since_ms for each in current if each.task_state == RUNNING)
-        idle_ms = self._now_ms - max((record.rollout.since_ms, *started))
-        stop_ms = settings.drain_ms + self._service.stop_timeout_ms
-        if idle_ms < settings.healthy_deadline_ms + settings.min_healthy_ms + stop_ms:
+        idle_ms = self._now_ms - self._service.progressed_ms
+        if idle_ms < self._service.rollout_timeout_ms:
             return ""
         if 0 < desired <= sum(map(self._is_ready, current)):
             return ""

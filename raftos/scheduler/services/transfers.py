@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -18,6 +19,17 @@ from raftos.state.domains.transfers.steps import LOST_AFTER_MS, TIME_LIMIT_MS
 
 RESERVE_MS = 120_000
 """How long the service's room on the new node is waited for."""
+
+
+def users_of(transfers: Sequence[Transfer], services: Iterable[ServiceView]) -> dict[int, ServiceView]:
+    """The service whose volumes each transfer copies, by the transfer's id."""
+    users = {volume.name: each for each in services for volume in each.held_volumes} if transfers else {}
+    return {
+        each.id: users[volume.name]
+        for each in transfers
+        for volume in reversed(each.volumes)
+        if volume.name in users
+    }
 
 
 def plan_transfer(

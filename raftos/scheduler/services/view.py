@@ -1,9 +1,9 @@
-"""The replicated state of all services, as the planner reads it at the start of a round."""
+"""The replicated state of services, as the planner reads it."""
 
 from __future__ import annotations
 
 import sqlite3
-from collections import defaultdict
+from collections.abc import Iterable
 
 import msgspec
 
@@ -12,7 +12,7 @@ from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.services import HealthCheck, queries, records
 from raftos.state.domains.services.records import ServiceRecord, Template
-from raftos.state.domains.tasks import Demand
+from raftos.state.domains.tasks import RUNNING, Demand
 from raftos.state.domains.tasks.instance import InstanceOptions, VolumeMount
 from raftos.state.domains.tasks.lifecycle import Kept, demand_of
 from raftos.state.domains.tasks.queries import state_of, submission_of_task
@@ -69,17 +69,37 @@ class ServiceView(msgspec.Struct):
     """The longest that an instance of the current or the stable version may take to stop."""
     before_state: int | None = None
     """The state of the task of the `before` command, if there is one."""
+    has_nodes: bool = True
+    """Whether the planner found a node that could run an instance if it were empty."""
+
+    @property
+    def progressed_ms(self) -> int:
+        """When the rollout last made progress."""
+        current = (each for each in self.instances if each.version == self.record.version)
+        return max(
+            (self.record.rollout.since_ms, *(each.since_ms for each in current if each.task_state == RUNNING))
+        )
+
+    @property
+    def rollout_timeout_ms(self) -> int:
+        settings = self.record.settings
+        return (
+            settings.healthy_deadline_ms + settings.min_healthy_ms + settings.drain_ms + self.stop_timeout_ms
+        )
 
     @property
     def is_locked(self) -> bool:
         return any(each.state == "locked" for each in self.held_volumes)
 
 
-def read_services(db: sqlite3.Connection) -> list[ServiceView]:
-    instances: defaultdict[str, list[Instance]] = defaultdict(list)
-    for row in queries.all_instances(db):
-        instances[row[0]].append(Instance(*row[1:]))
-    return [_view(db, record, instances[record.name]) for record in records.load_all(db)]
+def read_services(db: sqlite3.Connection, names: Iterable[str] | None = None) -> list[ServiceView]:
+    """Those of the named services that exist; by default all."""
+    found = (
+        records.load_all(db) if names is None else filter(None, (records.load(db, name) for name in names))
+    )
+    return [
+        _view(db, each, [Instance(*row) for row in queries.instance_rows(db, each.name)]) for each in found
+    ]
 
 
 def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instance]) -> ServiceView:

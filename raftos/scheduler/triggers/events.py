@@ -38,7 +38,8 @@ class EventWindow:
         page = events.page(db, start, PAGE_BYTES)
         self._db, self._start, self._dropped = db, start, page.dropped
         self.end = page.entries[-1].last_revision if page.entries else max(start, page.dropped)
-        markers = {f"{domain}.".encode() for record in triggers for domain in _domains(record)}
+        kinds = {record.settings.source.event: record for record in triggers}.values()
+        markers = {f"{domain}.".encode() for record in kinds for domain in _domains(record)}
         bodies = [entry.body for entry in page.entries if any(each in entry.body for each in markers)]
         self._events = [stamped for body in bodies for stamped in _decode(body)]
         self._index = sorted(
@@ -46,6 +47,10 @@ class EventWindow:
             for place, (_, event) in enumerate(self._events)
             for subject in _subjects(event)
         )
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._events and self._dropped <= self._start
 
     def has_gap(self, record: TriggerRecord) -> bool:
         return self._dropped > max(self._start, record.cursor)

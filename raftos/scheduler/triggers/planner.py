@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +32,9 @@ MAX_AHEAD_MS = 60_000
 CHECKPOINT_REVISIONS = 10_000
 CHECKPOINT_MS = 3_600_000
 MAX_ALARMS = 20
+MAX_ADVANCED = 100
+"""A round ends after this many triggers have fired, and the next one continues with the others."""
+MAX_REVIEWED = 200
 STUCK_MS = 600_000
 """A run that waits for longer than this after it was submitted is stuck."""
 OVERTAKEN_MS = {"pending": 30_000, "running": 3_600_000}
@@ -43,6 +47,12 @@ class TriggerAlarm(Alarm, frozen=True):
     trigger: str = ""
 
 
+class _Tick(NamedTuple):
+    now_ms: int = 0
+    alarms: Sequence[Alarm] = ()
+    leading_ms: int = 0
+
+
 class TriggerPlanner:
     """The planner of one term. `now_ms` is the wall clock."""
 
@@ -50,6 +60,10 @@ class TriggerPlanner:
         self._term = term
         self._second = self._read_to = self._handled_to = 0
         self._decoded: dict[bytes, TriggerRecord] = {}
+        self._left: set[str] = set()
+        """The triggers that the rounds of the current second have not reached."""
+        self._is_confirmed = True
+        self._reviewed = 0
         self.unreadable: frozenset[str] = frozenset()
         """The triggers whose time zone this member does not know."""
         self._suspended: frozenset[str] = frozenset()
@@ -76,7 +90,9 @@ class TriggerPlanner:
 
     def confirm(self) -> None:
         """All commands of the last plan succeeded, so its events need not be read again."""
-        self._handled_to = self._read_to
+        self._is_confirmed = True
+        if not self._left:
+            self._handled_to = self._read_to
 
     def plan(
         self, db: sqlite3.Connection, now_ms: int, alarms: Sequence[Alarm], leading_ms: int
@@ -84,14 +100,37 @@ class TriggerPlanner:
         """Sources are evaluated once per second. Further calls only start queued runs."""
         rows = queries.encoded_records(db)
         self._decoded = {blob: self._decoded.get(blob) or records.decode_record(blob) for blob in rows}
-        is_tick, self._second = now_ms // 1000 != self._second, now_ms // 1000
+        is_first = not self._left and now_ms // 1000 != self._second
+        is_tick = is_first or bool(self._left)
         active = [each for each in self.triggers if not each.paused and (is_tick or each.queued)]
-        self._read_to = self._handled_to
         window, commands = self._read_events(db, active if is_tick else [])
-        if is_tick:
+        if is_first:
+            self._second, self._read_to = now_ms // 1000, window.end if window else self._handled_to
             again = (each for each in active if each.name in self._suspended)
             self._suspended = frozenset(each.name for each in again if records.suspension(db, each))
-        for record in active:
+        elif not self._is_confirmed:
+            self._read_to = self._handled_to
+        if self._left:
+            active = [each for each in active if each.name in self._left]
+        if window is None or window.is_empty:
+            active = [each for each in active if each.queued or not each.settings.source.event]
+        self._left, self._is_confirmed = set(), False
+        commands += self._advances(db, active, window, _Tick(now_ms, alarms, leading_ms) if is_tick else None)
+        return commands + (self._reviews(db, now_ms) if is_first else [])
+
+    def _advances(
+        self,
+        db: sqlite3.Connection,
+        active: list[TriggerRecord],
+        window: EventWindow | None,
+        tick: _Tick | None,
+    ) -> list[Command]:
+        commands: list[Command] = []
+        is_tick, (now_ms, alarms, leading_ms) = tick is not None, tick or _Tick()
+        for at, record in enumerate(active):
+            if len(commands) >= MAX_ADVANCED:
+                self._left = {each.name for each in active[at:] if is_tick}
+                break
             source = record.settings.source
             step = idle = Advance(record.name, self._term, record.modified, record.cursor, record.alarmed)
             if is_tick and source.cron:
@@ -114,9 +153,20 @@ class TriggerPlanner:
                     self._suspended |= {record.name}
                 else:
                     commands.append(step)
-        if is_tick and enabled_level(db) >= OUTCOMES_SINCE:
-            commands += filter(None, (self._review(db, each, now_ms) for each in self.triggers))
         return commands
+
+    def _reviews(self, db: sqlite3.Connection, now_ms: int) -> list[Command]:
+        """Look at the runs of some of the triggers whose outcomes may change."""
+        if enabled_level(db) < OUTCOMES_SINCE:
+            return []
+        due = [
+            each
+            for each in self.triggers
+            if each.stuck or each.failed or any(run not in each.outcomes for run, _, _ in each.runs)
+        ]
+        first = self._reviewed if self._reviewed < len(due) else 0
+        self._reviewed = first + MAX_REVIEWED
+        return list(filter(None, (self._review(db, each, now_ms) for each in due[first : self._reviewed])))
 
     def _review(self, db: sqlite3.Connection, record: TriggerRecord, now_ms: int) -> Review | None:
         states = runs.unrecorded(db, record)
@@ -145,7 +195,6 @@ class TriggerPlanner:
             return None, []
         stored = max(queries.checkpoint(db), min(each.cursor for each in watching))
         window = EventWindow(db, max(stored, self._handled_to), watching)
-        self._read_to = window.end
         is_due = _needs_checkpoint(db, stored, self._handled_to)
         return window, [Checkpoint(self._term, self._handled_to)] if is_due else []
 

@@ -28,7 +28,7 @@ def test_users_take_turns_within_their_limits(cluster, tmp_path):
         client_of_token(cluster, new_token(cluster, "bob")) as bob,
     ):
         array = ann.tasks.submit(["sleep", "600"], count=5_000, **ON_AGENT)
-        wait_until("the node is full", lambda: "assigned" in ann.tasks.show(array.id).states)
+        wait_until("the node is full", lambda: "running" in ann.tasks.show(array.id).states)
         late = bob.tasks.submit(["true"], **ON_AGENT)
         waits_for(bob, late, "its position in the queue is 1")
         ann.tasks.cancel(f"{array.id}.1")

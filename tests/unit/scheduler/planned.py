@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from raftos.scheduler import placement, shares
+from raftos.scheduler import loading, placement, shares, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.domains import access, agents, tasks
@@ -22,6 +22,21 @@ TRUE = Spec(("true",))
 DOWN_AFTER_MS = 5_000
 
 
+def loaded_cache(read, now_ms):
+    """The cache of a new leader."""
+    cache = SchedulerCache(lambda number: read(partial(shares.owner_of, submission=number)))
+    cache.shares.load_usage(read(partial(shares.recent_usage, now_ms=now_ms, wall_ms=now_ms)), now_ms)
+    list(loading.load_placed(cache, read(loading.read_placed), now_ms))
+    list(loading.load_queue(cache, read, now_ms))
+    return cache
+
+
+def explain(cache, now_ms):
+    explanation = waiting.Explanation(cache, now_ms)
+    list(explanation.slices())
+    return list(explanation.changes.items())
+
+
 class Cluster(Feeder):
     """A real state machine, and a scheduler cache that follows its events."""
 
@@ -34,6 +49,9 @@ class Cluster(Feeder):
 
     def new_cache(self) -> SchedulerCache:
         return SchedulerCache(lambda number: self.read(partial(shares.owner_of, submission=number)))
+
+    def change_leader(self):
+        self.cache = loaded_cache(self.read, self.now_ms)
 
     def _follow(self, batches: Sequence[EventBatch]) -> None:
         for each in batches:

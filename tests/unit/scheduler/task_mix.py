@@ -5,9 +5,7 @@ import math
 import random
 from typing import NamedTuple
 
-from raftos.scheduler import stealing
 from raftos.scheduler.fit import fits
-from raftos.state.domains import tasks
 from raftos.state.domains.tasks import CORE, NUMBER_BITS, RUNNING, Spec, name_of
 
 MINUTE_MS = 60_000
@@ -31,16 +29,6 @@ def submit_any(cluster, rng):
     cluster.submit(spec, **({"count": size, "together": size} if kind == "group" else {}))
 
 
-def start_queued(cluster):
-    """Start the tasks that are queued on a node and fit, as its agent does."""
-    cache = cluster.cache
-    for task in sorted(cache.ahead):
-        place = cache.places[task]
-        wanted = (cache.nodes[place.node].tasks - cache.ahead) | {task}
-        if sum(cache.queues[each >> NUMBER_BITS].demand.needs["cpu"] for each in wanted) <= CORES * CORE:
-            cluster.ok(tasks.Start(1, (tasks.Starting(place.node, task, place.attempt),)))
-
-
 def run_mix(cluster, seed, *, nodes, waiting, count):
     """Keep `waiting` submissions pending until `count` tasks have ended, after 50 to 100 % of their limit."""
     rng, cache = random.Random(seed), cluster.cache
@@ -50,12 +38,7 @@ def run_mix(cluster, seed, *, nodes, waiting, count):
     for _ in range(count):
         for _ in range(waiting - sum(bool(each.waiting) for each in cache.queues.values())):
             submit_any(cluster, rng)
-        start_queued(cluster)
         cluster.round()
-        if recalled := stealing.plan(cache, cluster.now_ms):
-            cluster.ok(tasks.Recall(1, tuple(recalled)))
-            cluster.round()
-        start_queued(cluster)
         first = next(iter(cache.reservations.values()), None)
         if first and first.start_ms < math.inf and cache.queues[first.submission].demand.together:
             promised[first.submission] = min(first.start_ms, promised.get(first.submission, math.inf))

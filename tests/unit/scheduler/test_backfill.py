@@ -5,9 +5,9 @@ from itertools import chain
 
 import pytest
 
-from raftos.scheduler import placement, waiting
-from raftos.scheduler.loop import _read_all
+from raftos.scheduler import placement
 from raftos.state.domains.tasks import Spec
+from tests.unit.scheduler.planned import explain
 from tests.unit.scheduler.task_mix import MINUTE_MS, run_mix
 
 DAY = 24 * 60
@@ -35,7 +35,7 @@ def blocked_group(cluster, minutes):
 
 
 def reasons(cluster):
-    return {str(number): text for number, text in waiting.explain(cluster.cache, cluster.now_ms + 1000)}
+    return {str(number): text for number, text in explain(cluster.cache, cluster.now_ms + 1000)}
 
 
 @pytest.mark.parametrize("has_new_leader", [False, True])
@@ -44,8 +44,7 @@ def test_task_that_ends_in_time_overtakes_longer_ones(cluster, has_new_leader):
     cluster.now_ms += 60 * MINUTE_MS
     endless, _, in_time = (cluster.submit(spec(1, minutes)) for minutes in (None, DAY - 59, DAY - 61))
     if has_new_leader:
-        cluster.cache = cluster.new_cache()
-        cluster.cache.load(*cluster.read(_read_all), cluster.now_ms)
+        cluster.change_leader()
     assert started(cluster) == [in_time]
     assert re.search(rf"reserved for task {group} until [-\d]+ \d\d:\d\d UTC", reasons(cluster)[endless])
     assert "reserved for it until" in reasons(cluster)[group]

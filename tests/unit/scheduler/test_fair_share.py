@@ -18,13 +18,11 @@ from raftos.state.domains.access import (
     SetLimits,
     SetPolicy,
 )
-from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.services import PutService, ScaleService, ServiceSettings
 from raftos.state.domains.sessions import ExtendSession, OpenSession
 from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, Spec, Submit, name_of
-from raftos.state.domains.tasks.queries import open_submissions, open_tasks
 from raftos.state.domains.triggers import PutTrigger, TriggerSource
-from tests.unit.scheduler.planned import TRUE
+from tests.unit.scheduler.planned import TRUE, explain
 
 USERS = ("ann", "bob", "cy")
 ANN = Origin("user:ann")
@@ -58,7 +56,7 @@ class Team:
         for _ in range(5):
             changes = cluster.cache.changes
             cluster.round()
-            if recalled := stealing.out_of_turn(cluster.cache):
+            if recalled := stealing.plan(cluster.cache, cluster.now_ms):
                 cluster.ok(tasks.Recall(1, tuple(recalled)))
             for task in sorted(cluster.cache.ahead):
                 self._start_if_it_fits(task)
@@ -77,7 +75,7 @@ class Team:
     def _running(self):
         cache = self.cluster.cache
         return {
-            task: cache.queues[task >> NUMBER_BITS].line.principal.removeprefix("user:")
+            task: cache.queues[task >> NUMBER_BITS].principal.removeprefix("user:")
             for task, place in cache.places.items()
             if place.state == RUNNING
         }
@@ -97,18 +95,10 @@ class Team:
     def waits_for(self, name):
         cluster = self.cluster
         cluster.now_ms += waiting.EXPLAIN_AFTER_MS
-        if explained := waiting.explain(cluster.cache, cluster.now_ms):
+        if explained := explain(cluster.cache, cluster.now_ms):
             cluster.ok(tasks.Explain(1, tuple(explained)))
             cluster.cache.note_explained(explained)
         return cluster.ask(tasks.Show(name)).waits_for
-
-    def change_leader(self):
-        cluster, now_ms = self.cluster, self.cluster.now_ms
-        cluster.cache = cluster.new_cache()
-        cluster.cache.shares.load_usage(
-            cluster.read(partial(shares.recent_usage, now_ms=now_ms, wall_ms=now_ms)), now_ms
-        )
-        cluster.cache.load(*map(cluster.read, (open_submissions, open_tasks, everyone)), now_ms)
 
     def rejected(self, command):
         [result] = self.cluster.do(command)
@@ -127,7 +117,6 @@ def test_next_free_slot_goes_to_the_smallest_share(team, age_ms):
     team.node()
     team.submit("ann", count=50)
     assert team.settle() == {"ann": 4}
-    assert team.cluster.cache.ahead
     team.cluster.now_ms += age_ms
     team.submit("bob")
     team.settle()
@@ -141,7 +130,7 @@ def test_three_full_queues_get_a_third_each(team, cores):
     team.node(cores=cores)
     third = {"ann": cores / 3, "bob": cores / 3, "cy": 2 * cores / 3}
     assert team.settle() == pytest.approx(third, rel=0.1)
-    team.change_leader()
+    team.cluster.change_leader()
     for user in USERS:
         assert team.end_one(user) == pytest.approx(third, rel=0.1)
 
@@ -164,7 +153,7 @@ def test_least_recent_usage_breaks_a_tie(team, has_new_leader):
     team.settle()
     assert team.end_one(after_ms=60_000) == {"bob": 1}
     if has_new_leader:
-        team.change_leader()
+        team.cluster.change_leader()
     assert team.end_one(after_ms=10_000) == {"bob": 1}
     assert team.end_one(after_ms=60_000) == {"ann": 1}
 
@@ -244,10 +233,32 @@ def test_task_over_a_running_limit_waits_and_says_so(team, resource, amount, tex
     team.submit("bob", needing(**{resource: amount}), count=3)
     assert team.settle() == {"ann": 2, "bob": 3}
     assert team.waits_for(name) == f"its owner's other tasks to end; the policy lab allows {text}"
-    team.change_leader()
+    team.cluster.change_leader()
     assert team.end_one("ann") == {"ann": 2, "bob": 3}
     team.limit()
     assert team.settle() == {"ann": 5, "bob": 3}
+
+
+def test_tasks_that_wait_for_a_busy_node_use_no_limit(team):
+    team.node()
+    team.submit("bob", count=4)
+    team.settle()
+    team.node("n2")
+    team.limit(cpu=4000)
+    team.submit("ann", Spec(("true",), where={"node": "n1"}), count=4)
+    team.settle()
+    team.submit("ann")
+    assert team.settle() == {"bob": 4, "ann": 1}
+
+
+def test_queue_limit_is_checked_without_reading_the_queue(team):
+    team.limit(queued=500)
+    team.cluster.do(*(Submit(needing(memory=n + 1), origin=ANN) for n in range(500)))
+    instructions = []
+    team.cluster.machine._db.set_progress_handler(lambda: instructions.append(1), 1)
+    assert "500 queued tasks" in team.rejected(Submit(TRUE, origin=ANN))
+    team.cluster.machine._db.set_progress_handler(None, 0)
+    assert 0 < len(instructions) < 2_000
 
 
 def test_limit_counts_assignments_in_flight(team):

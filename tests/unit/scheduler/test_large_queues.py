@@ -3,10 +3,10 @@
 import asyncio
 import gc
 
-from raftos.scheduler import cache
+from raftos.scheduler import loading
 from raftos.scheduler.cache import SchedulerCache
 from raftos.state.domains import tasks
-from raftos.state.domains.tasks.queries import OpenSubmission
+from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from tests.unit.api.harness import run
 from tests.unit.scheduler.test_loop import fake_agents, state_of, submitted, until
 
@@ -23,7 +23,7 @@ def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
             asyncio.get_running_loop().call_soon(end_turn)
         turn.append(wait(*given))
 
-    monkeypatch.setattr(cache, "LOADED_TASKS", 10)
+    monkeypatch.setattr(loading, "LOADED_TASKS", 10)
     monkeypatch.setattr(SchedulerCache, "_wait", counted)
 
     async def scenario(api):
@@ -37,7 +37,8 @@ def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
 
 def test_pending_submissions_add_no_work_for_the_garbage_collector():
     loaded = SchedulerCache()
-    loaded.load([OpenSubmission(n, False, 0, "", tasks.Demand(needs={"cpu": 1})) for n in (1, 2)], (), (), 0)
-    first, second = loaded.queues.values()
-    assert first.line is second.line
-    assert not any(map(gc.is_tracked, (first, first.demand)))
+    submission = OpenSubmission(1, False, 0, "", tasks.Demand(needs={"cpu": 1}))
+    loaded.load([submission], [OpenTask(tasks.task_of("1"), tasks.PENDING, 0, None, 0)], (), 0)
+    loaded.ready.refresh()
+    entry = loaded.ready.entries[1]
+    assert not any(map(gc.is_tracked, (entry, entry.queue, entry.queue.demand)))

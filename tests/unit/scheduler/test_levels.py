@@ -3,10 +3,9 @@
 import msgspec
 
 from raftos.rpc.agents import About, Attempt, Sync
-from raftos.scheduler import waiting
 from raftos.state.domains.tasks import Show, Spec
 from raftos.state.domains.tasks.types import SetDefaults
-from tests.unit.scheduler.planned import DOWN_AFTER_MS, TRUE
+from tests.unit.scheduler.planned import DOWN_AFTER_MS, TRUE, explain
 
 NEEDS_LEVEL_3 = Spec(("true",), output_limit_bytes=1 << 30)
 
@@ -24,7 +23,7 @@ def test_task_waits_for_an_upgrade_without_blocking_others(cluster):
     sync(cluster, leader)
     new, plain = cluster.submit(NEEDS_LEVEL_3), cluster.submit()
     assert cluster.round() == {"a": [plain]}
-    [(_, reason)] = waiting.explain(cluster.cache, cluster.now_ms + 2000)
+    [(_, reason)] = explain(cluster.cache, cluster.now_ms + 2000)
     assert "level 3; upgrade a" in reason
     sync(cluster, leader, 3)
     assert cluster.round() == {"a": [new]}

@@ -146,9 +146,7 @@ def test_scheduling_continues_after_a_leader_change(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         async with fake_agents(api, "a1", act=keep_running) as [actor]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=3)))["id"]
-            await until(
-                lambda: len(actor.ran) >= 2
-            )  # The fake agent ignores capacity, so it may also start the queued task.
+            await until(lambda: len(actor.ran) == 2)
             api.cluster.elect("id-n2")
             await asyncio.sleep(0.3)
             actor.end_all()

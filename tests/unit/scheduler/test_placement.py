@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from itertools import chain
 
+import pytest
+
 from raftos.rpc.agents import MAX_HELD
-from raftos.scheduler import placement, stealing, turns, waiting
-from raftos.scheduler.cache import FAILED_STARTS, NODE_BACKOFF_MS
+from raftos.scheduler import placement, stealing
+from raftos.scheduler.cache import AHEAD_MS, FAILED_STARTS, NODE_BACKOFF_MS
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE
+from raftos.scheduler.queues import AGEING_MS
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import Ending, Spec, task_of
-from tests.unit.scheduler.planned import Cluster
+from tests.unit.scheduler.planned import Cluster, explain
 
 
 def test_tasks_spread_over_the_least_used_nodes(cluster: Cluster) -> None:
@@ -34,7 +38,7 @@ def test_a_node_is_given_its_share_in_one_round(cluster: Cluster) -> None:
 def test_highest_priority_goes_first_with_ageing(cluster: Cluster) -> None:
     """Priority rises by one per minute of waiting."""
     old = cluster.submit(priority=10)
-    cluster.now_ms += 5 * turns.AGEING_MS
+    cluster.now_ms += 5 * AGEING_MS
     cluster.submit(priority=14)
     high = cluster.submit(priority=90)
     cluster.node("n1", cores=2)
@@ -98,7 +102,7 @@ def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster
     cluster.round()
     first = task_of(f"{name}.1")
     cluster.cache.record_duration(first, 30)
-    assert len(cluster.round()["n1"]) == 2 * placement.AHEAD_MS // 30 - 2
+    assert len(cluster.round()["n1"]) == 2 * AHEAD_MS // 30
     cluster.end("n1", f"{name}.9", started=False)
     cluster.cache.record_duration(first, 10_000)
     assert cluster.round() == {}
@@ -106,28 +110,50 @@ def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster
     assert (found.state, found.attempts) == ("pending", [])
 
 
-def test_tasks_queued_on_a_full_node_are_stolen_by_an_idle_one(cluster: Cluster) -> None:
+def test_long_tasks_stay_pending_until_a_node_has_room(cluster: Cluster) -> None:
     cluster.node("n1", cores=2)
     name = cluster.submit(count=4)
     assert cluster.round() == {"n1": [f"{name}.1", f"{name}.2"]}
-    assert cluster.ask(tasks.Show(name)).states == {"running": 2, "assigned": 2}
-    assert stealing.plan(cluster.cache, cluster.now_ms) == []
+    assert cluster.ask(tasks.Show(name)).states == {"running": 2, "pending": 2}
     cluster.node("n2", cores=1)
-    stolen = stealing.plan(cluster.cache, cluster.now_ms)
-    assert stolen == [(task_of(f"{name}.4"), 1)]
-    cluster.ok(tasks.Recall(1, tuple(stolen)))
-    assert cluster.round() == {"n2": [f"{name}.4"]}
+    assert cluster.round() == {"n2": [f"{name}.3"]}
+    assert cluster.ask(tasks.Show(f"{name}.3")).attempt == 1
+
+
+def test_idle_node_takes_over_what_an_older_leader_queued_on_a_busy_one(cluster: Cluster) -> None:
+    cluster.node("n1", cores=1)
+    second = cluster.submit(count=2) + ".2"
+    cluster.round()
+    cluster.ok(tasks.Assign(1, (tasks.Assignment("n1", (task_of(second),), start=False),)))
+    cluster.node("n2", cores=1)
+    cluster.ok(tasks.Recall(1, tuple(stealing.plan(cluster.cache, cluster.now_ms))))
+    assert cluster.round() == {"n2": [second]}
 
 
 def test_drained_node_gets_no_tasks_and_returns_unstarted_ones(cluster: Cluster) -> None:
     """Running tasks are not recalled."""
-    cluster.node("n1", cores=1)
-    name = cluster.submit(count=3)
+    cluster.node("n1", cores=2)
+    running, unstarted, _ = (cluster.submit(Spec(("true",), ports=ports)) for ports in ((), ("web",), ()))
     cluster.round()
+    assert stealing.plan(cluster.cache, cluster.now_ms) == []
     cluster.ok(agents.Drain("n1"))
-    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
-    cluster.end("n1", f"{name}.1", exit_code=0)
+    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(unstarted), 1)]
+    cluster.end("n1", running, exit_code=0)
     assert cluster.round() == {}
+
+
+@pytest.mark.parametrize("earlier", [{"priority": 90}, {"spec": Spec(("true",), ports=("web",))}])
+def test_short_tasks_are_not_prefetched_past_an_earlier_task(cluster, earlier):
+    cluster.node("n1", cores=2)
+    cluster.submit(priority=99, count=1 if "spec" in earlier else 2)
+    first, short = cluster.submit(**earlier), cluster.submit(count=100)
+    cluster.cache.record_duration(task_of(short), 30)
+    for _ in range(2):
+        cluster.round()
+        assert cluster.ask(tasks.Show(short)).states == {"pending": 100}
+    cluster.ok(tasks.Cancel(first))
+    cluster.submit(Spec(("true",), needs={"gpu": 1}), priority=99)
+    assert len(cluster.round()["n1"]) >= 2 * AHEAD_MS // 30
 
 
 def test_parallel_limits_the_running_tasks_of_an_array(cluster: Cluster) -> None:
@@ -145,7 +171,7 @@ def test_node_gets_no_more_tasks_than_a_heartbeat_can_list(cluster: Cluster) -> 
         cluster.submit(Spec(("true",), needs={"cpu": needs}), count=1_000)
     while any(cluster.round().values()):
         pass
-    assert len(cluster.cache.nodes["n1"].tasks) == placement.MAX_TASKS_PER_NODE < MAX_HELD
+    assert len(cluster.cache.nodes["n1"].tasks) == MAX_TASKS_PER_NODE < MAX_HELD
 
 
 def test_no_node_is_reserved_for_a_group_at_its_parallel_limit(cluster: Cluster) -> None:
@@ -156,19 +182,6 @@ def test_no_node_is_reserved_for_a_group_at_its_parallel_limit(cluster: Cluster)
     cluster.now_ms += placement.RESERVE_AFTER_MS
     other = cluster.submit()
     assert cluster.round() == {"n1": [other]}
-
-
-def test_unplaceable_task_does_not_prevent_stealing(cluster: Cluster) -> None:
-    """A queued task is stolen only if no pending task could use the idle node."""
-    cluster.node("n1", cores=1)
-    name = cluster.submit(count=2)
-    cluster.round()
-    cluster.submit(Spec(("true",), needs={"gpu": 1}))
-    cluster.node("n2", cores=1)
-    assert cluster.round() == {}
-    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
-    cluster.submit(Spec(("true",), where={"node": "n2"}))
-    assert stealing.plan(cluster.cache, cluster.now_ms) == []
 
 
 def test_reappearing_resource_still_counts_as_used(cluster: Cluster) -> None:
@@ -182,15 +195,6 @@ def test_reappearing_resource_still_counts_as_used(cluster: Cluster) -> None:
     cluster.ok(agents.Register(1, "id-n1", "n1", capacity=with_card))
     cluster.submit(spec)
     assert cluster.round() == {}
-
-
-def test_demand_queue_compacts_removed_submissions(cluster: Cluster) -> None:
-    """Otherwise the heap would grow without bound on a busy cluster, where a queue never empties."""
-    cluster.submit()
-    for _ in range(50):
-        cluster.ok(tasks.Cancel(cluster.submit()))
-    [line] = cluster.cache.demand_queues.values()
-    assert len(line.order) < 25
 
 
 def test_array_being_cancelled_is_not_placed(cluster: Cluster) -> None:
@@ -239,7 +243,7 @@ def test_oversized_group_is_explained_and_reserves_no_node(cluster: Cluster) -> 
     cluster.now_ms += placement.RESERVE_AFTER_MS
     cluster.submit(count=2)
     why = (int(group), "capacity for 3 tasks together; there is capacity for 2")
-    assert waiting.explain(cluster.cache, cluster.now_ms) == [why]
+    assert explain(cluster.cache, cluster.now_ms) == [why]
     assert len(cluster.round()) == 2
 
 
@@ -257,10 +261,10 @@ def test_task_that_ended_with_its_group_is_not_placed_again(cluster: Cluster) ->
 def test_task_that_no_longer_fits_its_node_is_recalled(cluster: Cluster) -> None:
     """The task was queued for a GPU, and the node registered again without one."""
     cluster.ok(agents.Register(1, "id-n1", "n1", capacity={"cpu": 8_000, "gpu": 1}))
-    name = cluster.submit(Spec(("true",), needs={"gpu": 1}), count=2)
+    name = cluster.submit(Spec(("true",), needs={"gpu": 1}, ports=("web",)))
     cluster.round()
     cluster.ok(agents.Register(1, "id-n1", "n1", capacity={"cpu": 8_000}))
-    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(f"{name}.2"), 1)]
+    assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(name), 1)]
 
 
 def test_a_retry_does_not_wait_for_another_node(cluster: Cluster) -> None:
@@ -289,20 +293,3 @@ def test_node_that_failed_to_start_a_task_stays_available_to_others(cluster: Clu
     cluster.now_ms += placement.RESERVE_AFTER_MS
     other = cluster.submit()
     assert cluster.round() == {"n1": [other]}
-
-
-def test_a_round_does_not_look_at_every_queued_submission(cluster, monkeypatch):
-    class Counting(dict):
-        lookups = 0
-
-        def __getitem__(self, key):
-            self.lookups += 1
-            return super().__getitem__(key)
-
-    monkeypatch.setattr(placement, "MAX_PLACED", 10)
-    names = [cluster.submit() for _ in range(60)]
-    cluster.node("n1", cores=5)
-    queues = cluster.cache.queues = Counting(cluster.cache.queues)
-    started, *_ = placement.plan(cluster.cache, cluster.now_ms)
-    assert list(started.tasks) == [task_of(name) for name in names[:5]]
-    assert queues.lookups < 30

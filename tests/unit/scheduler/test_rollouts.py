@@ -5,8 +5,6 @@ from msgspec.structs import replace
 
 from raftos.rpc.agents import Ended, Sync, Wanted
 from raftos.scheduler import placement
-from raftos.scheduler.cache import SchedulerCache
-from raftos.scheduler.loop import _read_all
 from raftos.scheduler.services.outages import Outages
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import read_services
@@ -14,6 +12,7 @@ from raftos.state.domains import agents, secrets, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale, PutService, Route
 from raftos.state.domains.tasks.instance import ImageDigests
+from tests.unit.scheduler.planned import loaded_cache
 from tests.unit.state.test_tasks import rejection_code
 
 
@@ -214,10 +213,9 @@ def test_crash_loop_counts_as_down_until_an_instance_lasts(world):
     def down_after(seconds):
         for _ in range(seconds):
             world.run(1)
-            cache = SchedulerCache()
-            cache.load(*world.read(_read_all), 0)
-            outages.observe(world.read(read_services), cache.nodes, world.state.now_ms)
-        return outages.down
+            cache = loaded_cache(world.read, world.state.now_ms)
+            outages.observe("web", *world.read(read_services), cache.nodes, world.state.now_ms)
+        return outages.down.copy()
 
     outages = Outages()
     world.put("app")

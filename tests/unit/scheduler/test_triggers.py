@@ -257,3 +257,22 @@ def test_each_failing_or_suspended_trigger_fires_the_alarm_once(world):
     world.ok(triggers.PauseTrigger("bad", ADMIN))
     world.wait(1, leader)
     assert {each.name for each in leader.triggers if leader.problem_of(each)} == {"anns", "job"}
+
+
+@pytest.mark.parametrize("source", [{"event": "kv"}, {"cron": "* * * * *"}])
+@pytest.mark.parametrize("lost_round", [None, 0, 1])
+def test_triggers_beyond_the_budget_fire_in_later_rounds(world, monkeypatch, source, lost_round):
+    monkeypatch.setattr(planner, "MAX_ADVANCED", 3)
+    names, leader = ["job", *"abcdefg"], TriggerPlanner(1)
+    for name in names:
+        world.add(name, **source)
+    world.ok(kv.Put("k", b"v"))
+    world.now_ms += 30_000
+    for number, size in enumerate((3, 3, 2)):
+        commands = world.plan(leader)
+        assert len(commands) == size
+        if number != lost_round:
+            world.do(*commands)
+            leader.confirm()
+    world.wait(leader=leader)
+    assert [len(world.ask(triggers.ShowTrigger(name)).runs) for name in names] == [1] * 8

@@ -58,8 +58,8 @@ def test_room_is_collected_and_held_while_the_instance_stops(world, options):
 
 
 @pytest.mark.parametrize(("max_unavailable", "version"), [(0, 1), (1, 2)])
-def test_rolling_update_on_a_full_node_reuses_the_old_share(world, monkeypatch, max_unavailable, version):
-    monkeypatch.setattr("raftos.scheduler.placement._times_ahead", lambda _: 0)
+def test_rolling_update_on_a_full_node_reuses_the_old_share(world, max_unavailable, version):
+
     put(world, "v1", 200)
     world.run(20)
     fill(world, 200, count=50)

@@ -3,10 +3,8 @@
 from functools import partial
 
 from raftos.rpc.agents import InstanceReport, Sync
-from raftos.scheduler import placement, shares
-from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler import placement
 from raftos.scheduler.heartbeats import HeartbeatTracker
-from raftos.scheduler.loop import _read_all
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import read_services
 from raftos.state.domains import agents, services, tasks
@@ -16,6 +14,7 @@ from raftos.state.domains.tasks import ASSIGNED, STOPPING
 from raftos.state.domains.tasks.queries import work_of
 from raftos.state.domains.transfers.records import unfinished
 from tests.unit.enabling import enabled
+from tests.unit.scheduler.planned import loaded_cache
 from tests.unit.state.feeder import Feeder
 
 ZONES = {"n1": "a", "n2": "a", "n3": "b"}
@@ -58,9 +57,7 @@ class World:
         ServicePlanner(tracker, 1).plan(self.read(read_services), self.state.now_ms, self.read(unfinished))
 
     def _load_cache(self):
-        cache = SchedulerCache(lambda number: self.read(partial(shares.owner_of, submission=number)))
-        cache.load(*self.read(_read_all), self.state.now_ms)
-        return cache
+        return loaded_cache(self.read, self.state.now_ms)
 
     def register(self, name, level=5):
         labels = {"zone": ZONES[name], "containers": "yes", "isolated": "yes"}

@@ -53,11 +53,11 @@ _TLS_INSTANCE = f"""
 SELECT service, instance.node FROM service_instances AS instance JOIN tasks ON tasks.id = task
 WHERE task = ? << {NUMBER_BITS} AND tls AND state <= {STOPPING}
 """
-_ALL_INSTANCES = f"""
-SELECT service, task, version, instance.node, phase, detail,
+_INSTANCE_ROWS = f"""
+SELECT task, version, instance.node, phase, detail,
     max(instance.since_ms, ifnull(tasks.since_ms, 0)), ifnull(state, {CANCELLED}), ifnull(attempt, 0),
     instance.since_ms
-FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task ORDER BY task
+FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task WHERE service = ? ORDER BY task
 """
 _EXTERNAL_OPTIONS = "SELECT address, port, phase, options FROM service_externals WHERE service = ?"
 _TEMPLATES_WITH = "SELECT template FROM service_versions WHERE instr(template, ?)"
@@ -243,13 +243,13 @@ def tls_instance(db: sqlite3.Connection, instance: int) -> tuple[str, str] | Non
     return row
 
 
-def all_instances(
-    db: sqlite3.Connection,
-) -> Iterator[tuple[str, int, int, str, str, str, int, int, int, int]]:
-    """Rows of service, task, version, node, phase, detail, time of the last change, task state, attempt, and
-    the time of the last change of phase.
+def instance_rows(
+    db: sqlite3.Connection, name: str
+) -> Iterator[tuple[int, int, str, str, str, int, int, int, int]]:
+    """Rows of task, version, node, phase, detail, time of the last change, task state, attempt, and the time
+    of the last change of phase.
     """
-    return db.execute(_ALL_INSTANCES)
+    return db.execute(_INSTANCE_ROWS, (name,))
 
 
 def externals_of(db: sqlite3.Connection, name: str) -> Iterator[tuple[str, int, str, records.External]]:

@@ -368,19 +368,24 @@ class OpenTask(msgspec.Struct, frozen=True, gc=False):
 
 _OPEN_SUBMISSIONS = """
 SELECT id, waits OR ending IN (1, 2), created_ms, ifnull(explained, ''), kept FROM submissions
-WHERE ended_ms IS NULL
+WHERE id BETWEEN ? AND ? AND ended_ms IS NULL
 """
 _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
 _OPEN_TASKS = (
-    "SELECT id, state, attempt, node, not_before_ms, since_ms "
-    f"FROM tasks WHERE state < {SUCCEEDED} ORDER BY id"
+    "SELECT id, state, attempt, node, not_before_ms, since_ms FROM tasks INDEXED BY tasks_open "
+    f"WHERE state < {SUCCEEDED} AND state >= ? AND id > ? ORDER BY id LIMIT ?"
 )
 
 
-def open_submissions(db: sqlite3.Connection) -> list[OpenSubmission]:
+def submission_ids(db: sqlite3.Connection, after: int, limit: int) -> list[int]:
+    rows = db.execute("SELECT id FROM submissions WHERE id > ? ORDER BY id LIMIT ?", (after, limit))
+    return [number for (number,) in rows]
+
+
+def open_submissions(db: sqlite3.Connection, first: int, last: int) -> list[OpenSubmission]:
     return [
         OpenSubmission(number, bool(waits), created_ms, explained, demand_of(decode_kept(kept)))
-        for number, waits, created_ms, explained, kept in db.execute(_OPEN_SUBMISSIONS)
+        for number, waits, created_ms, explained, kept in db.execute(_OPEN_SUBMISSIONS, (first, last))
     ]
 
 
@@ -389,8 +394,10 @@ def is_ending(db: sqlite3.Connection, submission: int) -> bool:
     return db.execute(_IS_ENDING, (submission,)).fetchone() is not None
 
 
-def open_tasks(db: sqlite3.Connection) -> list[OpenTask]:
-    return [OpenTask(*row) for row in db.execute(_OPEN_TASKS)]
+def open_tasks(
+    db: sqlite3.Connection, min_state: int = PENDING, after: int = 0, limit: int = -1
+) -> list[OpenTask]:
+    return [OpenTask(*row) for row in db.execute(_OPEN_TASKS, (min_state, after, limit))]
 
 
 class Head(msgspec.Struct, frozen=True):

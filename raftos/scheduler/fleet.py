@@ -1,0 +1,71 @@
+"""What the nodes could run if they were idle. The cache replaces it whenever a node's record changes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from functools import cached_property
+
+from raftos.scheduler.fit import count_fitting, fits
+from raftos.scheduler.nodes import Node, has_labels
+from raftos.scheduler.search import Search
+from raftos.state.domains.tasks import Demand, amount_of
+
+MAX_NAMED = 5
+
+
+class Fleet:
+    def __init__(self, nodes: Mapping[str, Node]) -> None:
+        self._all = nodes
+        self.obstacles: dict[int, str] = {}
+        """The results of `obstacle` that the last explanation used, by shape."""
+
+    @cached_property
+    def nodes(self) -> list[Node]:
+        """Those that accept tasks."""
+        return [node for node in self._all.values() if node.alive and not node.draining]
+
+    @cached_property
+    def capacity(self) -> Counter[str]:
+        total: Counter[str] = Counter()
+        for node in self._all.values():
+            total.update(node.capacity if node.alive else {})
+        return total
+
+    @cached_property
+    def possible(self) -> Search:
+        """Rules out the submissions that cannot start, however many tasks end."""
+        return Search().update({node.name: node.room_with(node.capacity) for node in self.nodes})
+
+    def obstacle(self, demand: Demand) -> str:
+        """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
+        if not self.nodes:
+            return "a node that accepts tasks; none is available"
+        matching = [node for node in self.nodes if has_labels(node, demand)]
+        if not matching:
+            labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
+            return f"a node with {labels}; no schedulable node matches"
+        together = demand.together or 1
+        outdated = [
+            node.name for node in matching if node.level < demand.level and fits(node.capacity, demand)
+        ]
+        room = sum(count_fitting(node.capacity, demand) for node in matching if node.level >= demand.level)
+        if room >= together:
+            return ""
+        if outdated:
+            more = f" and {len(outdated) - MAX_NAMED} more" if len(outdated) > MAX_NAMED else ""
+            return (
+                f"a node with feature level {demand.level}; upgrade {', '.join(sorted(outdated)[:MAX_NAMED])}"
+                f"{more} (an upgraded node gains the level once it is idle)"
+            )
+        if room:
+            return f"capacity for {together} tasks together; there is capacity for {room}"
+        nearest = min(matching, key=lambda node: (_excess(node, demand)[0], node.name))
+        _, name = _excess(nearest, demand)
+        needed, available = demand.needs[name], nearest.capacity.get(name, 0)
+        return f"{amount_of(name, needed)}; {nearest.name} is closest with {amount_of(name, available)}"
+
+
+def _excess(node: Node, demand: Demand) -> tuple[float, str]:
+    """The highest ratio of a demanded resource to the node's capacity, and that resource's name."""
+    return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())
