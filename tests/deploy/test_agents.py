@@ -98,9 +98,9 @@ def test_drain_ends_at_its_timeout_or_a_second_signal(tmp_path: Path, timeout_s:
             isolated_agent(cluster, log.parent, RAFTOS_DRAIN_TIMEOUT_S=str(timeout_s)) as agent,
             cluster.client() as client,
         ):
-            submit = ("task", "submit", "-o", "name", "--label", "node=agent", "--", "sleep", "600")
-            task = cluster.cli(*submit).stdout.strip()
-            wait_until("the task runs", lambda: client.tasks.show(task).state == "running")
+            submit = ("task", "submit", "-o", "name", "--label", "node=agent", "--", "sh", "-c")
+            task = cluster.cli(*submit, "echo started; sleep 600").stdout.strip()
+            assert next(iter(client.tasks.logs(task, follow=True))).data == b"started\n"
             for _ in range(signals):
                 agent.terminate()
                 wait_until("the agent drains", lambda: "draining" in log.read_text())
