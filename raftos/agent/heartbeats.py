@@ -228,9 +228,8 @@ class Heartbeats:
             if response.errands and self.on_calls is not None:
                 self.on_calls(response.errands)
             if number > self._applied:
-                self._applied = number
-                if self.accepts_work:  # A drain must not end on a response whose assignments were ignored.
-                    self._sent_about = about
+                # A drain must not end on a response whose assignments were ignored.
+                self._applied, self._sent_about = number, about if self.accepts_work else self._sent_about
                 self._introduce, self._cluster_level = response.introduce, response.level
                 if response.is_copy and not self._is_copy:
                     _log.warning("this node is a copy, and gets no tasks", reason=response.refused)
