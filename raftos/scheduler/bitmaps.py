@@ -14,10 +14,12 @@ class Column(list[int]):
 
     def set(self, row: int, value: int) -> None:
         """Give a value to a row that has none. `row` is the bitmap of that row."""
-        self.extend([0] * (value.bit_length() - len(self)))
-        for digit, is_set in enumerate(reversed(f"{value:b}")):
-            if is_set == "1":
-                self[digit] |= row
+        if value >> len(self):
+            self.extend([0] * (value.bit_length() - len(self)))
+        while value:
+            digit = value.bit_length() - 1
+            self[digit] |= row
+            value ^= 1 << digit
 
     def keep(self, rows: int) -> None:
         """Clear the values of all other rows."""

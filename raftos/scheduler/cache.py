@@ -14,6 +14,7 @@ import heapq
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -22,7 +23,7 @@ from raftos.common.histogram import Histogram
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE
 from raftos.scheduler.fleet import Fleet
 from raftos.scheduler.index import ReadyIndex
-from raftos.scheduler.nodes import Hold, Node, Ranked, Reservation, TaskLocation
+from raftos.scheduler.nodes import FirstSlots, Hold, Node, Ranked, Reservation, TaskLocation
 from raftos.scheduler.queues import Queue
 from raftos.scheduler.search import Search
 from raftos.scheduler.shares import Owner, Shares, add_needs
@@ -66,6 +67,7 @@ class SchedulerCache:
         """Submissions that keep their turn until a task is placed, because nodes are reserved for them."""
         self.reservations: dict[str, Reservation] = {}
         """Those of the last round of placement, by node."""
+        self.first_slots: Callable[[int, int], FirstSlots] = lru_cache(4)(lambda _submission, _second: {})
         self.placing: dict[asyncio.Task[bool], list[Assignment]] = {}
         """The placement rounds whose `tasks.Assign` command is in flight."""
         self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}

@@ -27,7 +27,7 @@ PAGE_ROWS = 4_096
 PAGE_NAMES = 32
 """A page is also full with this many names of resources and labels, because a step visits them all."""
 MIN_RECLAIMED = 64
-MAX_REFRESHED = 250
+MAX_REFRESHED = 200
 
 
 class Entry(msgspec.Struct, gc=False):

@@ -24,7 +24,7 @@ from raftos.state.domains.tasks.queries import (
     submission_ids,
 )
 
-LOADED_SUBMISSIONS, LOADED_TASKS = 500, 4_000
+LOADED_SUBMISSIONS, LOADED_TASKS = 250, 2_000
 """How many are loaded in one iteration of the event loop."""
 
 Placed = tuple[list[OpenSubmission], list[OpenTask], list[Agent]]

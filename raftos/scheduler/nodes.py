@@ -46,6 +46,20 @@ class Reservation(NamedTuple):
     slots: int
 
 
+class Slot(NamedTuple):
+    """The room for a node's `number`-th task of a group."""
+
+    free_ms: float
+    shortfall: float
+    """What it lacks once the short tasks have ended, as a multiple of the demand."""
+    node: str
+    number: int
+
+
+FirstSlots = dict[str, tuple[Room | None, Slot | None]]
+"""Each node's first slot for one submission, with the room for which it was computed."""
+
+
 class Hold(NamedTuple):
     """Resources that are kept for the successor of a service instance."""
 

@@ -32,8 +32,8 @@ from raftos.state.domains.tasks.assign_new import NewTask
 
 MAX_PLACED = 1_000
 """Maximum tasks placed per round; more would delay the other commands in the same log entry."""
-ROUND_STEPS = 2_000
-TURN_STEPS = 10
+ROUND_STEPS = 800
+TURN_STEPS = 5
 VISITS_PER_STEP = 4
 RESERVE_AFTER_MS = 5_000
 MAX_RESERVED = 2
@@ -202,7 +202,7 @@ class _Round:
     def _take_kept_turn(self, entry: Entry, size: int) -> None:
         """Place one task or group of a submission that has kept its turn, or reserve its nodes again."""
         draft, queue = self._draft, entry.queue
-        is_short = not draft.taken(queue) and draft.placeable(queue) >= size and draft.place(queue, size)
+        is_short = not draft.taken(queue) and draft.placeable(queue) >= size and self._place(entry, size)
         if not (is_short and self._reserve(entry, size)):
             del self._cache.reserving[queue.number]
 
@@ -210,9 +210,8 @@ class _Round:
         draft, queue, before = self._draft, entry.queue, self._draft.count
         count, is_short = min(draft.placeable(queue), self._most - before), False
         if count >= size:
-            is_short = draft.place(
-                queue, min(count, max(size, self._turn_size(entry))) if count > size else size
-            )
+            wanted = max(size, self._turn_size(entry)) if count > size else size
+            is_short = self._place(entry, min(count, wanted))
         else:  # Keep its owner's smaller tasks from using up the limit that it waits for.
             share = self._cache.shares[queue.principal]
             draft.withheld[queue.principal].update(share.exceeded(queue.demand, draft.held[queue.principal]))
@@ -220,6 +219,13 @@ class _Round:
             self._passed[entry.page] |= 1 << entry.row
         if is_short and self._reservable and self._overdue(entry.page) >> entry.row & 1:
             self._reserve(entry, size)
+
+    def _place(self, entry: Entry, count: int) -> bool:
+        """Return whether capacity ran out."""
+        may_fit = self._free.candidates(entry.page) >> entry.row & 1 and self._free.confirm(
+            entry, self._budget
+        )
+        return not may_fit or self._draft.place(entry.queue, count)
 
     def _turn_size(self, entry: Entry) -> int:
         """How many tasks to place in a turn: one, unless there are no rivals or much capacity is free."""

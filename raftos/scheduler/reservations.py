@@ -12,31 +12,19 @@ from __future__ import annotations
 import heapq
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator
-from itertools import chain, islice, tee
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 
 from msgspec.structs import replace
 
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.fit import Room, count_fitting
-from raftos.scheduler.nodes import Node, Reservation
+from raftos.scheduler.nodes import Node, Reservation, Slot
 from raftos.scheduler.queues import Queue
 from raftos.scheduler.shares import add_needs
-from raftos.state.domains.tasks import Demand
 
 SHORT_MS = 11 * 60_000
 """A time limit of ten minutes, and a stop timeout of up to one."""
-
-
-class _Slot(NamedTuple):
-    """The room for a node's `number`-th task of a group."""
-
-    free_ms: float
-    shortfall: float
-    """What it lacks once the short tasks have ended, as a multiple of the demand."""
-    node: str
-    number: int
 
 
 class Reservations(dict[str, Reservation]):
@@ -63,34 +51,54 @@ class Reservations(dict[str, Reservation]):
 
     def reserve(self, queue: Queue, count: int) -> list[str]:
         """Reserve nodes for `count` tasks; return their names, or none if there are too few."""
-        by_node = [
-            tee(self._slots(node, queue.demand, most))
-            for node in self._cache.fleet.nodes
-            if node.name not in self and (most := node.emptied.count(queue))
-        ]
-        earliest = list(islice(heapq.merge(*(slots for slots, _ in by_node)), count))
+        firsts = self._first_slots(queue)
+        earliest = self._best(queue, firsts, count, lambda each: each.free_ms)
         if len(earliest) < count:
             return []
-        start_ms = earliest[-1].free_ms
+        start_ms = max(earliest[-1].free_ms, self._now_ms)
         chosen = {each.node: each.number for each in earliest} if start_ms < math.inf else {}
         if start_ms > self._now_ms + SHORT_MS:
-            merged = heapq.merge(*(slots for _, slots in by_node), key=lambda each: (each.shortfall, each))
-            closest = list(islice(merged, count))
+            closest = self._best(queue, firsts, count, lambda each: each.shortfall)
             if any(each.free_ms == math.inf for each in closest):
                 chosen |= {each.node: 0 for each in closest}
         self.update({name: Reservation(queue.number, start_ms, number) for name, number in chosen.items()})
         return list(chosen)
 
-    def _slots(self, node: Node, demand: Demand, most: int) -> Iterator[_Slot]:
+    def _first_slots(self, queue: Queue) -> list[Slot]:
+        """The first slot of each node. Within a second, it is computed again only if the node has changed."""
+        known, slots = self._cache.first_slots(queue.number, self._now_ms // 1000), []
+        for node in self._cache.fleet.nodes:
+            room, slot = known.get(node.name, (None, None))
+            if room is not node.room or node.name in self._free:
+                slot = next(self._slots(node, queue), None)
+                known[node.name] = None if node.name in self._free else node.room, slot
+            if slot and node.name not in self:
+                slots.append(slot)
+        return slots
+
+    def _best(
+        self, queue: Queue, firsts: list[Slot], count: int, cost: Callable[[Slot], float]
+    ) -> list[Slot]:
+        """The `count` slots of the lowest cost. A node's later slots never cost less than its first."""
+        nodes = (self._cache.nodes[each.node] for each in sorted(sorted(firsts), key=cost)[:count])
+        slots = heapq.merge(
+            *(self._slots(node, queue) for node in nodes), key=lambda each: (cost(each), each)
+        )
+        return list(islice(slots, count))
+
+    def _slots(self, node: Node, queue: Queue) -> Iterator[Slot]:
+        if not (most := node.emptied.count(queue)):
+            return
+        demand = queue.demand
         free, soon = self._free.get(node.name, node.free).copy(), self._free_at(node, self._now_ms + SHORT_MS)
-        ends, free_ms = sorted(self._ends_on(node), reverse=True), float(self._now_ms)
+        ends, free_ms = sorted(self._ends_on(node), reverse=True), 0.0
         for number in range(1, most + 1):
             while ends and count_fitting(free, demand) < number:
                 (free_ms, submission), count = ends.pop()
                 add_needs(free, self._cache.queues[submission].demand, count)
             lacks = (number - soon[name] / amount for name, amount in demand.needs.items() if amount)
-            known_ms = max(free_ms, self._now_ms) if count_fitting(free, demand) >= number else math.inf
-            yield _Slot(known_ms, max((0.0, *lacks)), node.name, number)
+            known_ms = free_ms if count_fitting(free, demand) >= number else math.inf
+            yield Slot(known_ms, max((0.0, *lacks)), node.name, number)
 
     def _ends_on(self, node: Node) -> Iterator[tuple[tuple[float, int], int]]:
         return chain(node.ends.items(), self._ends[node.name].items() if node.name in self._ends else ())

@@ -167,9 +167,11 @@ def test_remembered_searches_give_the_plan_of_fresh_ones(cluster, seed):
         cache = cluster.cache
         kept = cache.searches.copy(), cache.fleet, cache.reserving.copy()
         cache.searches.clear()
+        remembered, cache.first_slots = cache.first_slots, lambda *_: {}
         cache.fleet = Fleet(cache.nodes)
         fresh = lab.plan()[0], cache.reservations
         cache.searches, cache.fleet, cache.reserving = kept
+        cache.first_slots = remembered
         assert (lab.plan()[0], cache.reservations) == fresh
         if lab.random.random() < 0.8:  # Otherwise the command is lost.
             cluster.do(tasks.Assign(1, tuple(fresh[0])))
