@@ -18,6 +18,9 @@ from tests.compat import logs, stored_data, surface
 from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, RELEASED, SECOND
 
 each_release = pytest.mark.parametrize("commit", RECORDED)
+each_release_slowly = pytest.mark.parametrize(
+    "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each not in RELEASED)) for each in RECORDED]
+)
 
 
 @pytest.fixture
@@ -53,11 +56,13 @@ def like(expected, found):
 
 def assert_contents(commit, api, *, with_files=True):
     for query, expected in json.loads((RECORDS / commit / "expected.json").read_text()).items():
+        if query.startswith("files/policy"):
+            expected["level"] = LEVEL  # It reports the enabled level, which the upgrade has raised.
         if with_files or "files/content" not in query:
             assert like(expected, api.query(query)) == expected, query
 
 
-@each_release
+@each_release_slowly
 def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
     with started(home, "dev", "start"):
         for member in range(3):
@@ -95,9 +100,7 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(  # Each replay is slow.
-    "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each not in RELEASED)) for each in RECORDED]
-)
+@each_release_slowly
 @pytest.mark.parametrize(
     "is_sample", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["sample", "all"]
 )
