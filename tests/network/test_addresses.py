@@ -31,7 +31,7 @@ class Site:
     def run(self, name, *arguments, check=True):
         with self.spawn(name, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
             output, errors = process.communicate()
-        assert not (check and process.returncode), (arguments, output, errors)
+        assert process.returncode == 0 or (output and not check), f"{arguments}: {output}{errors}"
         return output.strip()
 
     def start(self, name, *options):
@@ -75,10 +75,11 @@ class Site:
         self.wait(f"{name} is healthy at {address}", has_moved, at=name)
 
     def check_work(self, name, address):
-        self.run(name, "kv", "put", name, address)
+        at = name if name in MEMBERS else "n1"
+        self.run(at, "kv", "put", name, address)
         assert self.run("n2", "kv", "get", name) == address
         (file := self.folder / "upload").write_text(content := os.urandom(1 << 20).hex())
-        self.run(name, "fs", "put", file, f"/{name}")
+        self.run(at, "fs", "put", file, f"/{name}")
         assert self.run("n3", "fs", "cat", f"/{name}") == content
         script = f'test "$RAFTOS_TASK_ADDRESS" = {address}'
         self.run("n1", "task", "submit", "--node", name, "--wait", "--", "sh", "-c", script)

@@ -274,10 +274,11 @@ def test_replaced_voter_is_reported_and_rejoins_with_the_only_copies(hosts):
         return {(each.alarm, each.node) for each in client.status().warnings}
 
     fill(hosts, RAFTOS_REMOVE_DEAD_VOTERS="true")
+    assert hosts.run("fs", "set", "/one", "--copies", "1").returncode == 0
     files = {f"/one/{number}": os.urandom(100_000) for number in range(30)}
     with hosts.client(1) as client:
         for path, content in files.items():
-            client.files.put(path, content, copies=1)
+            client.files.put(path, content)
         hosts.kill(0)
         hosts.start(3)
         wait_until("it is reported", lambda: warnings() == {("REPLACED", "n0")}, 90)
