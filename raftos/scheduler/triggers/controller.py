@@ -32,7 +32,7 @@ _log = structlog.get_logger(__name__)
 class TriggerController:
     def __init__(self, member: Member, term: int, submit: Submit) -> None:
         self._member, self._submit = member, submit
-        self._planner = TriggerPlanner(term)
+        self._planner = TriggerPlanner(term, member.config.name)
         self._began_s = time.monotonic()
         self._task = asyncio.create_task(self._run(), name="triggers")
 

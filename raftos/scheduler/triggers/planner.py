@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from raftos.common.cron import Schedule, next_occurrence, time_text
 from raftos.errors import InvalidInput
 from raftos.levels import OUTCOMES_SINCE
-from raftos.member.health.alarms import TRIGGER_FAILED
+from raftos.member.health.alarms import CLOCK_SKEW, TRIGGER_FAILED
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.events import EventWindow
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains.access.policies import grants_of
-from raftos.state.domains.triggers import MAX_QUEUED, queries, records, runs
+from raftos.state.domains.triggers import KEPT_RUNS, MAX_QUEUED, queries, records, runs
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
 from raftos.state.domains.triggers.steps import Advance, Checkpoint, Review
 from raftos.state.tally import enabled_level
@@ -29,6 +29,8 @@ ALARM_WARM_UP_MS = 30_000
 """A new leader needs time to detect alarms again, so until then it considers none cleared."""
 MAX_AHEAD_MS = 60_000
 """A schedule's cursor is never in the future, unless a clock was wrong."""
+MAX_WAIT_MS = 86_400_000
+"""The longest that a schedule waits after the clock was set back, so as not to repeat a time."""
 CHECKPOINT_REVISIONS = 10_000
 CHECKPOINT_MS = 3_600_000
 MAX_ALARMS = 20
@@ -56,8 +58,8 @@ class _Tick(NamedTuple):
 class TriggerPlanner:
     """The planner of one term. `now_ms` is the wall clock."""
 
-    def __init__(self, term: int) -> None:
-        self._term = term
+    def __init__(self, term: int, leader: str = "") -> None:
+        self._term, self._leader = term, leader
         self._second = self._read_to = self._handled_to = 0
         self._decoded: dict[bytes, TriggerRecord] = {}
         self._left: set[str] = set()
@@ -127,13 +129,17 @@ class TriggerPlanner:
     ) -> list[Command]:
         commands: list[Command] = []
         is_tick, (now_ms, alarms, leading_ms) = tick is not None, tick or _Tick()
+        is_skewed = any((each.alarm, each.node) == (CLOCK_SKEW, self._leader) for each in alarms)
+        trusts_clock = leading_ms >= ALARM_WARM_UP_MS and not is_skewed
         for at, record in enumerate(active):
             if len(commands) >= MAX_ADVANCED:
                 self._left = {each.name for each in active[at:] if is_tick}
                 break
             source = record.settings.source
             step = idle = Advance(record.name, self._term, record.modified, record.cursor, record.alarmed)
-            if is_tick and source.cron:
+            if trusts_clock and source.cron and _may_rewind(record, now_ms):
+                step = replace(idle, cursor=now_ms)
+            elif is_tick and source.cron:
                 try:
                     step = _on_schedule(idle, record, now_ms)
                 except InvalidInput:
@@ -223,6 +229,14 @@ def _needs_checkpoint(db: sqlite3.Connection, stored: int, handled: int) -> bool
     return oldest_ms is not None and newest_ms is not None and newest_ms - oldest_ms > CHECKPOINT_MS
 
 
+def _may_rewind(record: TriggerRecord, now_ms: int) -> bool:
+    """Whether to return a cursor from the future. Only the retained runs show which times not to repeat."""
+    if record.cursor <= now_ms + MAX_AHEAD_MS:
+        return False
+    is_known = sum(time_ms > now_ms for _, time_ms, _ in record.runs) < KEPT_RUNS
+    return is_known or record.cursor > now_ms + MAX_WAIT_MS
+
+
 def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
     source = record.settings.source
     first_ms = next_occurrence(source.cron, source.zone, record.cursor)
@@ -231,11 +245,12 @@ def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
     due = Schedule(source.cron, source.zone).latest(record.cursor, now_ms, MAX_QUEUED)
     on_time = [each for each in due if now_ms - each <= GRACE_MS]
     chosen = {"none": on_time, "last": on_time or due[-1:], "all": due}[source.catch_up]
+    done = {time_ms for _, time_ms, cause in record.runs if cause == "cron"}
     period = f"{time_text(first_ms)} and {time_text(min([*chosen, now_ms]))}"
     return replace(
         idle,
         cursor=due[-1],
-        occurrences=tuple(Occurrence(each, "cron") for each in chosen),
+        occurrences=tuple(Occurrence(each, "cron") for each in chosen if each not in done),
         gap="" if first_ms in chosen else f"occurrences between {period} were missed",
     )
 

@@ -274,6 +274,7 @@ def test_replaced_voter_is_reported_and_rejoins_with_the_only_copies(hosts):
         return {(each.alarm, each.node) for each in client.status().warnings}
 
     fill(hosts, RAFTOS_REMOVE_DEAD_VOTERS="true")
+    assert hosts.run("fs", "mkdir", "/one").returncode == 0
     assert hosts.run("fs", "set", "/one", "--copies", "1").returncode == 0
     files = {f"/one/{number}": os.urandom(100_000) for number in range(30)}
     with hosts.client(1) as client:

@@ -178,6 +178,31 @@ def test_schedule_that_a_clock_error_moved_ahead_is_reported_until_resumed(world
     assert not leader.ahead_of(world.now_ms)
 
 
+def fired_at(world, later_s, alarms=()):
+    """The number of runs after a round in which the leader's clock is `later_s` ahead."""
+    leader, wall_ms = TriggerPlanner(1, "n1"), world.now_ms + 1000 * later_s
+    for command in world.reader.at_once(lambda db: leader.plan(db, wall_ms, alarms, 60_000))[1]:
+        world.ok(command)
+    return world.ask(triggers.ShowTrigger("job")).fired
+
+
+@pytest.mark.parametrize(("jump_s", "runs"), [(3_600, 1), (150_000_000, 1), (150_000_000, 25)])
+def test_schedule_continues_once_the_clock_is_corrected(world, jump_s, runs):
+    world.add(cron="* * * * *", catch_up="last")
+    for minute in range(runs):
+        assert fired_at(world, jump_s + 60 * minute) == minute + 1
+    assert [fired_at(world, each, [Alarm("CLOCK_SKEW", "", "n1")]) for each in (0, 60)] == [runs, runs]
+    assert [fired_at(world, each, [Alarm("CLOCK_SKEW", "", "n2")]) for each in (0, 60)] == [runs, runs + 1]
+
+
+@pytest.mark.parametrize("minutes", [5, 30])
+def test_clock_that_is_set_back_repeats_no_time(world, minutes):
+    world.add(cron="* * * * *", catch_up="all")
+    for later_s in 2 * [*range(0, 60 * minutes + 1, 60)]:
+        fired = fired_at(world, later_s)
+    assert (fired, fired_at(world, later_s + 60)) == (minutes, minutes + 1)
+
+
 def start(world, run):
     world.do(agents.Register(1, "id1", "n1"))
     world.ok(tasks.Assign(1, (tasks.Assignment("n1", (tasks.task_of(run),), start=True),)))
