@@ -27,12 +27,23 @@ def task_rate(cluster: Raftos) -> float:
     )
 
 
+def restart_s(cluster: Raftos) -> float:
+    """The mean time until a killed member has caught up. Each takes a turn, since the lower id dials."""
+    total_s = 0.0
+    for number in "123":
+        cluster.cli("dev", "kill", number)
+        total_s += timed(partial(cluster.cli, "dev", "restart", number))
+        cluster.settle()
+    return total_s / 3
+
+
 MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
     "chat posts, 64 in flight": partial(rate, "post", 64),
     "short tasks": task_rate,
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
     "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
+    "restart to ready": restart_s,
 }
 
 
@@ -40,6 +51,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit", nargs="?", default=SECOND)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
+    parser.add_argument("--only", action="append", choices=MEASURES, help="run only these measures")
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -57,8 +69,8 @@ def main() -> None:
                 for _ in range(ROUNDS)
             ]
             print(f"`raftos kv get`: {median(starts):.2f} x the time of {arguments.commit}")
-            for what, measure in MEASURES.items():
-                ratios = []
+            for what in arguments.only or MEASURES:
+                measure, ratios = MEASURES[what], []
                 for number in range(arguments.rounds):
                     figures = {each: measure(each) for each in ((old, new) if number % 2 else (new, old))}
                     ratios.append(figures[new] / figures[old])

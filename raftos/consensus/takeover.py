@@ -56,6 +56,7 @@ class Takeover:
     async def start(self, transport: Transport, core: Core, fail: Callable[[Exception], None]) -> None:
         """Make the first check, before the transport starts. A copy gets `fail(Duplicate)`, now or later."""
         self._transport, self._core = transport, core
+        self._is_alone = core.is_voter and not core.followers  # Then a copy is a whole cluster, and runs.
         self._tasks = [asyncio.create_task(self._run(fail)), asyncio.create_task(self._gossip())]
         with suppress(TimeoutError):
             async with asyncio.timeout(None if self.is_moving else PROBE_S):  # Inquiries have a timeout.
@@ -123,11 +124,9 @@ class Takeover:
 
     async def _run(self, fail: Callable[[Exception], None]) -> None:
         try:
-            if self._core.configuration.voters == (self._id,) and not self._core.followers:
-                self._settle()  # A copy of the only member disturbs no other.
-            elif self.is_moving:
+            if self.is_moving:
                 await self._move()
-            else:
+            elif not self._is_alone:
                 self._check(await self._inquire([(self._id, self._address)]))
             self._probed.set()
             while True:
@@ -165,36 +164,43 @@ class Takeover:
         )
 
     async def _move(self) -> None:
-        log.info("asking the other members before using a new address", old=self._former, new=self._address)
-        old = {*self._transport.peers.items(), (self._id, self._former)}
-        configured = {(each.id, each.peer_address) for each in self._config.voters}
-        given = set(self._seeds or (address for _, address in configured - self.holders.abandoned))
-        targets = [(self._id, seed) for seed in self._seeds]
-        targets += [*sorted(configured - self.holders.abandoned), *sorted(old - self.holders.abandoned)]
+        holders = self.holders
+        configured = {(each.id, each.peer_address) for each in self._config.voters} - holders.abandoned
+        old = {*self._transport.peers.items(), (self._id, self._former), *configured} - holders.abandoned
+        given = set(self._seeds or (address for _, address in configured))
+        replies = {} if self._is_alone else await self._reserve(sorted(old), given)
+        found = {reply.member_id: address for address, reply in replies.items()}
+        is_apart = [each.is_moving or (self._id, self._former) in each.abandoned for each in replies.values()]
+        if self._is_alone or (replies and all(is_apart)):
+            log.warning("the cluster has moved or was copied; its old addresses will not be contacted")
+            old |= {(each.id, each.address) for each in self._core.configuration.peers}
+            awaited = {*self._core.followers} - found.keys()
+            holders.abandoned |= {each for each in old if each[0] not in awaited or each[1] not in given}
+            # The disks were not copied at one instant, so the recorded positions may be ahead of them.
+            holders.known = {peer: Holder(address) for peer, address in found.items()}
+        holders.abandoned -= {*found.items(), (self._id, self._address)}
+        holders.known[self._id], self.is_moving = Holder(self._address), False
+        self._found(found)
+        await holders.save()
+
+    async def _reserve(self, old: list[tuple[str, str]], given: set[str]) -> dict[str, Reply]:
+        """Wait, as for a quorum, until enough members have reserved this id. Returns their replies."""
+        log.info(
+            "asking the other members before using a new address; if all have moved, start with --seeds",
+            old=self._former,
+        )
         grace_ends_s = time.monotonic() + GRACE_S
         while True:
             is_late = time.monotonic() >= grace_ends_s
-            replies = await self._inquire([*self._movers.items(), *targets])
+            seeds = [(self._id, seed) for seed in self._seeds if seed != self._address]
+            replies = await self._inquire([*self._movers.items(), *seeds, *old])
             if self._may_move(replies, given, is_late=is_late):
                 asked = [(reply.member_id, address) for address, reply in replies.items()]
                 replies = await self._inquire(asked, reserves=True)
                 if self._may_move(replies, given, is_late=is_late):
-                    break
+                    return replies
             self._probed.set()
             await asyncio.sleep(ROUND_S * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
-        found = {reply.member_id: address for address, reply in replies.items()}
-        if replies and all(
-            each.is_moving or (self._id, self._former) in each.abandoned for each in replies.values()
-        ):
-            log.warning("the cluster has moved or was copied; its old addresses will not be contacted")
-            old |= configured | {(each.id, each.address) for each in self._core.configuration.peers}
-            self.holders.abandoned |= {each for each in old if each[1] not in given or each[0] in found}
-            self.holders.abandoned.add((self._id, self._former))
-            # The disks were not copied at one instant, so the recorded positions may be ahead of them.
-            self.holders.known = {peer: Holder(address) for peer, address in found.items()}
-        self.holders.abandoned -= {*found.items(), (self._id, self._address)}
-        self._found(found)
-        self._settle()
 
     def _may_move(self, replies: Mapping[str, Reply], given: set[str], *, is_late: bool) -> bool:
         self._check(replies)
@@ -210,9 +216,6 @@ class Takeover:
         has_witness = any(not reply.is_moving for reply in replies.values())
         is_majority = len({self._id, *found} & {*self._core.configuration.voters}) >= self._core.majority
         return found >= self._transport.peers.keys() or (is_late and (has_witness or is_majority))
-
-    def _settle(self) -> None:
-        self.holders.known[self._id], self.is_moving = Holder(self._address), False
 
     async def _gossip(self) -> None:
         """From the first link on, send this member's position and its peers' addresses, and save them."""
@@ -235,10 +238,12 @@ class Takeover:
                     await self._changed.wait()
 
     async def _ask_unlinked(self) -> None:
-        """Find out whether a peer rejects this process. Without any link, also look at the seeds."""
+        """Find out whether a peer rejects this process. Look for lost peers at the seeds."""
         links, peers = self._core.links, self._transport.peers
-        targets = [each for each in peers.items() if each[0] not in links and not self.avoids(*each)]
-        seeds = [(self._id, seed) for seed in self._seeds if peers and not links and seed != self._address]
+        unlinked = [each for each in peers.items() if each[0] not in links]
+        targets = [each for each in unlinked if not self.avoids(*each)]
+        is_searching = (peers and not links) or targets != unlinked
+        seeds = [(self._id, seed) for seed in self._seeds if is_searching and seed != self._address]
         replies = await self._inquire([*seeds, *targets])
         if any(reply.objection for reply in replies.values()):
             replies |= await self._inquire([(self._id, self._address)])

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import msgspec
 
-from raftos.config import Config
+from raftos.config import Config, next_port
+from raftos.consensus.holders import read_holders
 from raftos.consensus.takeover import Takeover
 from raftos.member.member import Member
 from raftos.rpc.cluster import Alarm
@@ -24,3 +27,13 @@ def without_originals(member: Member) -> Config:
     config = member.config
     voters = (each for each in config.voters if not member.roster.avoids(each.id, each.peer_address))
     return msgspec.structs.replace(config, voters=tuple(voters))
+
+
+def repair_endpoints(config: Config, recorded: list[str]) -> list[str]:
+    """Where a damaged member may request its repair. A copy must not rejoin in its original's place."""
+    stored = read_holders(Path(config.data_dir))
+    voters = (each for each in config.voters if (each.id, each.peer_address) not in stored.abandoned)
+    known, own = [*recorded, *(each.endpoint for each in voters)], stored.holders.get(config.member_id)
+    if own and own.address != config.told_peer_address and config.peer_seeds:
+        return [each for each in known if each and next_port(each.partition("//")[2]) in config.peer_seeds]
+    return known

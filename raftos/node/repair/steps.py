@@ -29,6 +29,7 @@ from raftos.errors import Busy, Conflict, NotFound, RaftosError, StartupError, U
 from raftos.host import retained
 from raftos.host.rejoin import retire
 from raftos.member.handlers.repair_permits import PERMIT_S
+from raftos.node.copies import repair_endpoints
 from raftos.node.directory import own_access, read_secrets
 from raftos.node.repair.record import STATE, Repair, RepairRecord
 from raftos.rpc.cluster import JOIN, REPAIR, Join, RequestRepair
@@ -117,7 +118,7 @@ class Repairer:
     @asynccontextmanager
     async def _client(self) -> AsyncIterator[Core]:
         config, authority = self._config, ""
-        known = dict.fromkeys([*self._record.contents.peers, *(each.endpoint for each in config.voters)])
+        known = dict.fromkeys(repair_endpoints(config, self._record.contents.peers))
         if not (endpoints := tuple(each for each in known if each and each != config.told_endpoint)):
             raise StartupError("it knows no other member")
         secrets = read_secrets(Path(config.secret_file))

@@ -69,6 +69,7 @@ class Host:
         self.sync_s = 0.0
         self.process = self.driver = self.supervisor = None
         self.node_id = name
+        self.boots = 0
         self.seeds = ()
         self.advertised = address
         self.may_be_rejected, self.rejection = False, None
@@ -142,7 +143,7 @@ class Cluster:
     def commands(self):
         """The host of each running command."""
         return {
-            each: host for host in self.nodes if host.supervisor for each in host.supervisor.running.values()
+            each: host for host in self.hosts if host.supervisor for each in host.supervisor.running.values()
         }
 
     @contextmanager
@@ -153,6 +154,7 @@ class Cluster:
 
     def boot(self, host):
         if host.supervisor is None:
+            host.boots += 1
             host.supervisor = Supervisor(self._on_start, self.succeeded)
             Process(self.runtime, host, f"{host}-supervisor").start(host.supervisor.serve())
         if host.process is None:

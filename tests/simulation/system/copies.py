@@ -225,9 +225,47 @@ async def at_the_same_time(cluster):
     return []
 
 
+async def copied_agent(cluster):
+    """The copy gets no task while its original runs or restarts, and takes over once that is gone."""
+    original = cluster.random.choice(cluster.agents)
+
+    async def run_tasks():
+        async with cluster.client(timeout_s=30) as client:
+            argv = ("work", cluster.random.choice(("0.2", "1", "3")), "0")
+            tasks = await client.tasks.submit(argv, count=3, where={"node": original.name}, losses=9)
+            await client.tasks.wait(tasks.id, timeout_s=90)
+
+    async def keep_running_tasks():
+        while True:
+            await run_tasks()
+
+    async def watch_copy():
+        while True:
+            assert copy not in cluster.commands().values(), "the copy runs a task"
+            await asyncio.sleep(0.05)
+
+    with spawned(cluster, "submitter", keep_running_tasks()):
+        await pause(cluster, 4, 1)
+        cluster.boot(copy := cluster.copy(original))
+        with spawned(cluster, "watcher", watch_copy()):
+            await pause(cluster, 15)
+            with faults.kill(cluster, cluster.random.choice((original, cluster.leader()))):
+                await pause(cluster, 1)
+            await run_tasks()
+        cluster.kill(original, power_cut=True)
+        cluster.kill(copy)
+        cluster.boot(copy)
+        await run_tasks()
+        cluster.boot(original)
+        await run_tasks()
+    attempts = [command.order.run for command in cluster.started]
+    assert len(attempts) == len(set(attempts)), "an attempt ran on two hosts"
+    return []
+
+
 CASES = (
     beside_the_originals, with_the_originals_address, cut_off_from_the_original, while_the_original_is_away,
-    after_a_blackout, whole_copy_first, moves_one_by_one, moves_together, at_the_same_time,
+    after_a_blackout, whole_copy_first, moves_one_by_one, moves_together, at_the_same_time, copied_agent,
 )  # fmt: skip
 """Each returns the copies that must have been rejected."""
 
@@ -254,4 +292,7 @@ async def under_writes(case, cluster):
 def run_seed(seed, *, trace=False):
     random, case = Random(seed), CASES[seed % len(CASES)]
     members, tasks = random.choice((3, 3, 5)), random.random() < 0.5
-    return simulate(partial(under_writes, case), seed, members=members, tasks=tasks, trace=trace)
+    agents = 2 * (case is copied_agent)
+    return simulate(
+        partial(under_writes, case), seed, members=members, agents=agents, tasks=tasks, trace=trace
+    )

@@ -122,7 +122,10 @@ def _host(runtime):
             config.name, endpoint, "simulated", {"cpu": NODE_CPU}, {ISOLATED: "yes", **config.labels}
         )
         address = runtime.current.host.address
-        return Settings(id=config.member_id, about=about, work=data / "agent/work", advertised=address)
+        holder = f"{address}-{runtime.current.host.boots}"
+        return Settings(
+            id=config.member_id, about=about, work=data / "agent/work", advertised=address, holder=holder
+        )
 
     async def sample_gpus(_self):
         """There are none."""
