@@ -53,7 +53,8 @@ class Holders:
         if is_vacant and (agent is None or sync.about.name == agent.name):
             self.chosen[sync.agent] = sync.holder
         else:
-            first_s = before.first_s if before else now_s
+            has_restarted = before is not None and before.is_copy and not sync.is_copy
+            first_s = before.first_s if before and not has_restarted else now_s
             others[sync.holder] = Contender(first_s, now_s, sync.about, sync.is_copy)
 
     def has_rebooted(self, agent: Agent) -> bool:
