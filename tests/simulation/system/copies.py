@@ -253,6 +253,7 @@ async def copied_agent(cluster):
                 await pause(cluster, 1)
             await run_tasks()
         cluster.kill(original, power_cut=True)
+        await pause(cluster, 4, 2)
         cluster.kill(copy)
         cluster.boot(copy)
         await run_tasks()

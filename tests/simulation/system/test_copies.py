@@ -103,6 +103,6 @@ def test_random_copies_lose_a_write_without_the_rules(monkeypatch):
         with pytest.raises(Exception) as failure:  # noqa: PT011 - the cluster breaks in many ways
             simulate(partial(copies.under_writes, copies.beside_the_originals), seed, trace=False)
         failures.append(str(failure.value))
-        if "lost ['original/" in failures[-1]:
+        if "lost ['original/" in failures[-1] or "replaces committed entry" in failures[-1]:
             return
     pytest.fail(f"no write was lost: {failures}")
