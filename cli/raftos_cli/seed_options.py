@@ -16,7 +16,7 @@ from typing import Any
 import click
 import msgspec
 
-from raftos.config import API_PORT, Restore, Start, split_address, with_port
+from raftos.config import API_PORT, Restore, Start, next_port, split_address, with_port
 from raftos.config.env import ADDRESSES, read_overrides, variable_of
 from raftos.errors import InvalidInput, StartupError
 from raftos_cli.common.base import Text
@@ -107,11 +107,8 @@ def start_of(
         )
     listen = with_port(given["listen"] or "", API_PORT)
     port = _validate_address("listen", listen)
-    listed = [each.strip() for each in (given["seeds"] or "").split(",")]
-    seeds = list(dict.fromkeys(with_port(each, port) for each in listed if each))
+    seeds = _seeds_of(given, port)
     advertise = with_port(given["advertise"] or _own_host(seeds), port)
-    for seed in seeds:
-        _validate_address("seeds", seed)
     _validate_address("advertise", advertise)
     if service := with_port(given["service"], port) if given["service"] else "":
         _validate_address("service", service)
@@ -129,6 +126,18 @@ def start_of(
         restore=restore,
     )
     return msgspec.json.encode(start).decode()
+
+
+def peer_seeds_of(given: Mapping[str, str | None]) -> str:
+    return ",".join(map(next_port, _seeds_of(given, API_PORT)))
+
+
+def _seeds_of(given: Mapping[str, str | None], port: int) -> list[str]:
+    listed = [each.strip() for each in (given["seeds"] or "").split(",")]
+    seeds = list(dict.fromkeys(with_port(each, port) for each in listed if each))
+    for seed in seeds:
+        _validate_address("seeds", seed)
+    return seeds
 
 
 def _validate_address(option: str, host: str) -> int:

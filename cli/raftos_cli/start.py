@@ -44,7 +44,7 @@ from raftos.host.retained import CONFIG_RESTORED, REQUEST_FILE, SEAT, VOLUMES, r
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import plan_join, renew_admin_contexts
-from raftos_cli.seed_options import restore_of, seeds_options, start_of
+from raftos_cli.seed_options import peer_seeds_of, restore_of, seeds_options, start_of
 
 if TYPE_CHECKING:
     from raftos.client.contexts import Target
@@ -124,7 +124,7 @@ def start(
     """
     read_overrides()  # Reject a malformed environment variable before anything changes.
     home = Home(data_dir or default_folder())
-    has_seeds = bool(place["seeds"]) and not (through or agent)
+    has_seeds = bool(place["seeds"]) and not (through or agent or _pass_peer_seeds(home, place))
     restore = restore_of(place, has_seeds=has_seeds, paused=paused)
     if offline:
         _request_rejoin(run, home, is_valid=rejoin and not (purge or learner or through or port))
@@ -164,6 +164,14 @@ def start(
     print_member(run, home, config)
     if not prepare:
         run_daemon(home)
+
+
+def _pass_peer_seeds(home: Home, place: dict[str, str | None]) -> bool:
+    """A member from `init` or `join` uses seeds only to find peers that have moved. False for any other."""
+    if place["secret_file"] or not home.config_file.exists() or (home.folder / SEAT).exists():
+        return False
+    os.environ["RAFTOS_PEER_SEEDS"] = peer_seeds_of(place)
+    return True
 
 
 def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:

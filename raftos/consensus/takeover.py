@@ -101,7 +101,7 @@ class Takeover:
             self._changed.set()
         copies = {address for each, address in holders.copies() if address != self.holders.address_of(each)}
         return Reply(
-            self._id, self._boot, self.is_moving, objection, frozenset(holders.abandoned), frozenset(copies)
+            self._id, self._address, self._boot, self.is_moving, objection, holders.abandoned, copies
         )
 
     def received(self, peer: str, gossip: messages.Gossip) -> None:
@@ -168,7 +168,7 @@ class Takeover:
         configured = {(each.id, each.peer_address) for each in self._config.voters} - holders.abandoned
         old = {*self._transport.peers.items(), (self._id, self._former), *configured} - holders.abandoned
         given = set(self._seeds or (address for _, address in configured))
-        replies = {} if self._is_alone else await self._reserve(sorted(old), given)
+        replies = {} if self._is_alone else await self._reserve(sorted(old))
         found = {reply.member_id: address for address, reply in replies.items()}
         is_apart = [each.is_moving or (self._id, self._former) in each.abandoned for each in replies.values()]
         if self._is_alone or (replies and all(is_apart)):
@@ -183,7 +183,7 @@ class Takeover:
         self._found(found)
         await holders.save()
 
-    async def _reserve(self, old: list[tuple[str, str]], given: set[str]) -> dict[str, Reply]:
+    async def _reserve(self, old: list[tuple[str, str]]) -> dict[str, Reply]:
         """Wait, as for a quorum, until enough members have reserved this id. Returns their replies."""
         log.info(
             "asking the other members before using a new address; if all have moved, start with --seeds",
@@ -194,28 +194,32 @@ class Takeover:
             is_late = time.monotonic() >= grace_ends_s
             seeds = [(self._id, seed) for seed in self._seeds if seed != self._address]
             replies = await self._inquire([*self._movers.items(), *seeds, *old])
-            if self._may_move(replies, given, is_late=is_late):
+            if self._may_move(replies, is_late=is_late):
                 asked = [(reply.member_id, address) for address, reply in replies.items()]
                 replies = await self._inquire(asked, reserves=True)
-                if self._may_move(replies, given, is_late=is_late):
+                if self._may_move(replies, is_late=is_late):
                     return replies
             self._probed.set()
             await asyncio.sleep(ROUND_S * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
 
-    def _may_move(self, replies: Mapping[str, Reply], given: set[str], *, is_late: bool) -> bool:
+    def _may_move(self, replies: Mapping[str, Reply], *, is_late: bool) -> bool:
         self._check(replies)
         found = {reply.member_id for reply in replies.values()}
-        has_twins = len({(reply.member_id, reply.boot) for reply in replies.values()}) > len(found)
-        for address, reply in replies.items():
-            is_abandoned = any((reply.member_id, address) in each.abandoned for each in replies.values())
-            is_original = has_twins or is_abandoned or reply.copies & given - {self._address}
-            if is_original and not reply.is_moving and address not in given:
-                raise self._duplicate(f"was copied with other members of the cluster that runs at {address}")
-        if any(reply.objection for reply in replies.values()):
+        if any(reply.objection for reply in replies.values()) or self._sees_two_clusters(replies):
             return False
         has_witness = any(not reply.is_moving for reply in replies.values())
         is_majority = len({self._id, *found} & {*self._core.configuration.voters}) >= self._core.majority
         return found >= self._transport.peers.keys() or (is_late and (has_witness or is_majority))
+
+    def _sees_two_clusters(self, replies: Mapping[str, Reply]) -> bool:
+        """Whether this member was copied together with others, and their originals respond."""
+        processes = {(each.member_id, each.boot) for each in replies.values()}
+        responding = {(each.member_id, at) for at, each in replies.items() if at not in self._seeds}
+        new_seeds = {*self._seeds} - {self._address, *(each.peer_address for each in self._config.voters)}
+        return len(processes) > len(dict(processes)) or any(
+            each.abandoned & responding or (at not in self._seeds and each.copies & new_seeds)
+            for at, each in replies.items()
+        )
 
     async def _gossip(self) -> None:
         """From the first link on, send this member's position and its peers' addresses, and save them."""
@@ -248,4 +252,7 @@ class Takeover:
         if any(reply.objection for reply in replies.values()):
             replies |= await self._inquire([(self._id, self._address)])
         self._check(replies)
-        self._found({each.member_id: address for address, each in replies.items() if not each.is_moving})
+        for address, each in replies.items():
+            # A seed that advertises a peer's old address may be a copy, beside which the original can return.
+            if not each.is_moving and (each.member_id, each.address) not in targets:
+                self._found({each.member_id: address})

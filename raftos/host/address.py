@@ -113,7 +113,8 @@ def host_of(config: Config) -> str:
 
 
 def _peer_hosts(config: Config) -> list[str]:
-    return [urlsplit(each.endpoint).hostname or "" for each in config.voters if each.id != config.member_id]
+    others = (each.endpoint for each in config.voters if each.id != config.member_id)
+    return [urlsplit(each).hostname or "" for each in (*others, *(f"//{each}" for each in config.peer_seeds))]
 
 
 def record_origin(config_file: Path, host: str, *, is_detected: bool) -> None:

@@ -153,7 +153,8 @@ def test_three_hosts_form_a_cluster_with_the_printed_join_command(tmp_path: Path
     assert len(crossed) > 100_000
 
 
-def test_members_reconnect_after_all_addresses_change(tmp_path: Path) -> None:
+@pytest.mark.parametrize("by", ["seeds", "editing"])
+def test_members_reconnect_after_all_addresses_change(tmp_path: Path, by: str) -> None:
     with Switch(MACHINES[:3]) as switch:
         a, b, c = machines = [Machine(switch, name, tmp_path) for name in MACHINES[:3]]
 
@@ -175,9 +176,10 @@ def test_members_reconnect_after_all_addresses_change(tmp_path: Path) -> None:
                     command = ["ip", "-n", switch.namespace(machine.name), "addr", verb, f"{address}/24"]
                     subprocess.run([*command, "dev", "eth0"], check=True)
                 [file] = (tmp_path / machine.name).rglob("member.json")
-                file.write_text(file.read_text().replace("10.77.", "10.78."))
-                machine.start(running, "start")
-            endpoint = re.findall(r"https://10\.78\.0\.3:\d+", file.read_text())[0]
+                if by == "editing":
+                    file.write_text(file.read_text().replace("10.77.", "10.78."))
+                machine.start(running, "start", *["--seeds=10.78.0.1,10.78.0.2,10.78.0.3"] * (by == "seeds"))
+            endpoint = "https://10.78.0.3:4001"
             wait_until(
                 "c serves", lambda: c.run("kv", "get", KEY, "--endpoint", endpoint).returncode == 0, 60
             )

@@ -25,11 +25,12 @@ class Objection(msgspec.Struct, frozen=True):
 
 class Reply(msgspec.Struct, frozen=True):
     member_id: MemberId
+    address: Address = ""
     boot: str = ""
     is_moving: bool = False
     objection: Objection | None = None
-    abandoned: frozenset[tuple[MemberId, Address]] = frozenset()
-    copies: frozenset[Address] = frozenset()
+    abandoned: set[tuple[MemberId, Address]] = set()
+    copies: set[Address] = set()
     """The addresses of the copies that this member has recently rejected."""
 
 

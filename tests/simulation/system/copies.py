@@ -62,11 +62,11 @@ async def restarting(cluster, copies):
         cluster.kill(copy, power_cut=True)
 
 
-async def snapshots(cluster, hosts, *, seeded=True):
-    """Copy disks at different instants."""
+async def snapshots(cluster, hosts, *, seeded=True, skew_s=0.7):
     copies = []
     for host in hosts:
-        await pause(cluster, 0.7)
+        if skew_s:
+            await pause(cluster, skew_s)
         copies.append(cluster.copy(host))
     for copy in copies:
         copy.seeds = copies[:3] if seeded else ()
@@ -148,9 +148,9 @@ async def after_a_blackout(cluster):
     return [copy]
 
 
-async def whole_copy_first(cluster, *, count=None):
-    originals = cluster.members[:count] if count else some_members(cluster, len(cluster.members) // 2 + 1)
-    copies = await snapshots(cluster, originals)
+async def whole_copy_first(cluster):
+    originals = some_members(cluster, len(cluster.members) // 2 + 1)
+    copies = await snapshots(cluster, originals, skew_s=0)
     for host in cluster.members:
         cluster.kill(host)
     async with restarting(cluster, copies):

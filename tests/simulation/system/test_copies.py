@@ -68,6 +68,19 @@ def test_moved_member_reserves_its_id_before_it_has_links():
     simulate(scenario)
 
 
+def test_part_of_a_whole_copy_does_not_replace_a_late_original():
+    async def scenario(cluster):
+        late = cluster.members[2]
+        cluster.kill(late)
+        copied = await copies.snapshots(cluster, cluster.members, skew_s=0)
+        for host in (*copied, late):
+            cluster.boot(host)
+            await asyncio.sleep(1)
+        await copies.until_rejected(cluster, copied)
+
+    simulate(scenario)
+
+
 def test_copied_majority_never_contacts_the_missing_original():
     async def scenario(cluster):
         moved = await copies.snapshots(cluster, cluster.members[:2])
