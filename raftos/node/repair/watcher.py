@@ -44,7 +44,7 @@ class RepairWatcher:
         """What this member has done automatically in the last week."""
         member, contents, found = self._member, self._record.contents, []
         for each in contents.repairs:
-            if abs(time.time() - each.at_s) < REPORT_S:
+            if each.is_done and abs(time.time() - each.at_s) < REPORT_S:
                 text = f"it repaired itself at {time_text(1000 * each.at_s)}: {each.reason}"
                 found.append(Alarm(REPAIRED, f"{text}; check its disk and memory", member.config.name))
         if contents.replaced and abs(time.time() - contents.joined_s) < REPORT_S:

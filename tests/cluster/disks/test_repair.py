@@ -293,7 +293,7 @@ def test_replaced_voter_is_reported_and_rejoins_with_the_only_copies(hosts):
         assert {path: client.files.cat(path) for path in files} == files
         faults.delete_journal(data_of(hosts, 2))
         wait_until("the repair is reported", lambda: warnings() == {("REPAIRED", "n2")}, 90)
-        assert "REPAIRED n2" in hosts.run("doctor").stdout
+        wait_until("doctor notes it", lambda: "REPAIRED n2" in hosts.run("doctor").stdout, 60)
 
 
 def test_host_is_replaced_under_its_name_at_a_new_address(hosts):
