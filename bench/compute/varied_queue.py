@@ -49,6 +49,7 @@ class Nodes:
         self.actors: list[Actor] = []
         self.runners: list[asyncio.Task[None]] = []
         self.killed = 0
+        self._leases: dict[Actor, float] = {}
         self._send, self._random = send, Random(0)
 
     def add(self) -> Actor:
@@ -59,13 +60,15 @@ class Nodes:
         return actor
 
     async def _run(self, actor: Actor) -> None:
-        until_s = 0.0
         while True:
-            sent_s, held = time.monotonic(), set(actor.held)
-            with suppress(Unavailable):
-                response = await actor.heartbeat()
-                self.killed += len(held) if time.monotonic() > until_s else 0
-                until_s = max(until_s, sent_s + response.lease_ms / 1000 - LEASE_GRACE_S)
+            await self._heartbeat(actor)
+
+    async def _heartbeat(self, actor: Actor) -> None:
+        sent_s, until_s, held = time.monotonic(), self._leases, len(actor.held)
+        with suppress(Unavailable):
+            response = await actor.heartbeat()
+            self.killed += held if time.monotonic() > until_s.get(actor, 0) else 0
+            until_s[actor] = max(until_s.get(actor, 0), sent_s + response.lease_ms / 1000 - LEASE_GRACE_S)
 
     @property
     def started(self) -> int:
@@ -89,7 +92,7 @@ class Nodes:
             busy = [actor for actor in self.actors if actor.held]
             for actor in busy:
                 actor.ended = {key: Ended(*key, 0, usage=LONG) for key in actor.held}
-            await asyncio.gather(asyncio.sleep(0.005), *(actor.heartbeat() for actor in busy))
+            await asyncio.gather(asyncio.sleep(0.005), *map(self._heartbeat, busy))
         return (self.started - before) / (time.monotonic() - began_s)
 
 
