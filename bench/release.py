@@ -32,7 +32,7 @@ def restart_s(cluster: Raftos) -> float:
     total_s = 0.0
     for number in "123":
         cluster.cli("dev", "kill", number)
-        total_s += timed(partial(cluster.cli, "dev", "restart", number))
+        total_s += timed(partial(cluster.cli, "dev", "restart", number, "--timeout", "60"))
         cluster.settle()
     return total_s / 3
 
