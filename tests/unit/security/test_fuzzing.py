@@ -27,7 +27,7 @@ from raftos.member.auth.credentials import Credentials
 from raftos.rpc.access import Enter, LogIn
 from raftos.rpc.agents import Ended
 from raftos.rpc.base import HOLDER
-from raftos.scheduler.heartbeats import _ending
+from raftos.scheduler.endings import ending_of
 from raftos.security import keys
 from raftos.security.jwt import Claims, Signer
 from tests.unit.security.conftest import Served
@@ -123,7 +123,7 @@ def test_arbitrary_body_causes_no_fault(read: Callable[[bytes], Any], raw: bytes
 @example("[" * 200 + "]" * 200)
 def test_arbitrary_task_result_is_stored_as_valid_json_or_dropped(result: str) -> None:
     """Any submitter controls this text, and every listing of tasks decodes it."""
-    kept = _ending("n1", Ended("1", 1, exit_code=0, result=result)).result
+    kept = ending_of("n1", Ended("1", 1, exit_code=0, result=result)).result
     msgspec.to_builtins(msgspec.json.decode(kept or b"null"))
     assert kept in {b"", result.encode()}
 
