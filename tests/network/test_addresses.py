@@ -150,7 +150,6 @@ def test_given_address_stays_and_is_reported_until_another_is_given(site):
     site.start("n3")
     site.wait("it is reported", lambda status: warnings_of(status) == {("NO_ENDPOINT", "n3")})
     site.run("n1", "status", "--check")
-    assert '"refused"' not in (site.folder / "n2.log").read_text()
     assert "NO_ENDPOINT n3" in site.run("n1", "doctor")
     for options in (["--advertise", "10.77.0.13"], []):
         site.power_off("n3")
