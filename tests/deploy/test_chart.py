@@ -252,7 +252,9 @@ def test_every_container_has_requests():
     for each in parsed(chart(*EVERYTHING)):
         spec = each.get("spec", {}).get("jobTemplate", each).get("spec", {})
         if "template" in spec:
-            assert container({"spec": spec})["resources"]["requests"].keys() == {"cpu", "memory"}
+            requests = container({"spec": spec})["resources"]["requests"]
+            assert requests.keys() == {"cpu", "memory"}
+            assert requests["cpu"] in {"100m", "1"}  # A LimitRange that admits the agents admits all pods.
 
 
 def test_agents_keep_their_own_shared_memory():
@@ -260,3 +262,46 @@ def test_agents_keep_their_own_shared_memory():
     mount = "agent.extraVolumeMounts[0].name=shm,agent.extraVolumeMounts[0].mountPath=/dev/shm"
     agent = container(named(parsed(chart("agents=true", volume, mount)), "DaemonSet", "raftos-agent"))
     assert [each["name"] for each in agent["volumeMounts"] if "shm" in each["mountPath"]] == ["shm"]
+
+
+def jobs(text):
+    return {container(each)["args"][0]: each for each in parsed(text) if each["kind"] == "Job"}
+
+
+def template(*options):
+    return output(
+        program("helm"), "template", "raftos", CHART, "--set", ",".join(manifests.EVERYTHING), *options
+    )
+
+
+def test_anti_affinity_of_members_exempts_the_jobs():
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    labels = {"app.kubernetes.io/name": "raftos"}
+    term = {"topologyKey": "zone", "labelSelector": {"matchLabels": labels}}
+    text = template("--set-json", f"affinity.podAntiAffinity.{required}={json.dumps([term])}")
+    pod = named(parsed(text), "StatefulSet", "raftos")["spec"]["template"]
+    selector = pod["spec"]["affinity"]["podAntiAffinity"][required][0]["labelSelector"]
+    (exempt,) = selector["matchExpressions"]
+    assert (selector["matchLabels"], exempt["operator"]) == (labels, "NotIn")
+    assert pod["metadata"]["labels"][exempt["key"]] not in exempt["values"]
+    for job in jobs(text).values():
+        assert job["spec"]["template"]["metadata"]["labels"][exempt["key"]] in exempt["values"]
+
+
+def test_rendered_objects_fit_any_namespace():
+    assert template("-n", "shop") == template()
+
+
+def test_another_image_renames_every_job():
+    text = template("--set", "image.tag=next")
+    before, after = ({job["metadata"]["name"] for job in jobs(each).values()} for each in (template(), text))
+    assert not before & after
+    job, role = jobs(text)["secret"], named(parsed(text), "Role", "raftos-setup-secret")
+    assert container(job)["args"][-1:] == role["rules"][-1]["resourceNames"] == [job["metadata"]["name"]]
+
+
+def test_jobs_of_an_upgrade_expire():
+    assert {job["spec"]["ttlSecondsAfterFinished"] for job in jobs(template("--is-upgrade")).values()} == {
+        600
+    }
+    assert "ttlSecondsAfterFinished" not in jobs(template())["revive"]["spec"]

@@ -143,7 +143,7 @@ def test_reinstall_without_lookup_keeps_the_secret_and_enrolls_the_agents(cluste
         "kubectl create -f copy.json\nkubectl delete job --all\nkubectl delete pvc --all", cluster.folder
     )
 
-    apply = f"helm template -n raftos {install} | kubectl apply -f -"
+    apply = f"helm template {install} | kubectl apply -f -"
     follow(
         cluster, None, f"{apply}\n{READY}\n{AGENTS_READY}\nkubectl wait --for=condition=Complete job --all"
     )

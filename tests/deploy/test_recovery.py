@@ -200,3 +200,10 @@ def test_pause_and_scale_down_after_removal_need_no_override(cluster: Kubernetes
     cluster.run("for n in 2 1; do kubectl exec raftos-0 -- raftos node remove raftos-$n --yes; done")
     follow(cluster, None, f"{UPGRADE} --wait --set replicas=1")
     check_works(cluster)
+
+
+def test_reinstall_keeps_the_guard(cluster: Kubernetes) -> None:
+    cluster.run("helm uninstall raftos --wait")
+    rendered = follow(cluster, None, "helm install raftos deploy/helm/raftos --dry-run=server")
+    assert "name: raftos-setup-secret" not in rendered
+    assert "name: raftos-setup-check" in rendered

@@ -96,7 +96,8 @@ def create_secret(name: str, claim: str, job: str) -> None:
             f"the Secret {name} is missing, but the claim {claim} may hold a cluster that needs it; create "
             "the Secret from your copy, or delete the claims to start an empty cluster"
         )
-    secret = {"metadata": {"name": name}, "stringData": {"secret": secrets.token_hex(32)}}
+    metadata = {"name": name, "annotations": {"raftos/origin": "chart"}}
+    secret = {"metadata": metadata, "stringData": {"secret": secrets.token_hex(32)}}
     call("POST", "secrets", secret, tolerated=HTTPStatus.CONFLICT)
 
 

@@ -31,6 +31,13 @@ requirement only if every member already has a node of its own.
 {{- $anti := $affinity.podAntiAffinity | default dict }}
 {{- $term := include "raftos.separation" . | fromYaml }}
 {{- $key := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- /* Anti-affinity is symmetric: a term that matched the Jobs could leave them no node. */}}
+{{- range get $anti $key | default list }}
+{{- if kindIs "map" .labelSelector }}
+{{- $noJobs := dict "key" "app.kubernetes.io/component" "operator" "NotIn" "values" (list "setup") }}
+{{- $_ := set .labelSelector "matchExpressions" (append (.labelSelector.matchExpressions | default list) $noJobs) }}
+{{- end }}
+{{- end }}
 {{- if not (include "raftos.requiresSeparation" .) }}
 {{- $key = "preferredDuringSchedulingIgnoredDuringExecution" }}
 {{- $term = dict "weight" 100 "podAffinityTerm" $term }}

@@ -7,13 +7,21 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 {{- $name := include "raftos.jobName" (list $root (first .args)) }}
 {{- $values := pick $root.Values "nodeSelector" "tolerations" "priorityClassName" "podLabels" "podSecurityContext" "securityContext" }}
 {{- $values = mergeOverwrite (deepCopy $values) ($root.Values.setup | default dict) (dict "serviceAccount" (dict "name" $name)) }}
+{{- $spec := include "raftos.jobSpec" (merge (dict "values" $values) .) | fromYaml }}
+{{- /* A Job cannot be changed or restarted, so each revision has a new one. */}}
+{{- $job := printf "%s-%s" $name (list $spec .target $root.Release.Revision | toJson | sha256sum | trunc 6) }}
+{{- $rules := .rules }}
+{{- if eq (first .args) "secret" }}
+{{- /* This step reads the creation time of its own Job. */}}
+{{- $_ := set (first $spec.template.spec.containers) "args" (append .args $job) }}
+{{- $rules = append $rules (dict "apiGroups" (list "batch") "resources" (list "jobs") "verbs" (list "get") "resourceNames" (list $job)) }}
+{{- end }}
 {{- $objects := list
   (dict "apiVersion" "v1" "kind" "ServiceAccount")
-  (dict "apiVersion" "rbac.authorization.k8s.io/v1" "kind" "Role" "rules" .rules)
+  (dict "apiVersion" "rbac.authorization.k8s.io/v1" "kind" "Role" "rules" $rules)
   (dict "apiVersion" "rbac.authorization.k8s.io/v1" "kind" "RoleBinding"
     "roleRef" (dict "apiGroup" "rbac.authorization.k8s.io" "kind" "Role" "name" $name)
-    "subjects" (list (dict "kind" "ServiceAccount" "name" $name "namespace" $root.Release.Namespace))) }}
-{{- $spec := include "raftos.jobSpec" (merge (dict "values" $values) .) | fromYaml }}
+    "subjects" (list (dict "kind" "ServiceAccount" "name" $name))) }}
 {{- $objects = append $objects (dict "apiVersion" "batch/v1" "kind" "Job" "spec" $spec) }}
 {{- range $object := $objects }}
 {{- $isJob := eq $object.kind "Job" }}
@@ -22,11 +30,11 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 {{- $annotations := dict "helm.sh/hook" $.hook "helm.sh/hook-weight" ($isJob | ternary "0" "-1") "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- if $isJob }}{{ $_ := set $annotations "helm.sh/hook-output-log-policy" "hook-failed" }}{{ end }}
 {{- $_ := set $metadata "annotations" $annotations }}
+{{- else if $isJob }}
+{{- $_ := set $metadata "annotations" (dict "helm.toolkit.fluxcd.io/driftDetection" "disabled") }}
 {{- end }}
-{{- if and $isJob (or $.target (not $.hook)) }}
-{{- /* A Job cannot be changed or restarted, so each revision has a new one. */}}
-{{- $_ := set $metadata "name" (printf "%s-%s" $name (list $spec $.target $root.Release.Revision | toJson | sha256sum | trunc 6)) }}
-{{- end }}
+{{- /* An unfinished copy of the homes must be replaced, not joined by a second one. */}}
+{{- if and $isJob (ne (first $.args) "homes") }}{{ $_ := set $metadata "name" $job }}{{ end }}
 ---
 {{ set $object "metadata" $metadata | toYaml }}
 {{- end }}
@@ -40,7 +48,8 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 {{- define "raftos.jobSpec" -}}
 backoffLimit: {{ empty .hook | ternary 6 1 }}
 activeDeadlineSeconds: {{ eq (first .args) "check" | ternary 900 21600 }}
-{{- if .hook }}
+{{- /* Helm loses track of Jobs in a failed rollback. Nothing recreates an expired one: Argo CD renders no upgrades, and Flux is told to ignore it. */}}
+{{- if or .hook .root.Release.IsUpgrade }}
 ttlSecondsAfterFinished: 600
 {{- end }}
 template:
@@ -80,7 +89,7 @@ template:
 {{- $enabled := (.Values.safeRollout).enabled }}
 {{- if not (kindIs "bool" $enabled) }}
 {{- $hasRoles := contains "kind: Role" (include (print .Template.BasePath "/setup.yaml") .) }}
-{{- $enabled = or $hasRoles (lookup "v1" "ServiceAccount" .Release.Namespace (include "raftos.jobName" (list . "revive"))) }}
+{{- $enabled = or $hasRoles (eq (include "raftos.secretOrigin" .) "chart") (lookup "v1" "ServiceAccount" .Release.Namespace (include "raftos.jobName" (list . "revive"))) }}
 {{- end }}
 {{- if $enabled }}true{{ end }}
 {{- end }}

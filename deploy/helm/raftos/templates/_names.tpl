@@ -7,6 +7,14 @@
 {{- .Values.existingSecret | default (include "raftos.name" .) }}
 {{- end }}
 
+{{- /* Who provided the cluster secret: `chart` or `user`. Empty if it does not exist yet. */ -}}
+{{- define "raftos.secretOrigin" -}}
+{{- if .Values.existingSecret }}user
+{{- else }}
+{{- with lookup "v1" "Secret" .Release.Namespace (include "raftos.name" .) }}{{ dig "metadata" "annotations" "raftos/origin" "user" . }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{- /* The Secret with a manually created agent token; empty if the chart creates the token. */ -}}
 {{- define "raftos.agentSecretName" -}}
 {{- $manual := printf "%s-agent" (include "raftos.name" .) }}
@@ -23,7 +31,7 @@
 {{- end }}
 
 {{- define "raftos.endpoint" -}}
-https://{{ include "raftos.name" . }}.{{ .Release.Namespace }}.svc:4001
+https://{{ include "raftos.name" . }}:4001
 {{- end }}
 
 {{- /* Labels of one component: `include "raftos.labels" (list . "member")`. */ -}}

@@ -109,7 +109,7 @@ capabilities:
 
 {{- /* The resources in a component's values, or small requests: a ResourceQuota rejects pods without any. */ -}}
 {{- define "raftos.resources" -}}
-{{- .resources | default (dict "requests" (dict "cpu" "50m" "memory" "128Mi")) | toJson }}
+{{- .resources | default (dict "requests" (dict "cpu" "100m" "memory" "128Mi")) | toJson }}
 {{- end }}
 
 {{- define "raftos.agentResources" -}}

@@ -5,15 +5,13 @@
 A Job creates the cluster secret, because a rendered one would differ in every render that cannot look up the
 existing one. It also outlives `helm uninstall`, like the volumes.
 */}}
-{{- if not (or .Values.existingSecret (lookup "v1" "Secret" .Release.Namespace $name)) }}
+{{- if not (include "raftos.secretOrigin" .) }}
 {{- $claim := printf "data-%s-0" $name }}
-{{- $job := include "raftos.jobName" (list . "secret") }}
 {{- $rules := list
   (dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "create"))
   (dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get") "resourceNames" (list $name))
-  (dict "apiGroups" $core "resources" (list "persistentvolumeclaims") "verbs" (list "get") "resourceNames" (list $claim))
-  (dict "apiGroups" (list "batch") "resources" (list "jobs") "verbs" (list "get") "resourceNames" (list $job)) }}
-{{- include "raftos.job" (dict "root" . "args" (list "secret" $name $claim $job) "rules" $rules "hook" "pre-install,pre-upgrade") }}
+  (dict "apiGroups" $core "resources" (list "persistentvolumeclaims") "verbs" (list "get") "resourceNames" (list $claim)) }}
+{{- include "raftos.job" (dict "root" . "args" (list "secret" $name $claim) "rules" $rules "hook" "pre-install,pre-upgrade") }}
 {{- end }}
 
 {{- /* The token Job is not a hook: `helm install --wait` would wait for the agents before it ran. */}}
