@@ -78,12 +78,10 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
         yield finding
     alive = [node for node in status.nodes if node.state == "alive" and node.role != "agent"]
     reached = await asyncio.gather(*(can_connect(node.endpoint, timeout_s) for node in alive))
-    for node, is_reached in zip(alive, reached, strict=True):
-        if not is_reached:
-            text = f"this host cannot connect to {node.endpoint}, so it cannot fail over to it"
-            yield Finding(
-                "note", f"member {node.name}", text, "check the firewall and the advertised address"
-            )
+    if missed := [node.endpoint for node, is_reached in zip(alive, reached, strict=True) if not is_reached]:
+        text = f"this host cannot connect to {', '.join(missed)}, so it cannot fail over there"
+        remedy = "unless you use a forwarded port or a proxy, check the firewall and the advertised addresses"
+        yield Finding("note", "members", text, remedy)
     checks: dict[str, Check] = {
         "clients": _clients,
         "nodes": _nodes,

@@ -24,7 +24,7 @@ PROGRAMS = {
     "haproxy": ("`gateway run`", "haproxy"),
 }
 """Program -> what needs it, and its Debian package. The first two also apply outside Linux."""
-CGROUP_REMEDY = "run the daemon with the systemd unit in deploy/, which has Delegate=yes"
+CGROUP_REMEDY = "outside containers, run the daemon with the systemd unit in deploy/, which has Delegate=yes"
 
 
 def check_host() -> Iterator[Finding]:
