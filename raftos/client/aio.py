@@ -34,7 +34,8 @@ class AsyncClient(AsyncNouns):
     `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then from the current context. A call is retried for `timeout_s`
     seconds in total (at least 0.1). By default that is 10 s, but a call that only waits its turn keeps
     waiting while the client's other calls succeed. An attempt gets `attempt_timeout_s`; by default 1 s, and
-    up to 6 s at a member that is busy. Raises InvalidInput.
+    up to 6 s at a member that is busy. A file transfer continues while it makes progress, and leaves a member
+    that stops responding. A host of another cluster is skipped. Raises InvalidInput.
     """
 
     def __init__(

@@ -2,8 +2,8 @@
 
 Commands and linearizable queries share one batcher. Stale queries have their own, so that they still succeed
 without a quorum, and so do lock renewals, which must not wait behind other calls. The batchers share the
-connection pool and its knowledge of the members. RPCs, such as status and leadership transfer, are not
-batched but fail over in the same way, until the deadline.
+connection pool and its knowledge of the members. RPCs, such as status and leadership transfer, and file
+transfers are not batched. They share one failover loop.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import Protocol, TypeVar
 from urllib.parse import urlencode
@@ -23,7 +23,8 @@ from raftos.client import at_fork
 from raftos.client.arguments import WrongType
 from raftos.client.contexts import Context, Target, learn
 from raftos.client.http.batcher import Batcher
-from raftos.client.http.connection import Broken
+from raftos.client.http.bulk import Reply
+from raftos.client.http.connection import Answer, Broken
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
 from raftos.client.http.trust import Trust
@@ -42,7 +43,12 @@ class _Default(float):
 
 DEFAULT_TIMEOUT_S, DEFAULT_ATTEMPT_TIMEOUT_S = _Default(10.0), _Default(1.0)
 
+LONG_ATTEMPT_S = 3.0
+"""An RPC whose attempts may take longer gets a watchdog."""
+
 Value = TypeVar("Value")
+Exchange = Callable[..., AbstractAsyncContextManager[Reply]]
+"""`Pool.exchange`, bound to one member."""
 
 
 _inherited: list[object] = []
@@ -119,11 +125,15 @@ class Core:
         """Send one unbatched HTTP request with failover, and decode the response. Raises RaftosError."""
         self._enter()
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=request.method != "GET")
-        response = await self._with_failover(
-            lambda endpoint, timeout_s: self._pool.send(endpoint, request, timeout_s),
-            attempts,
-            attempt_timeout_s,
-        )
+        is_long = (attempt_timeout_s or 0) > LONG_ATTEMPT_S
+
+        def send(endpoint: Endpoint, timeout_s: float) -> Awaitable[Answer]:
+            watch = (
+                self._pool.watchdog(endpoint, self._attempt_timeout_at(endpoint)) if is_long else nullcontext
+            )
+            return self._pool.send(endpoint, request, timeout_s, watch)
+
+        response = await self._with_failover(send, attempts, attempt_timeout_s)
         return _decode_response(response.body, decode, attempts)
 
     async def new_request_id(self) -> bytes:
@@ -136,15 +146,45 @@ class Core:
         await self._with_failover(self._pool.synchronize, attempts)
         return self._pool.clock.mint()
 
+    async def transfer(
+        self,
+        attempt: Callable[[Exchange], Awaitable[Value]],
+        *,
+        progress: Callable[[], int] = int,
+        is_final: Callable[[RaftosError, int], bool] | None = None,
+        writes: str = "",
+    ) -> Value:
+        """Transfer a large body with failover. The timeout restarts whenever `progress()` has grown.
+
+        `is_final(error, failures)` ends the retries early. `writes` names the target of a request that must
+        not be sent again once it may have been applied. Raises RaftosError.
+        """
+        pool = self.open_pool()
+        if writes and len(pool) > 1 and time.monotonic() > pool.pick().answered_at + self.attempt_timeout_s:
+            await self.request(Request("GET", "/livez"), bytes)  # Fail over while that is still safe.
+        attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=bool(writes))
+
+        def send(endpoint: Endpoint, _timeout_s: float) -> Awaitable[Value]:
+            probe_s = self.timeout_s / 2 if writes else self._attempt_timeout_at(endpoint)
+            return attempt(partial(pool.exchange, endpoint, watch=pool.watchdog(endpoint, probe_s)))
+
+        return await self._with_failover(
+            send, attempts, self.timeout_s, progress=progress, is_final=is_final, writes=writes
+        )
+
     async def _with_failover(
         self,
         attempt: Callable[[Endpoint, float], Awaitable[Value]],
         attempts: Attempts,
         attempt_timeout_s: float | None = None,
+        *,
+        progress: Callable[[], int] = int,
+        is_final: Callable[[RaftosError, int], bool] | None = None,
+        writes: str = "",
     ) -> Value:
         failures = 0
-        while attempts.has_time_left():
-            endpoint, sent_at = self._pool.pick(), time.monotonic()
+        while attempts.has_time_left() and not (writes and attempts.maybe_applied):
+            endpoint, sent_at, before = self._pool.pick(), time.monotonic(), progress()
             timeout_s = attempt_timeout_s or self._attempt_timeout_at(endpoint)
             try:
                 response = await attempt(endpoint, min(attempts.deadline - sent_at, timeout_s))
@@ -152,17 +192,19 @@ class Core:
                 if attempt_timeout_s is None:
                     endpoint.record_latency(sent_at, error)
                 self._pool.record_outcome(endpoint, error)
-                if not error.retryable:
+                if not error.retryable or (is_final and is_final(error, failures)):
                     raise
                 attempts.record_failure(error)
             else:
                 self._pool.record_outcome(endpoint, None)
                 return response
+            if progress() > before:
+                attempts.deadline, failures = time.monotonic() + self.timeout_s, 0
             failures += 1
             with suppress(TimeoutError):
                 async with asyncio.timeout(attempts.deadline - time.monotonic()):
                     await self._pool.back_off(failures)
-        raise attempts.final_error(f"within {self.timeout_s:g} s")
+        raise attempts.final_error(f"to write {writes}" if writes else f"within {self.timeout_s:g} s")
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
         """Call an RPC on any member, with failover. Raises RaftosError."""

@@ -106,7 +106,8 @@ async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
 async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> dict[bytes, Content]:
     with suppress(NotFound):
         path = f"/v1/stores/{name.hex()}{query}"
-        async with pool.exchange(pool.pick(), "GET", path, patience_s=timeout_s) as reply:
+        watch = pool.watchdog(endpoint := pool.pick(), PROBE_S)
+        async with pool.exchange(endpoint, "GET", path, patience_s=timeout_s, watch=watch) as reply:
             content = bytearray(min(reply.size_bytes, CHUNK_BYTES))
             await reply.fill(memoryview(content), timeout_s)
         if name_of(content) == name:

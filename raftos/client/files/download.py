@@ -6,18 +6,16 @@ The first response fixes the version, so a concurrent write does not affect the 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from hashlib import sha256
 from urllib.parse import quote
 
 import msgspec
 
-from raftos.client.core import Core
+from raftos.client.core import Core, Exchange
 from raftos.client.files.upload import INLINE_BYTES
 from raftos.client.http.bulk import Reply
 from raftos.client.http.connection import Broken
-from raftos.client.http.pool import Attempts
 from raftos.errors import RaftosError
 from raftos.rpc.chunks import LOST
 from raftos.state.domains.files import CHUNK_BYTES, Opened, check_path
@@ -60,27 +58,12 @@ class Download:
 
     async def run(self) -> Downloaded:
         """Download the whole file. Raises NotFound, Conflict (a folder), and subclasses of Unavailable."""
-        pool, timeout_s = self._core.open_pool(), self._core.timeout_s
-        attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
-        while attempts.has_time_left():
-            endpoint, before = pool.pick(), self._done_bytes
-            try:
-                async with pool.exchange(endpoint, "GET", self._url(), headers=self._range()) as reply:
-                    await self._receive(self._begin(reply), reply)
-            except RaftosError as error:
-                pool.record_outcome(endpoint, error)
-                if _is_final(error, failures):
-                    raise
-                attempts.record_failure(error)
-            else:
-                pool.record_outcome(endpoint, None)
-                return self._verify()
-            if self._done_bytes > before:
-                # The timeout limits the time without progress, not the whole download.
-                attempts.deadline, failures = time.monotonic() + timeout_s, 0
-            failures += 1
-            await pool.back_off(failures)
-        raise attempts.final_error(f"within {timeout_s:g} s")
+        await self._core.transfer(self._attempt, progress=lambda: self._done_bytes, is_final=_is_lost)
+        return self._verify()
+
+    async def _attempt(self, exchange: Exchange) -> None:
+        async with exchange("GET", self._url(), headers=self._range()) as reply:
+            await self._receive(self._begin(reply), reply)
 
     def _url(self) -> str:
         query = f"?version={self._version}" if self._version else ""
@@ -146,38 +129,27 @@ class Download:
         return self._whole
 
 
-def _is_final(error: RaftosError, failures: int) -> bool:
-    return not error.retryable or (error.message.startswith(LOST) and failures >= LOST_RETRIES)
+def _is_lost(error: RaftosError, failures: int) -> bool:
+    return error.message.startswith(LOST) and failures >= LOST_RETRIES
 
 
 async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) -> bytes:
     """Read a byte range of an opened version; it is shorter at the end of the file. Raises RaftosError."""
-    pool, timeout_s = core.open_pool(), core.timeout_s
-    attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
     which = f"version={opened.version}" if opened.version else f"content={opened.content}"
     url = f"/v1/files/content{quote(opened.path)}?{which}"
     received = b""
-    while attempts.has_time_left():
+
+    async def attempt(exchange: Exchange) -> bytes:
+        nonlocal received
         headers = (
             f"Range: bytes={start + len(received)}-{start + size_bytes - 1}\r\nIf-Match: {opened.etag}\r\n"
         )
-        endpoint = pool.pick()
-        try:
-            async with pool.exchange(endpoint, "GET", url, headers=headers) as reply:
-                content = memoryview(bytearray(reply.size_bytes))
-                count = await reply.fill_partly(content)
-                received += content[:count]
-                if count == len(content):
-                    pool.record_outcome(endpoint, None)
-                    return received
-                if count:
-                    attempts.deadline = time.monotonic() + timeout_s
+        async with exchange("GET", url, headers=headers) as reply:
+            content = memoryview(bytearray(reply.size_bytes))
+            count = await reply.fill_partly(content)
+            received += content[:count]
+            if count < len(content):
                 raise Broken("the connection closed before the end of the response")
-        except RaftosError as error:
-            pool.record_outcome(endpoint, error)
-            if _is_final(error, failures):
-                raise
-            attempts.record_failure(error)
-        failures += 1
-        await pool.back_off(failures)
-    raise attempts.final_error(f"within {timeout_s:g} s")
+        return received
+
+    return await core.transfer(attempt, progress=lambda: len(received), is_final=_is_lost)

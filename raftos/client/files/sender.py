@@ -16,11 +16,10 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from raftos.client.core import Core
+from raftos.client.core import Core, Exchange
 from raftos.client.files.bundler import Bundler, Chunk, Short
 from raftos.client.files.whole_file import WholeBundler, put_whole
 from raftos.client.http.bulk import Block
-from raftos.client.http.pool import Attempts
 from raftos.common.pipeline import PipelineDepth
 from raftos.errors import Denied, NoQuorum, NotEnabled, NotReady, RaftosError
 from raftos.levels import PUT_ATTRIBUTES_SINCE
@@ -294,28 +293,16 @@ class Sender:
 
     async def _put(self, group: int, name: bytes, data: memoryview) -> None:
         """Upload one chunk with failover. Retrying is safe, because storing a chunk is idempotent."""
+        has_started = False
+
+        async def attempt(exchange: Exchange) -> None:
+            nonlocal has_started
+            has_started = True  # On a slow link, the first attempt alone can outlast the timeout.
+            async with exchange("PUT", f"/v1/chunks/{name.hex()}?group={group}", data) as reply:
+                await reply.answer()
+
         async with self._puts:
-            pool, timeout_s = self._core.open_pool(), self._core.timeout_s
-            attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
-            while attempts.has_time_left():
-                endpoint = pool.pick()
-                try:
-                    path = f"/v1/chunks/{name.hex()}?group={group}"
-                    async with pool.exchange(endpoint, "PUT", path, data) as reply:
-                        await reply.answer()
-                except RaftosError as error:
-                    pool.record_outcome(endpoint, error)
-                    if not error.retryable:
-                        raise
-                    attempts.record_failure(error)
-                else:
-                    pool.record_outcome(endpoint, None)
-                    return
-                if not failures:  # On a slow link, the first attempt alone can outlast the timeout.
-                    attempts.deadline = time.monotonic() + timeout_s
-                failures += 1
-                await pool.back_off(failures)
-            raise attempts.final_error(f"within {timeout_s:g} s")
+            await self._core.transfer(attempt, progress=lambda: has_started)
 
 
 def _cancel_if_abandoned(flight: asyncio.Task[None], taken: list[_Waiting], _sent: object) -> None:

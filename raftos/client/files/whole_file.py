@@ -5,7 +5,6 @@ The member splits the file itself. The request has no id, so it is retried only 
 
 from __future__ import annotations
 
-import time
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -13,10 +12,9 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from raftos.client.core import Core
+from raftos.client.core import Core, Exchange
 from raftos.client.files.bundler import Bundler, BundleTransport, Short
 from raftos.client.http.bulk import Block
-from raftos.client.http.pool import Attempts
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import PUT_MANY, PutMany, SmallFile
 from raftos.state.domains.files import Open, Opened, Written, WrittenMany
@@ -64,21 +62,11 @@ class WholeBundler(Bundler):
 
 
 async def _send(core: Core, method: str, url: str, content: Block, headers: str, subject: str) -> bytes:
-    pool = core.open_pool()
-    attempts, failures = Attempts(deadline=time.monotonic() + core.timeout_s, may_write=True), 0
-    while attempts.has_time_left() and not attempts.maybe_applied:
-        endpoint = pool.pick()
-        try:
-            async with pool.exchange(endpoint, method, url, content, headers=headers) as reply:
-                return (await reply.answer()).body
-        except RaftosError as error:
-            pool.record_outcome(endpoint, error)
-            if not error.retryable:
-                raise
-            attempts.record_failure(error)
-        failures += 1
-        await pool.back_off(failures)
-    raise attempts.final_error(f"to write {subject}")
+    async def attempt(exchange: Exchange) -> bytes:
+        async with exchange(method, url, content, headers=headers) as reply:
+            return (await reply.answer()).body
+
+    return await core.transfer(attempt, writes=subject)
 
 
 async def _condition(core: Core, path: str, expect_version: int | None) -> str:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from mmap import mmap
 from typing import Any, cast
 
-from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent
+from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent, Watch
 from raftos.common.body_reader import PATIENCE_S, Inflow
 
 Block = bytes | bytearray | memoryview | mmap
@@ -62,7 +62,7 @@ class BulkConnection(asyncio.Protocol):
     """A connection for large bodies, which carries one request at a time."""
 
     def __init__(self) -> None:
-        self._transport: asyncio.Transport
+        self.transport: asyncio.Transport
         self._head = b""
         self._answered: asyncio.Future[bytes] | None = None
         self._drained: asyncio.Future[None] | None = None
@@ -71,15 +71,15 @@ class BulkConnection(asyncio.Protocol):
     async def exchange(self, head: bytes, body: Block, url: str, patience_s: float) -> Reply:
         """Send a request and return the reply once its headers arrive. Raises Broken, Silent."""
         self._head, self._answered = b"", asyncio.get_running_loop().create_future()
-        self._transport.write(head)
-        self._transport.resume_reading()
+        self.transport.write(head)
+        self.transport.resume_reading()
         unsent = -1
         try:
             if isinstance(body, mmap):
                 await self._write_pieces(body, self._answered, patience_s)
             elif body:
-                self._transport.write(body)
-            while not self._answered.done() and unsent != (unsent := self._transport.get_write_buffer_size()):
+                self.transport.write(body)
+            while not self._answered.done() and unsent != (unsent := self.transport.get_write_buffer_size()):
                 await asyncio.wait([self._answered], timeout=patience_s)
         finally:
             # Stop waiting for the response headers; this has no effect if they have arrived.
@@ -101,7 +101,7 @@ class BulkConnection(asyncio.Protocol):
                     answered.cancel()
             if answered.done() or not self.is_open:
                 return
-            self._transport.write(body[start : start + PIECE_BYTES])
+            self.transport.write(body[start : start + PIECE_BYTES])
 
     def _reply(self, data: bytes, url: str) -> Reply:
         """Parse the response headers. Raises ValueError unless they are HTTP/1.1 with a Content-Length."""
@@ -112,32 +112,30 @@ class BulkConnection(asyncio.Protocol):
             for name, _, value in (connection.partition(":") for connection in lines)
         }
         size_bytes = int(headers.get("content-length", ""))
-        return Reply(
-            int(status.split(" ")[1]), headers, Inflow(self._transport, self, first, size_bytes), url
-        )
+        return Reply(int(status.split(" ")[1]), headers, Inflow(self.transport, self, first, size_bytes), url)
 
     @property
     def is_open(self) -> bool:
-        return not self._transport.is_closing()
+        return not self.transport.is_closing()
 
     def rest(self) -> None:
         """Make the connection idle, and keep reading in order to notice if the member closes it."""
         self._answered = self._drained = None
-        self._transport.set_protocol(self)
-        self._transport.resume_reading()
+        self.transport.set_protocol(self)
+        self.transport.resume_reading()
 
     def abort(self) -> None:
-        self._transport.abort()
+        self.transport.abort()
 
     async def close(self) -> None:
-        self._transport.abort()
+        self.transport.abort()
         await self._lost.wait()
 
     # Callbacks of `asyncio.Protocol`, which the event loop calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Uvloop's transport has the methods of `asyncio.Transport` but is not a subclass.
-        self._transport = cast("asyncio.Transport", transport)
+        self.transport = cast("asyncio.Transport", transport)
 
     def pause_writing(self) -> None:
         self._drained = asyncio.get_running_loop().create_future()
@@ -150,9 +148,9 @@ class BulkConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._head += data
         if self._answered is None or self._answered.done() or len(self._head) > MAX_HEAD_BYTES + len(data):
-            self._transport.abort()  # The member sent data that no request asked for, or oversized headers.
+            self.transport.abort()  # The member sent data that no request asked for, or oversized headers.
         elif b"\r\n\r\n" in self._head:
-            self._transport.pause_reading()
+            self.transport.pause_reading()
             self._answered.set_result(self._head)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -170,14 +168,15 @@ class Bulk:
 
     @asynccontextmanager
     async def exchange(
-        self, address: Address, head: bytes, body: Block, patience_s: float
+        self, address: Address, head: bytes, body: Block, patience_s: float, watch: Watch = nullcontext
     ) -> AsyncIterator[Reply]:
         """Send a request and yield its reply. Raises Unreachable, Broken, Silent."""
         connection = self._take(address) or await self._dialling.connect(address, patience_s, BulkConnection)
         reply = None
         try:
-            reply = await connection.exchange(head, body, address.url, patience_s)
-            yield reply
+            with watch(connection.transport):
+                reply = await connection.exchange(head, body, address.url, patience_s)
+                yield reply
         finally:
             if reply is not None and reply.is_done and connection.is_open:
                 connection.rest()

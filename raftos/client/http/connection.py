@@ -18,6 +18,7 @@ import ssl
 import time
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import TypeVar, cast
 
 import httptools
@@ -25,7 +26,7 @@ import msgspec
 
 from raftos.client.http.trust import Trust
 from raftos.common.lookup import wait_until_resolved
-from raftos.errors import Denied, OutcomeUnknown, Unreachable
+from raftos.errors import Denied, OutcomeUnknown, RaftosError, Unreachable
 from raftos.security import tls
 
 CONNECT_TIMEOUT_S = 0.5
@@ -38,6 +39,8 @@ IDLE_S = 30.0
 
 Made = TypeVar("Made", bound=asyncio.BaseProtocol)
 _Dialled = tuple[asyncio.Transport, asyncio.BaseProtocol]
+Watch = Callable[[asyncio.Transport], AbstractContextManager[object]]
+"""Supervises a connection during one request (`watchdog.py`)."""
 Ended = Callable[["Answer | OSError"], None]
 """A callback that is called once with a request's response, a TimeoutError or a ConnectionError."""
 
@@ -48,6 +51,12 @@ class Silent(OutcomeUnknown):
 
 class Broken(OutcomeUnknown):
     """The request was sent, but the connection broke or the response was invalid."""
+
+
+class Foreign(Unreachable):
+    """The host belongs to another cluster. The caller gets `rejection` if no member is reached."""
+
+    rejection: RaftosError
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -116,10 +125,14 @@ class Connection(asyncio.Protocol):
 
     def begin(self, request: bytes, timeout_s: float, ended: Ended) -> None:
         """Send a request and pass its outcome to `ended`. The connection must be `reusable`."""
-        assert self._transport is not None
         self._ended = ended
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._break, TimeoutError())
-        self._transport.write(request)
+        self.transport.write(request)
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        assert self._transport is not None
+        return self._transport
 
     @property
     def reusable(self) -> bool:
@@ -218,7 +231,9 @@ class Connections:
         self._dialer = dialling
         self._idle: defaultdict[Address, list[Connection]] = defaultdict(list)
 
-    async def exchange(self, address: Address, request: bytes, timeout_s: float) -> Answer:
+    async def exchange(
+        self, address: Address, request: bytes, timeout_s: float, watch: Watch = nullcontext
+    ) -> Answer:
         """Send one request, connecting if needed; return the response. Raises Unreachable, Silent, Broken."""
         deadline = time.monotonic() + timeout_s
         if (connection := self._take(address)) is None:
@@ -234,12 +249,12 @@ class Connections:
 
         self._begin(connection, address, request, deadline - time.monotonic(), ended)
         try:
-            outcome = await answer
+            with watch(connection.transport):
+                if isinstance(outcome := await answer, OutcomeUnknown):
+                    raise outcome
         except asyncio.CancelledError:
             connection.abort()
             raise
-        if isinstance(outcome, OutcomeUnknown):
-            raise outcome
         return outcome
 
     def begin(
@@ -313,7 +328,9 @@ class Dialer:
     handshake, because the old one can take seconds to notice that the member is back.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_denied: Callable[[Address, Denied], Exception] = lambda _, error: error) -> None:
+        self._on_denied = on_denied
+        """Returns the error to raise for a host that failed verification."""
         self._late: defaultdict[tuple[Address, object], list[asyncio.Task[_Dialled]]] = defaultdict(list)
         """Handshakes that continue in the background after their connection attempt timed out, oldest
         first.
@@ -343,6 +360,8 @@ class Dialer:
             if transport.is_closing():  # As by a proxy whose member is down. uvloop would reject a write.
                 raise Unreachable(f"{address.url} closed the connection")
             return cast("Made", connection)
+        except Denied as error:
+            raise self._on_denied(address, error) from error.__cause__
         finally:
             for each in dialled:
                 _cancel_dial(each)

@@ -9,6 +9,7 @@ long-lived, so they are spread round-robin instead, from a random start.
     unavailable (503, 504)            50 ms: another member may know the new leader
     connection lost                   100 ms: the next attempt shows whether it is down
     unreachable or timed out          3 s, or until a background probe of /livez succeeds
+    of another cluster                the same
 
 A busy member responds late, or with an error, but a hung one does not respond at all. So an attempt may take
 three times as long as that member's recent responses did.
@@ -22,7 +23,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from urllib.parse import urlsplit
 
-from raftos.client.http.connection import Address
+from raftos.client.http.connection import Address, Foreign
 from raftos.client.http.trust import Trust
 from raftos.errors import OutcomeUnknown, Overloaded, RaftosError
 
@@ -81,6 +82,8 @@ class Endpoints:
         self._known = [Endpoint(url, trust) for url in urls]
         self._is_live = is_live
         self._clock = clock
+        self._foreign: set[Address] = set()
+        self._checks: dict[Endpoint, asyncio.Task[bool]] = {}
         self._turn = random.randrange(len(self._known))  # noqa: S311 - spreading load, not secrets
 
     def __len__(self) -> int:
@@ -124,6 +127,40 @@ class Endpoints:
     def mark_responsive(self, endpoint: Endpoint) -> None:
         endpoint.answered_at = self._clock()
         endpoint.aside_until = 0.0
+        if self._foreign:
+            self._foreign.discard(endpoint.address)
+
+    def mark_foreign(self, address: Address, rejection: RaftosError) -> RaftosError:
+        """Return the error for a host that does not match the client's credential.
+
+        It is final once half of the hosts disagree with the client, and the rest are unreachable.
+        """
+        self._foreign.add(address)
+        rest = [each for each in self._known if each.address not in self._foreign]
+        if 2 * len(rest) <= len(self) and all(each.aside_until > self._clock() + BROKEN_S for each in rest):
+            return rejection
+        error = Foreign(rejection.message)
+        error.rejection = rejection
+        return error
+
+    def is_hung(self, endpoint: Endpoint, probe_s: float) -> Awaitable[bool]:
+        """Whether a member fails probes for `probe_s` while another responds. Callers share one check."""
+        if endpoint not in self._checks:
+            self._checks[endpoint] = asyncio.create_task(self._check(endpoint, probe_s))
+            self._checks[endpoint].add_done_callback(lambda _: self._checks.pop(endpoint))
+        return asyncio.shield(self._checks[endpoint])
+
+    async def _check(self, endpoint: Endpoint, probe_s: float) -> bool:
+        started_at = self._clock()
+        while not await self._is_live(endpoint) and endpoint.answered_at < started_at:
+            if self._clock() + BROKEN_S >= started_at + probe_s:
+                for other in sorted(self._known, key=lambda each: each.aside_until):
+                    if other is not endpoint and await self._is_live(other):
+                        return True
+                break
+            await asyncio.sleep(UNAVAILABLE_S)
+        await asyncio.sleep(PROBE_EVERY_S)  # Limits the rate of probes, however many requests wait.
+        return False
 
     def set_aside(self, endpoint: Endpoint, duration_s: float) -> None:
         endpoint.aside_until = self._clock() + duration_s
@@ -131,7 +168,7 @@ class Endpoints:
             endpoint.probe = asyncio.create_task(self._probe(endpoint))
 
     async def close(self) -> None:
-        probes = [endpoint.probe for endpoint in self._known if endpoint.probe is not None]
+        probes = (*(each.probe for each in self._known if each.probe is not None), *self._checks.values())
         for probe in probes:
             probe.cancel()
         await asyncio.gather(*probes, return_exceptions=True)

@@ -13,15 +13,27 @@ import random
 import re
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 
 import msgspec
 
 from raftos.client.http.bulk import Block, Bulk, Reply
-from raftos.client.http.connection import Address, Answer, Broken, Connection, Connections, Dialer, Silent
+from raftos.client.http.connection import (
+    Address,
+    Answer,
+    Broken,
+    Connection,
+    Connections,
+    Dialer,
+    Foreign,
+    Silent,
+    Watch,
+)
 from raftos.client.http.endpoints import BROKEN_S, GONE_S, UNAVAILABLE_S, Endpoint, Endpoints
 from raftos.client.http.streaming import Stream, open_stream
 from raftos.client.http.trust import Trust
+from raftos.client.http.watchdog import abort_if_hung
 from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import (
     Compacted,
@@ -35,6 +47,7 @@ from raftos.errors import (
     Overloaded,
     RaftosError,
     RateLimited,
+    Unauthorized,
     Unreachable,
     error_for,
 )
@@ -69,6 +82,7 @@ _UNKNOWN_REQUEST = {
 """Patterns, by error code, of the messages with which older members reject an unknown route, command or
 query.
 """
+_UNKNOWN_TOKEN = "send a token of this cluster"  # noqa: S105 - the start of an error message
 MEMBERS_VALID_S = 5.0
 """The other members may all get new addresses while the one in use keeps responding."""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
@@ -145,8 +159,11 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     """The last error with an unknown outcome; only such an error is quoted in OutcomeUnknown."""
     throttled: RateLimited | Overloaded | None = None
     """The last error from a member, if it asked the client to slow down."""
+    rejection: RaftosError | None = None
 
     def record_failure(self, error: RaftosError) -> None:
+        if isinstance(error, Foreign):
+            self.rejection = error.rejection
         if not isinstance(error, Unreachable):
             self.throttled = error if isinstance(error, RateLimited | Overloaded) else None
         self.last_trouble = error.message
@@ -176,7 +193,9 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         if self.reached or in_flight:
             unchanged = "; nothing was changed" if self.may_write else ""
             return NoQuorum(f"the cluster did not serve the request {when}{last}{unchanged}")
-        return Unreachable(f"no member could be reached {when}{last}; is the cluster running?")
+        return self.rejection or Unreachable(
+            f"no member could be reached {when}{last}; is the cluster running?"
+        )
 
 
 def _quoted(error: str) -> str:
@@ -203,7 +222,7 @@ class Pool:
         self._members, self._members_due_s = "", 0.0 if on_members else math.inf
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
         self._is_overloaded = False
-        self._dialling = Dialer()
+        self._dialling = Dialer(self._endpoints.mark_foreign)
         self._connections = Connections(self._dialling)
         self._bulk = Bulk(self._dialling)
 
@@ -223,7 +242,16 @@ class Pool:
         """Return the member most likely to respond now."""
         return self._endpoints.pick()
 
-    async def send(self, endpoint: Endpoint, request: Request, timeout_s: float) -> Answer:
+    def watchdog(self, endpoint: Endpoint, probe_s: float) -> Watch:
+        """Return a `watch` for `send` or `exchange` that ends the attempt if the member hangs."""
+        is_hung = partial(self._endpoints.is_hung, endpoint, probe_s)
+        return (
+            partial(abort_if_hung, endpoint.address.url, is_hung, probe_s) if len(self) > 1 else nullcontext
+        )
+
+    async def send(
+        self, endpoint: Endpoint, request: Request, timeout_s: float, watch: Watch = nullcontext
+    ) -> Answer:
         """Make one attempt on one member, and return its 200 response.
 
         Raises the member's error, Unreachable if nothing was sent, or OutcomeUnknown if no valid response
@@ -234,7 +262,7 @@ class Pool:
             request.slow_after_s, self._endpoints.set_aside, endpoint, GONE_S
         )
         try:
-            answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s)
+            answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s, watch)
         finally:
             if timer:
                 timer.cancel()
@@ -276,7 +304,15 @@ class Pool:
             if answer.members != self._members:
                 self._members = answer.members
                 self._on_members(endpoint.address.url, answer.members.split())
-        return answer if answer.status == 200 else _parse_error(answer, endpoint)
+        return answer if answer.status == 200 else self._error(answer, endpoint)
+
+    def _error(self, answer: Answer, endpoint: Endpoint) -> RaftosError:
+        """Without TLS, only an unknown token shows that a host may belong to another cluster."""
+        error, address = _parse_error(answer, endpoint), endpoint.address
+        if not address.trust and isinstance(error, Unauthorized) and error.message.startswith(_UNKNOWN_TOKEN):
+            self.clock.valid_until_s = 0.0
+            return self._endpoints.mark_foreign(address, error)
+        return error
 
     def rotate(self) -> Endpoint:
         """Return the next member round-robin, to spread long-lived streams."""
@@ -289,7 +325,7 @@ class Pool:
         if status == 200:
             return stream
         try:
-            raise _parse_error(await stream.whole(timeout_s), endpoint)
+            raise self._error(await stream.whole(timeout_s), endpoint)
         finally:
             await stream.close()
 
@@ -303,6 +339,7 @@ class Pool:
         *,
         headers: str = "",
         patience_s: float = PATIENCE_S,
+        watch: Watch = nullcontext,
     ) -> AsyncIterator[Reply]:
         """Make one attempt with a large request or response body, and yield the 200 or 206 reply.
 
@@ -315,9 +352,9 @@ class Pool:
             f"{method} {path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"Content-Length: {len(body)}\r\n{headers}\r\n"
         ).encode("ascii")
-        async with self._bulk.exchange(address, head, body, patience_s) as reply:
+        async with self._bulk.exchange(address, head, body, patience_s, watch) as reply:
             if reply.status not in {200, 206}:
-                raise _retryable_if_stopping(_parse_error(await reply.answer(), endpoint), path)
+                raise _retryable_if_stopping(self._error(await reply.answer(), endpoint), path)
             yield reply
 
     def record_outcome(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:

@@ -4,37 +4,30 @@ import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
+from raftos.client.contexts import resolve
+from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.download import read_range
 from raftos.client.files.sender import SMALL_BYTES, Sender
 from raftos.client.http.connection import Broken
+from raftos.security.keys import administrator
 
 TIMEOUT_S = 0.5
 CHUNK = Chunk(bytes(32), memoryview(bytes(SMALL_BYTES + 1)))
 
 
-class SlowLink:
-    """A client core and its pool. `transfer(attempt)` plays each exchange, counted from 1."""
-
-    timeout_s = TIMEOUT_S
+class SlowLink(Core):
+    """A client core in which `transfer(attempt)` plays each exchange, counted from 1."""
 
     def __init__(self, transfer):
+        target = resolve(["http://127.0.0.1:1"], None, token=str(administrator(bytes(32))))
+        super().__init__(target, timeout_s=TIMEOUT_S, attempt_timeout_s=TIMEOUT_S)
         self._transfer, self.attempts = transfer, 0
 
     def open_pool(self):
-        return self
-
-    def pick(self):
-        return None
-
-    def closes(self, _resource):
-        pass
-
-    def record_outcome(self, _endpoint, _error):
-        pass
-
-    async def back_off(self, _failures):
-        pass
+        pool = super().open_pool()
+        pool.exchange = self.exchange
+        return pool
 
     async def ask(self, _operation, request):
         return request  # Every chunk is missing.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
@@ -111,3 +111,16 @@ async def test_no_request_is_sent_without_a_pin() -> None:
             with pytest.raises(InvalidInput, match="cannot verify"):
                 await client.kv.get("a")
         assert host.received == b""
+
+
+@pytest.mark.parametrize("has_member", [True, False])
+async def test_host_of_another_cluster_is_skipped(has_member: bool) -> None:
+    async with hosting(OWN) as stopped:
+        pass
+    async with hosting(Certificates([b"another".ljust(32)])) as foreign, hosting(OWN) as own:
+        endpoints = foreign.endpoint, (own if has_member else stopped).endpoint
+        core = Core(Target(endpoints, str(TOKEN)), timeout_s=10, attempt_timeout_s=1)
+        with nullcontext() if has_member else pytest.raises(Denied, match="certificate mismatch"):
+            assert await core.request(Request("GET", "/any"), bytes)
+        await core.close()
+    assert TOKEN.secret.encode() not in foreign.received
