@@ -279,6 +279,9 @@ PAUSE_REASON_SINCE = 7
 USAGE_DATES_SINCE = 7
 """Usage expires only once it is old by both cluster time and the wall clock."""
 
+SCHEDULE_REWIND_SINCE = 7
+"""A schedule continues after the clock is set back, and records the times that ran early."""
+
 QUEUE_COUNTS_SINCE = 7
 """The state counts each principal's queued tasks, so that checking their limit reads one row."""
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from raftos.common.cron import Schedule, next_occurrence, time_text
 from raftos.errors import InvalidInput
-from raftos.levels import OUTCOMES_SINCE
+from raftos.levels import OUTCOMES_SINCE, SCHEDULE_REWIND_SINCE
 from raftos.member.health.alarms import CLOCK_SKEW, TRIGGER_FAILED
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.events import EventWindow
@@ -29,8 +29,6 @@ ALARM_WARM_UP_MS = 30_000
 """A new leader needs time to detect alarms again, so until then it considers none cleared."""
 MAX_AHEAD_MS = 60_000
 """A schedule's cursor is never in the future, unless a clock was wrong."""
-MAX_WAIT_MS = 86_400_000
-"""The longest that a schedule waits after the clock was set back, so as not to repeat a time."""
 CHECKPOINT_REVISIONS = 10_000
 CHECKPOINT_MS = 3_600_000
 MAX_ALARMS = 20
@@ -137,7 +135,7 @@ class TriggerPlanner:
                 break
             source = record.settings.source
             step = idle = Advance(record.name, self._term, record.modified, record.cursor, record.alarmed)
-            if trusts_clock and source.cron and _may_rewind(record, now_ms):
+            if trusts_clock and source.cron and _may_rewind(db, record, now_ms):
                 step = replace(idle, cursor=now_ms)
             elif is_tick and source.cron:
                 try:
@@ -229,12 +227,14 @@ def _needs_checkpoint(db: sqlite3.Connection, stored: int, handled: int) -> bool
     return oldest_ms is not None and newest_ms is not None and newest_ms - oldest_ms > CHECKPOINT_MS
 
 
-def _may_rewind(record: TriggerRecord, now_ms: int) -> bool:
-    """Whether to return a cursor from the future. Only the retained runs show which times not to repeat."""
-    if record.cursor <= now_ms + MAX_AHEAD_MS:
-        return False
-    is_known = sum(time_ms > now_ms for _, time_ms, _ in record.runs) < KEPT_RUNS
-    return is_known or record.cursor > now_ms + MAX_WAIT_MS
+def _may_rewind(db: sqlite3.Connection, record: TriggerRecord, now_ms: int) -> bool:
+    """Whether to return a cursor from the future, which requires knowing every later time that has run."""
+    return (
+        record.cursor > now_ms + MAX_AHEAD_MS
+        and not record.queued
+        and any(cause == "cron" and time_ms <= now_ms for _, time_ms, cause in record.runs[:KEPT_RUNS])
+        and enabled_level(db) >= SCHEDULE_REWIND_SINCE
+    )
 
 
 def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
@@ -245,12 +245,11 @@ def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
     due = Schedule(source.cron, source.zone).latest(record.cursor, now_ms, MAX_QUEUED)
     on_time = [each for each in due if now_ms - each <= GRACE_MS]
     chosen = {"none": on_time, "last": on_time or due[-1:], "all": due}[source.catch_up]
-    done = {time_ms for _, time_ms, cause in record.runs if cause == "cron"}
     period = f"{time_text(first_ms)} and {time_text(min([*chosen, now_ms]))}"
     return replace(
         idle,
         cursor=due[-1],
-        occurrences=tuple(Occurrence(each, "cron") for each in chosen if each not in done),
+        occurrences=tuple(Occurrence(each, "cron") for each in chosen if each not in record.early),
         gap="" if first_ms in chosen else f"occurrences between {period} were missed",
     )
 

@@ -186,13 +186,24 @@ def fired_at(world, later_s, alarms=()):
     return world.ask(triggers.ShowTrigger("job")).fired
 
 
-@pytest.mark.parametrize(("jump_s", "runs"), [(3_600, 1), (150_000_000, 1), (150_000_000, 25)])
+@pytest.mark.parametrize(("jump_s", "runs"), [(3_600, 2), (150_000_000, 2), (150_000_000, 20)])
 def test_schedule_continues_once_the_clock_is_corrected(world, jump_s, runs):
     world.add(cron="* * * * *", catch_up="last")
-    for minute in range(runs):
-        assert fired_at(world, jump_s + 60 * minute) == minute + 1
-    assert [fired_at(world, each, [Alarm("CLOCK_SKEW", "", "n1")]) for each in (0, 60)] == [runs, runs]
-    assert [fired_at(world, each, [Alarm("CLOCK_SKEW", "", "n2")]) for each in (0, 60)] == [runs, runs + 1]
+    for later_s in (60, *range(jump_s, jump_s + 60 * (runs - 1), 60)):
+        fired_at(world, later_s)
+    assert [fired_at(world, each, [Alarm("CLOCK_SKEW", "", "n1")]) for each in (60, 120)] == [runs, runs]
+    assert [fired_at(world, each, [Alarm("CLOCK_SKEW", "", "n2")]) for each in (60, 120)] == [runs, runs + 1]
+    for minute in range(3, 30):  # The early runs leave the history.
+        fired = fired_at(world, 60 * minute)
+    assert fired_at(world, jump_s) == fired == runs + 28
+
+
+@pytest.mark.parametrize(("runs", "wrong_hour"), [(3, -1000), (60, -1000), (60, 5), (60, 50)])
+def test_clock_that_is_behind_fires_no_old_time(world, runs, wrong_hour):
+    world.add(cron="0 * * * *", catch_up="last")
+    for hour in (*range(runs + 1), *range(wrong_hour, wrong_hour + 3), runs):
+        fired = fired_at(world, 3600 * hour)
+    assert (fired, fired_at(world, 3600 * (runs + 1))) == (runs, runs + 1)
 
 
 @pytest.mark.parametrize("minutes", [5, 30])

@@ -70,6 +70,8 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """A run that the leader has found to be stuck."""
     succeeded_ms: int = 0
     """The wall-clock time of the last success."""
+    early: tuple[int, ...] = ()
+    """The scheduled times that had already run when the cursor was moved back before them."""
 
     @property
     def problem(self) -> str:

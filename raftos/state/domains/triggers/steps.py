@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from raftos.levels import OUTCOMES_SINCE, TRIGGERS_SINCE
+from raftos.levels import OUTCOMES_SINCE, SCHEDULE_REWIND_SINCE, TRIGGERS_SINCE
 from raftos.state.command import Command, Ok, Rejected, Result, described
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.tasks import Term
@@ -86,6 +86,9 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
     record = records.load(db, command.name)
     if record is None or record.modified != command.modified or records.suspension(db, record):
         return Rejected("conflict", "the trigger changed after this step was planned")
+    if command.cursor < record.cursor and context.level >= SCHEDULE_REWIND_SINCE:
+        early = (time_ms for _, time_ms, cause in record.runs if cause == "cron" and time_ms > command.cursor)
+        record.early = tuple(sorted({*record.early, *early}))
     record.cursor, record.alarmed, record.gap = command.cursor, command.alarmed, command.gap or record.gap
     is_running = records.blocking_run(db, record) is not None
     accepted = command.occurrences[: _room(record, is_running=is_running)]
