@@ -36,7 +36,7 @@ from raftos.config import (
     with_port,
 )
 from raftos.config.env import read_overrides
-from raftos.errors import InvalidInput, RaftosError, StartupError, Unauthorized, Unavailable
+from raftos.errors import Conflict, InvalidInput, RaftosError, StartupError, Unauthorized, Unavailable
 from raftos.host.address import adopt, follow_host
 from raftos.host.home import Home, Role
 from raftos.host.relocation import relocate
@@ -336,6 +336,8 @@ def _begin_rejoin(
     run: Invocation, through: tuple[str, ...], home: Home, role: Role, port: int | None, *, purge: bool
 ) -> None:
     """Remove this directory's member from the cluster and prepare its rejoin, unless one is pending."""
+    from raftos.client import Client
+
     if home.plan() is not None:
         return
     config = home.config()
@@ -343,7 +345,15 @@ def _begin_rejoin(
         raise InvalidInput(f"{home.folder} contains no member to rejoin")
     home.check_not_in_use()
     home.add_to_contexts(home.peers())  # The first member's context may list no other.
-    home.retire(_target(run, through), config.member_id, config.name, run.timeout_s)
+    target = _target(run, through)
+    with Client(list(through or run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
+        for node in client.status().nodes:
+            if node.id == config.member_id and node.applied_index is not None:  # It has just responded.
+                raise Conflict(
+                    f"{node.name} is running at {node.endpoint}, and a rejoin of this copy would remove it; "
+                    "stop it first, or join with an empty directory and another name"
+                )
+    home.retire(target, config.member_id, config.name, run.timeout_s)
     volumes = Path(config.data_dir, VOLUMES)
     if volumes.exists() and volumes.resolve() != (home.data / VOLUMES).resolve():
         run.output.warn(f"the data directory becomes {home.data}; move {volumes} to {home.data / VOLUMES}")

@@ -59,6 +59,8 @@ class NodeRouter:
     ) -> None:
         """`runs` is whether this node runs commands. `relay_call` reaches agents without a listener."""
         self._call_agent = relay_call
+        self.avoids: Callable[[str], bool] = lambda _endpoint: False
+        """Whether an endpoint may lead to the cluster that this one was copied from."""
         self._name = name
         self._runs = runs
         self._agent = agent
@@ -111,6 +113,8 @@ class NodeRouter:
         request = msgspec.structs.replace(request, relayed=True)
         if not agent.endpoint:
             return await self._send(agent, verb, request)
+        if self.avoids(agent.endpoint):
+            raise Unavailable(f"{agent.name} has not registered its address since the cluster moved")
         core = self._clients.get(agent.endpoint)
         if core is None:
             target = msgspec.structs.replace(self._access, endpoints=(agent.endpoint,))

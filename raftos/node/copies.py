@@ -29,6 +29,10 @@ def without_originals(member: Member) -> Config:
     return msgspec.structs.replace(config, voters=tuple(voters))
 
 
+def may_be_original(member: Member, takeover: Takeover, endpoint: str) -> bool:
+    return bool(takeover.holders.abandoned) and endpoint not in member.roster.endpoints()
+
+
 def repair_endpoints(config: Config, recorded: list[str]) -> list[str]:
     """Where a damaged member may request its repair. A copy must not rejoin in its original's place."""
     stored = read_holders(Path(config.data_dir))

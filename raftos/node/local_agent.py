@@ -77,10 +77,10 @@ class LocalAgent:
         renewer_access = msgspec.structs.replace(access, endpoints=(*others, endpoint))
         settings = settings_of(config, data, endpoint, renewer_access)
         self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))
-        self._router = NodeRouter(
+        self.router = NodeRouter(
             config.name, self._agent, self._core, access, runs=config.tasks, relay_call=relay_call
         )
-        self.served = self._router.served
+        self.served = self.router.served
         """The handlers of the node RPCs, for the API to serve."""
         probe.count_tasks = lambda: self._agent.running
 
@@ -98,7 +98,7 @@ class LocalAgent:
                 agent.cancel()
                 await asyncio.wait([agent])
             self._agent.locks.release()
-            await self._router.close()
+            await self.router.close()
             await self._core.close()
 
 

@@ -32,7 +32,7 @@ from raftos.member.handlers.repair_permits import PERMIT_S
 from raftos.node.copies import repair_endpoints
 from raftos.node.directory import own_access, read_secrets
 from raftos.node.repair.record import STATE, Repair, RepairRecord
-from raftos.rpc.cluster import JOIN, REPAIR, Join, RequestRepair
+from raftos.rpc.cluster import JOIN, MEMBERS, REPAIR, Join, RequestRepair, ShowMembers
 
 MAJORITY_WAIT_S = 15.0
 """Enough for members that start together. After it the daemon exits, and its next start tries again."""
@@ -91,8 +91,17 @@ class Repairer:
         if obstacle := self._record.obstacle(rejoins=rejoins):
             raise StartupError(obstacle)
         async with self._client() as core:
+            if rejoins:
+                await self._check_address(core)
             permit = await _retry(lambda: core.ask(REPAIR, RequestRepair(self._config.member_id, rejoins)))
         self._record.begin(damage.message.partition(";")[0], permit.role, rejoins=rejoins)
+
+    async def _check_address(self, core: Core) -> None:
+        """Without a journal, only the address tells a member from a copy whose original is stopped."""
+        config = self._config
+        for each in (await _retry(lambda: core.ask(MEMBERS, ShowMembers()))).items:
+            if each.id == config.member_id and each.peer_address not in {"", config.told_peer_address}:
+                raise StartupError(f"it last ran at {each.peer_address}, so this directory may be a copy")
 
     async def _rejoin(self, repair: Repair, new_id: str, *, is_resumed: bool) -> None:
         config, data, file = self._config, self._record.data, self._record.config_file

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -99,6 +100,41 @@ def test_copies_beside_the_originals_are_rejected(hosts, tmp_path, copied):
         hosts.wait_for_voters(3, copied[0])
         assert all(rejection(copies, number) for number in copied)
         assert votes_and_entries(copies) == before
+
+
+def test_copy_does_not_rejoin_in_place_of_its_original(hosts, tmp_path):
+    with hosts.client() as client, hosts.copy(tmp_path / "copy") as copies:
+        before, copies.seeds = [each.id for each in client.members.show().items], hosts.seeds
+        copies.start(2)
+        rejection(copies, 2)
+        done = hosts.run("start", "--rejoin", "--prepare", "--data-dir", copies.directory(2))
+        assert (done.returncode, f"is running at {hosts.url(2)}" in done.stderr) == (4, True)
+        hosts.kill(2)
+        shutil.rmtree(copies.directory(2) / "data" / "journal")
+        copies.start(2)
+        assert copies.processes[2].wait(40) == 1
+        assert f"last ran at {next_port(hosts.addresses[2])}" in (copies.folder / "n2.log").read_text()
+        assert [each.id for each in client.members.show().items] == before
+        assert hosts.run("start", "--rejoin", "--prepare", "--data-dir", copies.directory(2)).returncode == 0
+
+
+def test_copied_majority_runs_no_command_on_an_original(tmp_path):
+    with Hosts(tmp_path / "original", 3) as hosts:
+        del hosts.environment["RAFTOS_TASKS"]
+        start_all(hosts)
+        for node in ("n1", "n2"):
+            wait_until("it runs commands", lambda: hosts.run("exec", node, "--", "true").returncode == 0, 40)  # noqa: B023
+        hosts.kill(*ALL)
+        with hosts.copy(tmp_path / "copy") as copies:
+            del copies.environment["RAFTOS_TASKS"]
+            copies.start(0)
+            copies.start(1)
+            wait_until(
+                "the copies run commands", lambda: copies.run("exec", "n1", "--", "true").returncode == 0, 60
+            )
+            start_all(hosts)
+            assert copies.run("exec", "--timeout", "3s", "n2", "--", "true").returncode != 0
+            assert hosts.run("exec", "n2", "--", "true").returncode == 0
 
 
 def test_whole_copy_that_starts_first_runs_apart(hosts, tmp_path):

@@ -61,7 +61,9 @@ class Hosts:
             if process := self.processes.get(number):
                 process.send_signal(signal.SIGSTOP)
                 os.waitid(os.P_PID, process.pid, os.WSTOPPED)
-            shutil.copytree(self.directory(number), copies.directory(number))
+            shutil.copytree(
+                self.directory(number), copies.directory(number), ignore=shutil.ignore_patterns("*.socket")
+            )
             if process:
                 process.send_signal(signal.SIGCONT)
         return copies
