@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from raftos.common.histogram import Histogram
-from raftos.scheduler.fit import MAX_TASKS_PER_NODE
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room
 from raftos.scheduler.fleet import Fleet
 from raftos.scheduler.index import ReadyIndex
 from raftos.scheduler.nodes import FirstSlots, Hold, Node, Ranked, Reservation, TaskLocation
@@ -79,8 +79,10 @@ class SchedulerCache:
         self.queues: dict[int, Queue] = {}
         self.ready = ReadyIndex()
         self.searches: defaultdict[tuple[str, int], Search] = defaultdict(Search)
-        self.is_searching = False
-        """Whether the last round of placement spent its budget before it placed a task."""
+        self.searched_rooms: dict[str, Room] = {}
+        """The rooms of the last round of placement, if it spent its budget before it placed a task."""
+        self.withheld: dict[str, set[str]] = {}
+        """The limits that the last round kept free for each principal's large tasks."""
         self.short: set[int] = set()
         """The submissions whose tasks may be prefetched."""
         self.places: dict[int, TaskLocation] = {}

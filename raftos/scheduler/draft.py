@@ -42,6 +42,8 @@ class Draft:
         """For each principal, the resources whose limit is kept free for one of its large tasks."""
         self.starting: set[str] = set()
         """The nodes with a new task that must pick its ports before it may start."""
+        self.with_short: set[str] = set()
+        """The nodes with a new short task."""
         self.count = self.visits = 0
         """How many tasks were placed, and how many nodes were considered for them."""
         self._ranking = cache.ranking.copy()
@@ -239,6 +241,8 @@ class Draft:
         add_needs(self.held[queue.principal], queue.demand, len(tasks))
         if queue.demand.ports:
             self.starting.add(name)
+        elif queue.number in self.cache.short:
+            self.with_short.add(name)
         entry = self.cache.ready.entries.get(queue.number)
         if entry and queue.placeable() <= len(self.taken(queue)):
             self._exhausted[entry.page] |= 1 << entry.row

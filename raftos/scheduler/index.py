@@ -20,12 +20,11 @@ import msgspec
 from raftos.scheduler.bitmaps import Column
 from raftos.scheduler.fit import Room
 from raftos.scheduler.queues import Queue
-from raftos.scheduler.shares import add_needs
 from raftos.state.domains.access import LIMITED_RESOURCES
 
 PAGE_ROWS = 4_096
-PAGE_NAMES = 32
-"""A page is also full with this many names of resources and labels, because a step visits them all."""
+PAGE_TRAITS = 4_096
+"""A page is also full with this many different resources and labels, because reclaiming rows visits them."""
 MIN_RECLAIMED = 64
 MAX_REFRESHED = 200
 
@@ -53,22 +52,22 @@ class Page:
         self.added: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         """For each search, the rows that it has not seen yet."""
         self.tasks = 0
-        self.unpinned: dict[str, int] = {}
-        """What its ready tasks need in total, except those that are pinned to a node."""
+        self.unpinned: defaultdict[tuple[str, ...], dict[str, int]] = defaultdict(dict)
+        """What its ready tasks need unless they are pinned to a node, by the limits that can apply."""
         self.order, self.since_ms, self.shape = Column(), Column(), Column()
         self.companions = Column()
         """The size of the group, less one."""
-        self._level, self._limit_ms = Column(), Column()
+        self._level, self._limit_ms, self._trait_count = Column(), Column(), Column()
         self._needs: defaultdict[str, Column] = defaultdict(Column)
         self._group_needs: defaultdict[str, Column] = defaultdict(Column)
-        self._labels: defaultdict[str, Counter[str | None]] = defaultdict(Counter)
-        """The rows that require each value of a label. None has those that require any."""
+        self._traits: dict[object, int] = {}
+        """The rows that need a node with each resource, or each pair of label and value."""
         self._timed = self._written = 0
         self._first = (0, 0)
 
     @property
     def has_space(self) -> bool:
-        return len(self.entries) < PAGE_ROWS and len(self._needs) + len(self._labels) < PAGE_NAMES
+        return len(self.entries) < PAGE_ROWS and len(self._traits) < PAGE_TRAITS
 
     def add(self, queue: Queue, size: int) -> Entry:
         if self._written.bit_count() >= min(PAGE_ROWS, 2 * len(self.entries) + MIN_RECLAIMED):
@@ -88,13 +87,14 @@ class Page:
         if queue.limit_ms < math.inf:
             self._timed |= row
             self._limit_ms.set(row, int(queue.limit_ms))
-        for name, amount in demand.needs.items():
+        needs = {name: amount for name, amount in demand.needs.items() if amount}
+        for name, amount in needs.items():
             self._needs[name].set(row, amount)
             if size > 1 and name in LIMITED_RESOURCES:
                 self._group_needs[name].set(row, amount * size)
-        for name, value in demand.where.items():
-            self._labels[name][value] |= row
-            self._labels[name][None] |= row
+        self._trait_count.set(row, len(needs) + len(demand.where))
+        for trait in chain(needs, demand.where.items()):
+            self._traits[trait] = self._traits.get(trait, 0) | row
         return entry
 
     def remove(self, entry: Entry) -> None:
@@ -104,8 +104,12 @@ class Page:
 
     def count(self, entry: Entry, tasks: int) -> None:
         """Record how many tasks of a submission are ready."""
-        if "node" not in entry.queue.demand.where:
-            add_needs(self.unpinned, entry.queue.demand, tasks - entry.tasks)
+        demand = entry.queue.demand
+        if "node" not in demand.where:
+            totals = self.unpinned[tuple(filter(demand.needs.get, LIMITED_RESOURCES))]
+            for name, amount in demand.needs.items():
+                if total := totals.pop(name, 0) + amount * (tasks - entry.tasks):
+                    totals[name] = total
         self.tasks += tasks - entry.tasks
         entry.tasks = tasks
 
@@ -114,10 +118,11 @@ class Page:
         rows = self._written = self.rows
         self._timed &= rows
         fixed = self.order, self.since_ms, self.shape, self.companions, self._level, self._limit_ms
-        for column in chain(fixed, self._needs.values(), self._group_needs.values()):
+        self._traits = {trait: kept for trait, each in self._traits.items() if (kept := each & rows)}
+        for name in self._needs.keys() - self._traits.keys():
+            del self._needs[name]
+        for column in (*fixed, self._trait_count, *self._needs.values(), *self._group_needs.values()):
             column.keep(rows)
-        for name, values in self._labels.items():
-            self._labels[name] = Counter({value: kept for value in values if (kept := values[value] & rows)})
 
     def first(self, rows: int) -> Entry | None:
         """The most urgent of these rows."""
@@ -128,14 +133,14 @@ class Page:
         return self.entries[self._first[1]]
 
     def matching(self, rows: int, room: Room) -> int:
-        """The rows whose labels and feature level the node has."""
-        for name, values in self._labels.items():
-            met = values.get(room.labels[name], 0) if name in room.labels else 0
-            rows ^= rows & (values[None] ^ met)
-        return self._level.at_most(rows, room.level)
+        """The rows whose labels, feature level and kinds of resource the node has."""
+        missing = Column(self._trait_count)
+        for needing in filter(None, map(self._traits.get, chain(room.free, room.labels.items()))):
+            missing.decrement(needing)
+        return self._level.at_most(missing.at_most(rows, 0), room.level)
 
     def fitting(self, rows: int, room: Room, count: int = 1) -> int:
-        """The rows of which the room has the resources and the time for `count` tasks."""
+        """The rows of which the room has the amounts and the time for `count` tasks, if they match it."""
         rows = self._within(rows, room.free, count) if count <= room.slots else 0
         if room.limit_ms == math.inf:
             return rows
@@ -150,10 +155,9 @@ class Page:
         return rows
 
     def _within(self, rows: int, amounts: Mapping[str, int], count: int) -> int:
-        for name, column in self._needs.items():
-            if not rows:
-                break
-            rows = column.at_most(rows, max(0, amounts.get(name, 0)) // count)
+        for name, amount in amounts.items():
+            if rows and name in self._needs:
+                rows = self._needs[name].at_most(rows, max(0, amount) // count)
         return rows
 
 

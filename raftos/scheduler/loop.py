@@ -271,7 +271,8 @@ class SchedulerTerm:
     async def _explain(self, now_ms: int, common: str) -> None:
         cache, steps = self._cache, 0
         self._explain_at_s = time.monotonic() + PERIOD_S
-        inputs = cache.changes, self._access_changes(), list(cache.reserving), common, now_ms // AGEING_MS
+        kept = list(cache.reserving), cache.withheld
+        inputs = cache.changes, self._access_changes(), kept, common, now_ms // AGEING_MS
         if inputs == self._explained:
             return
         explanation = waiting.Explanation(cache, now_ms, common, self._member.machine.tallies[CLOCK_AHEAD])

@@ -128,12 +128,13 @@ def _waiting_for_capacity(cache: SchedulerCache) -> Iterator[tuple[dict[str, int
     held = Holdings(cache.shares)
     for page in cache.ready.pages():
         share, own = cache.shares[page.principal], held[page.principal]
-        if share.has_grant and (rows := page.allowed(page.rows, left := share.left(own))):
-            # A limit admits only a part of the tasks.
-            parts = (
-                max(0, left[name]) / total for name, total in page.unpinned.items() if total and name in left
-            )
+        if not (share.has_grant and (rows := page.allowed(page.rows, share.left(own)))):
+            continue
+        needs: dict[str, int] = {}
+        for totals in page.unpinned.values():  # A limit admits only a part of the tasks that it applies to.
+            parts = (max(0, left) / totals[name] for name, left in share.left(own).items() if name in totals)
             part = min((1, *parts))
-            needs = {name: round(total * part) for name, total in page.unpinned.items()}
-            add_needs(own, Demand(needs=needs), 1)
-            yield needs, page.entries[page.since_ms.lowest(rows)].queue.since_ms
+            admitted = Demand(needs={name: round(total * part) for name, total in totals.items()})
+            add_needs(own, admitted, 1)
+            add_needs(needs, admitted, 1)
+        yield needs, page.entries[page.since_ms.lowest(rows)].queue.since_ms

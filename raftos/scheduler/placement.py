@@ -55,17 +55,23 @@ def plan(
     `under_way` lists the assignments of earlier rounds that are not known to be committed yet.
     """
     budget = budget or Budget(ROUND_STEPS)
-    # A stream of new submissions must not keep an unfinished search from ending.
-    if not (cache.is_searching or cache.ready.refresh()):
+    # Neither new submissions nor tasks that end may keep an unfinished search from ending.
+    if not ((searched := cache.searched_rooms) or cache.ready.refresh()):
         return []
     draft = Draft(cache, now_ms, under_way)
     if cache.holds:
         _place_successors(draft, most)
+    draft.rooms |= {
+        name: old for name, old in searched.items() if name in draft.rooms and draft.rooms[name].covers(old)
+    }
+    rooms = draft.rooms.copy()
     with suppress(OutOfBudget):
         if _Round(draft, most, budget).run():
-            cache.reservations = dict(draft.reserved)
+            cache.reservations, cache.withheld = dict(draft.reserved), draft.withheld
             prefetch(draft, most, budget)
-    cache.is_searching = budget.is_spent and not draft.count
+    cache.searched_rooms = rooms if budget.is_spent and not draft.count else {}
+    if searched:  # Another round must look at what has changed meanwhile.
+        budget.limit = budget.steps
     return draft.assignments()
 
 

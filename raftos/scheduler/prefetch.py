@@ -1,8 +1,8 @@
 """Queues short tasks on busy nodes, because a round through the log takes longer than they do.
 
-A node gets about `AHEAD_MS` of work that it may start on its own. If a task turns out to be long, the node
-returns those queued behind it. Queued tasks take all capacity that becomes free, so a node gets none while it
-could serve an earlier turn, or another principal's long tasks.
+A node that runs short tasks gets about `AHEAD_MS` of work that it may start on its own. If a task turns out
+to be long, the node returns those queued behind it. Queued tasks take all capacity that becomes free, so a
+node gets none while it could serve an earlier turn, or another principal's long tasks.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from raftos.scheduler.nodes import can_take
 from raftos.scheduler.queues import Queue
 from raftos.scheduler.search import Budget
 from raftos.scheduler.turns import Turns
+from raftos.state.domains.tasks import NUMBER_BITS
 
 MAX_AHEAD = 64
 """The limit on tasks queued in advance, as a multiple of the node's capacity."""
@@ -35,9 +36,10 @@ def prefetch(draft: Draft, most: int, budget: Budget) -> None:
     def head_of(page: Page) -> Entry | None:
         return page.first(draft.allowed(page, short[page] & draft.open_rows(page)))
 
+    nodes = _open_nodes(draft) if short else []
     turns = Turns(cache, draft.now_ms, draft.held, map(head_of, short), head_of)
     for entry in islice(iter(turns.next, None), MAX_SUBMISSIONS):
-        queue, slots = entry.queue, _slots(draft, entry.queue)
+        queue, slots = entry.queue, _slots(draft, entry.queue, nodes)
         for page in cache.ready.pages() if slots else ():
             rivals = draft.allowed(page, draft.open_rows(page) & ~short[page])
             if page.principal == queue.principal:
@@ -50,13 +52,28 @@ def prefetch(draft: Draft, most: int, budget: Budget) -> None:
         turns.charged(queue.principal)
 
 
-def _slots(draft: Draft, queue: Queue) -> dict[str, int]:
+def _open_nodes(draft: Draft) -> list[str]:
+    """The nodes on which a task will end soon, and no room is promised to another."""
+    cache = draft.cache
+    closed = {*cache.holds, *draft.starting, *(cache.places[task].node for task in cache.ahead)}
+    return [
+        name
+        for name in draft.rooms
+        if name not in closed
+        and (
+            name in draft.with_short
+            or any(task >> NUMBER_BITS in cache.short for task in cache.nodes[name].tasks)
+        )
+    ]
+
+
+def _slots(draft: Draft, queue: Queue, nodes: list[str]) -> dict[str, int]:
     """How many more of the tasks may wait on each node."""
     cache, slots = draft.cache, {}
     times = min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms or 0, 1)))
     closed = {name for name, each in draft.reserved.items() if each.submission != queue.number}
-    closed.update(cache.holds, draft.starting, (cache.places[task].node for task in cache.ahead))
-    for name, room in draft.rooms.items():
+    for name in nodes:
+        room = draft.rooms[name]
         if name not in closed and can_take(node := cache.nodes[name], queue.demand):
             ahead = {resource: free + times * node.capacity[resource] for resource, free in room.free.items()}
             if (count := min(room.slots, count_fitting(ahead, queue.demand))) > 0:

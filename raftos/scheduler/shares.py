@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import sqlite3
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -96,11 +96,12 @@ class Share(msgspec.Struct):
             and held.get(name, 0) + amount > limit.amount
         ]
 
-    def obstacle(self, demand: Demand) -> str:
+    def obstacle(self, demand: Demand, withheld: Iterable[str] = ()) -> str:
         """What a task with this demand waits for because of its owner's policies; empty if nothing."""
         if not self.has_grant:
             return NO_GRANT
-        for held, remedy in (({}, "a higher limit"), (self.held, "its owner's other tasks to end")):
+        taken = self.held | dict.fromkeys(withheld, UNLIMITED)
+        for held, remedy in (({}, "a higher limit"), (taken, "its owner's other tasks to end")):
             if names := self.exceeded(demand, held):
                 amount, policy = self.limits[names[0]]
                 return f"{remedy}; the policy {policy} allows {amount_of(names[0], amount)}"

@@ -26,6 +26,8 @@ EXACT_POSITIONS = 20
 """Later positions are rounded, so that a moving queue writes few of them to the log."""
 SLICE_STEPS = 250
 REASON_STEPS = 4
+MAX_SLICES = 80
+"""Placement waits for a pass. The next one does not repeat the searches of one that was cut short."""
 
 Reasons = Iterator[tuple[Queue, str]]
 
@@ -47,10 +49,14 @@ class Explanation:
 
     def slices(self) -> Iterator[int]:
         """Do the pass, and yield the steps of each slice. The cache may follow events between slices."""
+        left = MAX_SLICES
         for _ in self._run():
             if self._budget.steps >= SLICE_STEPS:
                 yield self._budget.steps
                 self._budget.steps = 0
+                if not (left := left - 1):
+                    self.is_final = False
+                    return
         yield self._budget.steps
 
     def _run(self) -> Iterator[None]:
@@ -61,7 +67,8 @@ class Explanation:
             rows = (
                 self._fleet.possible.exact(page, self._budget) if share.has_grant and not self._common else 0
             )
-            self._in_line[page] = page.allowed(rows, share.left(share.held))
+            withheld = dict.fromkeys(cache.withheld.get(page.principal, ()), 0)
+            self._in_line[page] = page.allowed(rows, share.left(share.held) | withheld)
             self._budget.steps += 1
             yield
         seen: set[int] = set()
@@ -115,7 +122,9 @@ class Explanation:
             if entry.shape not in known:
                 known[entry.shape] = self._fleet.obstacle(demand)
                 self._budget.steps += len(self._fleet.nodes)
-            limit = self._cache.shares[page.principal].obstacle(demand)
+            limit = self._cache.shares[page.principal].obstacle(
+                demand, self._cache.withheld.get(page.principal, ())
+            )
             yield entry.queue, self._common or known[entry.shape] or limit
 
     def _positions(self) -> Reasons:

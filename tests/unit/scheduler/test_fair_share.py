@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from raftos.levels import LEVEL
-from raftos.scheduler import placement, shares, stealing, waiting
+from raftos.scheduler import metrics, placement, shares, stealing, waiting
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.access import (
     AttachPolicy,
@@ -278,8 +278,9 @@ def test_large_task_does_not_starve_under_its_owners_limit(team):
     team.submit("ann", count=2)
     team.settle()
     large = team.submit("ann", needing(cpu=2000))
-    team.submit("ann", count=9)
+    small = team.submit("ann", count=9)
     team.end_one(after_ms=placement.RESERVE_AFTER_MS)
+    assert "the policy lab" in team.waits_for(small)
     team.end_one()
     assert team.cluster.ask(tasks.Show(large)).state == "running"
 
@@ -378,3 +379,14 @@ def test_limits_outlive_new_grants_but_not_their_policy(team):
     assert team.cluster.do(SetLimits("old", PolicyLimits(gpu=1)))[0].code == "not_found"
     team.cluster.ok(SetPolicy("old"))
     assert limits() == {}
+
+
+@pytest.mark.parametrize(("limits", "cores"), [({}, 99), ({"cpu": 11_000}, 10)])
+def test_pending_resources_leave_out_only_what_a_limit_holds_back(team, limits, cores):
+    team.node(cores=1, gpu=2)
+    team.limit(gpu=1, **limits)
+    team.submit("ann", needing(gpu=1), count=2)
+    team.submit("ann", count=99)
+    team.settle()
+    found = {each.name: each for each in metrics.task_metrics(team.cluster.cache, team.cluster.now_ms)}
+    assert [each.value for each in found["raftos_pending_resources"].samples] == [cores, 0, 0]

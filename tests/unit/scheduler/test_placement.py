@@ -142,15 +142,18 @@ def test_drained_node_gets_no_tasks_and_returns_unstarted_ones(cluster: Cluster)
     assert cluster.round() == {}
 
 
-@pytest.mark.parametrize("earlier", [{"priority": 90}, {"spec": Spec(("true",), ports=("web",))}])
+@pytest.mark.parametrize("earlier", [{}, {"spec": Spec(("true",), ports=("web",))}])
 def test_short_tasks_are_not_prefetched_past_an_earlier_task(cluster, earlier):
     cluster.node("n1", cores=2)
-    cluster.submit(priority=99, count=1 if "spec" in earlier else 2)
-    first, short = cluster.submit(**earlier), cluster.submit(count=100)
+    short = cluster.submit(count=100)
+    cluster.round()
+    if "spec" in earlier:
+        cluster.end("n1", f"{short}.1", exit_code=0)
+    first = cluster.submit(priority=90, **earlier)
     cluster.cache.record_duration(task_of(short), 30)
     for _ in range(2):
         cluster.round()
-        assert cluster.ask(tasks.Show(short)).states == {"pending": 100}
+        assert cluster.ask(tasks.Show(short)).states["pending"] == 98
     cluster.ok(tasks.Cancel(first))
     cluster.submit(Spec(("true",), needs={"gpu": 1}), priority=99)
     assert len(cluster.round()["n1"]) >= 2 * AHEAD_MS // 30
@@ -293,3 +296,12 @@ def test_node_that_failed_to_start_a_task_stays_available_to_others(cluster: Clu
     cluster.now_ms += placement.RESERVE_AFTER_MS
     other = cluster.submit()
     assert cluster.round() == {"n1": [other]}
+
+
+def test_short_tasks_are_not_prefetched_behind_long_ones(cluster):
+    cluster.node("blocked")
+    cluster.submit(count=2)
+    cluster.round()
+    cluster.node("free")
+    cluster.cache.record_duration(task_of(cluster.submit(count=100)), 30)
+    assert {node: len(names) for node, names in cluster.round().items()} == {"free": 2 + 2 * AHEAD_MS // 30}

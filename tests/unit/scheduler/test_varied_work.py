@@ -211,6 +211,7 @@ def test_task_starts_behind_thousands_that_never_fit(cluster):
         assert sum(lab.settle()) < 100
         assert cluster.ask(tasks.Show(name)).state == "running"
     assert len(cluster.cache.places) == 8
+    assert len(list(cluster.cache.ready.pages())) == 2
 
 
 def test_explanations_settle_and_reach_every_owner(cluster, monkeypatch):
@@ -279,3 +280,17 @@ def test_large_task_waits_pending_and_starts_with_its_first_attempt(cluster):
         cluster.end("n1", name_of(min(cluster.cache.places)), exit_code=0)
     assert cluster.ask(tasks.Show(small)).states == {"succeeded": 4, "pending": 56}
     assert cluster.cache.places[task_of(large)].attempt == 1
+
+
+def test_long_search_ends_although_tasks_keep_ending(cluster, monkeypatch):
+    monkeypatch.setattr(index, "PAGE_ROWS", 1)
+    lab = Lab(cluster, 0, nodes=0)
+    cluster.node("n1", cores=64)
+    cluster.submit(count=64)
+    lab.settle()
+    cluster.do(*[tasks.Submit(Spec(("true",), needs={"cpu": 64 * CORE}))] * 50)
+    small = cluster.submit()
+    for _ in range(20):
+        lab.end(1)
+        cluster.do(tasks.Assign(1, tuple(lab.plan(steps=10)[0])))
+    assert cluster.ask(tasks.Show(small)).state != "pending"
