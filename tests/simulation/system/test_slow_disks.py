@@ -61,13 +61,17 @@ def test_slow_or_hung_leader_is_replaced_once(sync_s):
     simulate(scenario, agents=1)
 
 
+def heartbeat_of(host, **fields):
+    return Sync(agent=host.name, holder=f"{host.address}-{host.boots}", **fields)
+
+
 def test_end_is_proposed_once_and_confirmed_only_after_its_commit():
     async def scenario(cluster):
         host, leader = await start_task(cluster), cluster.leader().driver
         task, index = cluster.started[0].task, leader.status().last_index
         cluster.kill(host)
         slow_down(cluster.members, 2.0)
-        heartbeat, renewals = Sync(agent=host.name, ends=(Ended(task, 1, 0),)), 0
+        heartbeat, renewals = heartbeat_of(host, ends=(Ended(task, 1, 0),)), 0
         async with cluster.client() as client:
             while not (response := await client._core.ask(SYNC, heartbeat)).noted:
                 assert (response.lease_ms, leader.status().last_index) == (4_000, index + 1)
@@ -87,7 +91,7 @@ def test_attempt_gets_no_lease_while_its_loss_is_being_committed():
         await cluster.until("the verdict", lambda: b"tasks.lose" in log.entry(log.last_index)[0])
         index = log.last_index
         async with cluster.client() as client:
-            response = await client._core.ask(SYNC, Sync(agent=host.name, held=(Attempt(task, 1),)))
+            response = await client._core.ask(SYNC, heartbeat_of(host, held=(Attempt(task, 1),)))
         assert response.stop == (Stop(task, 1),)
         assert leader.status().applied_index < index
 
