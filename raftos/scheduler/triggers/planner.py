@@ -18,7 +18,7 @@ from raftos.scheduler.triggers.events import EventWindow
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains.access.policies import grants_of
-from raftos.state.domains.triggers import KEPT_RUNS, MAX_QUEUED, queries, records, runs
+from raftos.state.domains.triggers import MAX_QUEUED, queries, records, runs
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
 from raftos.state.domains.triggers.steps import Advance, Checkpoint, Review
 from raftos.state.tally import enabled_level
@@ -231,8 +231,7 @@ def _may_rewind(db: sqlite3.Connection, record: TriggerRecord, now_ms: int) -> b
     """Whether to return a cursor from the future, which requires knowing every later time that has run."""
     return (
         record.cursor > now_ms + MAX_AHEAD_MS
-        and not record.queued
-        and any(cause == "cron" and time_ms <= now_ms for _, time_ms, cause in record.runs[:KEPT_RUNS])
+        and record.ran_after(now_ms) is not None
         and enabled_level(db) >= SCHEDULE_REWIND_SINCE
     )
 
@@ -249,7 +248,11 @@ def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
     return replace(
         idle,
         cursor=due[-1],
-        occurrences=tuple(Occurrence(each, "cron") for each in chosen if each not in record.early),
+        occurrences=tuple(
+            Occurrence(each, "cron")
+            for each in chosen
+            if not any(first <= each <= last for first, last in record.early)
+        ),
         gap="" if first_ms in chosen else f"occurrences between {period} were missed",
     )
 

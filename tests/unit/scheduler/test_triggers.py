@@ -186,7 +186,7 @@ def fired_at(world, later_s, alarms=()):
     return world.ask(triggers.ShowTrigger("job")).fired
 
 
-@pytest.mark.parametrize(("jump_s", "runs"), [(3_600, 2), (150_000_000, 2), (150_000_000, 20)])
+@pytest.mark.parametrize(("jump_s", "runs"), [(3_600, 2), (150_000_000, 2), (150_000_000, 30)])
 def test_schedule_continues_once_the_clock_is_corrected(world, jump_s, runs):
     world.add(cron="* * * * *", catch_up="last")
     for later_s in (60, *range(jump_s, jump_s + 60 * (runs - 1), 60)):
@@ -196,6 +196,15 @@ def test_schedule_continues_once_the_clock_is_corrected(world, jump_s, runs):
     for minute in range(3, 30):  # The early runs leave the history.
         fired = fired_at(world, 60 * minute)
     assert fired_at(world, jump_s) == fired == runs + 28
+
+
+@pytest.mark.parametrize("catch_up", ["none", "last", "all"])
+def test_schedule_that_had_not_run_before_a_jump_continues(world, catch_up):
+    world.add(cron="* * * * *", catch_up=catch_up)
+    early = fired_at(world, 150_000_000)
+    early += world.ask(triggers.ShowTrigger("job")).queued
+    for later_s, new in ((0, 0), (30, 1)):
+        assert fired_at(world, later_s) + world.ask(triggers.ShowTrigger("job")).queued == early + new
 
 
 @pytest.mark.parametrize(("runs", "wrong_hour"), [(3, -1000), (60, -1000), (60, 5), (60, 50)])

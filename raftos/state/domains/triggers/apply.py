@@ -68,6 +68,7 @@ def settings_of(command: PutTrigger) -> Settings:
 
 
 def _start_from_now(record: TriggerRecord, context: Context) -> None:
+    record.longest_step = ()
     record.cursor = context.wall_of(context.time_ms) if record.settings.source.cron else context.revision
     record.alarmed, record.gap = (), ""
 

@@ -11,7 +11,13 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import Spec
-from raftos.state.domains.triggers.types import Overlap, TriggerChange, TriggerChanged, TriggerSource
+from raftos.state.domains.triggers.types import (
+    KEPT_RUNS,
+    Overlap,
+    TriggerChange,
+    TriggerChanged,
+    TriggerSource,
+)
 from raftos.state.limits import shown
 
 
@@ -70,8 +76,19 @@ class TriggerRecord(msgspec.Struct, omit_defaults=True):
     """A run that the leader has found to be stuck."""
     succeeded_ms: int = 0
     """The wall-clock time of the last success."""
-    early: tuple[int, ...] = ()
-    """The scheduled times that had already run when the cursor was moved back before them."""
+    longest_step: tuple[int, ...] = ()
+    """The two times between which its schedule advanced furthest without a run, as when a clock jumps."""
+    early: tuple[tuple[int, int], ...] = ()
+    """The periods that had already run when the cursor was moved back before them."""
+
+    def ran_after(self, time_ms: int) -> list[tuple[int, int]] | None:
+        """Periods that contain every later occurrence that has run or is queued; None if they are unknown."""
+        if self.longest_step and self.longest_step[0] <= time_ms < self.longest_step[1]:
+            return [(self.longest_step[1], self.cursor)]
+        times = [at_ms for _, at_ms, cause in self.runs[:KEPT_RUNS] if cause == "cron"]
+        if self.queued or (self.fired and all(each > time_ms for each in times)):
+            return None
+        return [(each, each) for each in times if each > time_ms]
 
     @property
     def problem(self) -> str:

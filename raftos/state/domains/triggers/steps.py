@@ -20,6 +20,7 @@ from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
 from raftos.state.domains.triggers.types import MAX_QUEUED, TriggerCommand
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
+MAX_EARLY = 200
 _PUSH = (
     "INSERT INTO trigger_queue SELECT ?1, ifnull(max(number), 0) + 1, ?2 FROM trigger_queue WHERE name = ?1"
 )
@@ -86,9 +87,8 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
     record = records.load(db, command.name)
     if record is None or record.modified != command.modified or records.suspension(db, record):
         return Rejected("conflict", "the trigger changed after this step was planned")
-    if command.cursor < record.cursor and context.level >= SCHEDULE_REWIND_SINCE:
-        early = (time_ms for _, time_ms, cause in record.runs if cause == "cron" and time_ms > command.cursor)
-        record.early = tuple(sorted({*record.early, *early}))
+    if record.settings.source.cron and context.level >= SCHEDULE_REWIND_SINCE:
+        _note_step(record, command)
     record.cursor, record.alarmed, record.gap = command.cursor, command.alarmed, command.gap or record.gap
     is_running = records.blocking_run(db, record) is not None
     accepted = command.occurrences[: _room(record, is_running=is_running)]
@@ -107,6 +107,17 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
             context.counts[STATE_BYTES] -= ROW_BYTES + len(blob)
             record.queued -= 1
     return records.save(db, record, context)
+
+
+def _note_step(record: TriggerRecord, command: Advance) -> None:
+    """Keep what a schedule needs to return from a wrong clock's future without repeating a time."""
+    first_ms, last_ms = record.longest_step or (0, 0)
+    next_ms = command.occurrences[0].time_ms if command.occurrences else command.cursor
+    if command.cursor < record.cursor:
+        record.early = (*record.early, *(record.ran_after(command.cursor) or ()))[-MAX_EARLY:]
+        record.longest_step = ()
+    elif next_ms - record.cursor >= last_ms - first_ms:
+        record.longest_step = record.cursor, next_ms
 
 
 def _room(record: TriggerRecord, *, is_running: bool) -> int:
