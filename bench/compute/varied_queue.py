@@ -128,6 +128,11 @@ async def submit(team: Sequence[AsyncClient], jobs: Iterable[Job], count: int) -
     ]
 
 
+async def cancel_pending(admin: AsyncClient, nodes: Nodes, ids: list[str]) -> None:
+    started = {task.partition(".")[0] for actor in nodes.actors for task, _ in actor.ran}
+    await in_batches(admin.tasks.cancel(each) for each in ids if each not in started)
+
+
 def write_p99_ms() -> float:
     """Run this in a process of its own, so that the simulated nodes do not delay it."""
     times, end_s = [], time.monotonic() + MEASURE_S
@@ -139,15 +144,20 @@ def write_p99_ms() -> float:
     return percentile(times, 99)
 
 
-async def idle_cpu(pid: int) -> float:
-    await asyncio.sleep(SETTLE_S)
+async def idle_cpu(pid: int, settle_s: float = SETTLE_S) -> float:
+    await asyncio.sleep(settle_s)
     return (await asyncio.to_thread(footprint, [pid], MEASURE_S)).cpu_percent
 
 
 async def busy_queue(jobs: Iterable[Job], count: int, cluster: Raftos) -> Figures:
     leader = cluster.nodes()[0]
     async with AsyncClient(timeout_s=60) as admin, users(admin, OWNERS) as team, simulated_nodes() as nodes:
-        term, found = (await admin.status()).term, {"empty": await idle_cpu(leader.pid)}
+        term = (await admin.status()).term
+        # The baseline has busy nodes too, because their heartbeats are longer.
+        first = await submit(team, jobs, 30 * NODES)
+        await asyncio.sleep(3)
+        await cancel_pending(admin, nodes, first)
+        found = {"empty": await idle_cpu(leader.pid, settle_s=3)}
         ids = await submit(team, jobs, count)
         found["idle"] = await idle_cpu(leader.pid)
         with ProcessPoolExecutor(1, get_context("spawn")) as pool:
@@ -165,8 +175,7 @@ async def busy_queue(jobs: Iterable[Job], count: int, cluster: Raftos) -> Figure
         while not added.ran and time.monotonic() < began_s + 60:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.05)
         found["resumed"], term = time.monotonic() - began_s, (await admin.status()).term
-        started = {task.partition(".")[0] for actor in nodes.actors for task, _ in actor.ran}
-        await in_batches(admin.tasks.cancel(each) for each in ids if each not in started)
+        await cancel_pending(admin, nodes, ids)
         await asyncio.sleep(6)
         found["elections"] += (await admin.status()).term - term
         return found | {"killed by faults": nodes.killed + nodes.repeated - found["killed"]}
@@ -178,11 +187,11 @@ async def idle_objects(count: int, cluster: Raftos, *, has_nodes: bool) -> Figur
     async with AsyncClient(timeout_s=60) as admin, users(admin, OWNERS) as team, AsyncExitStack() as stack:
         if has_nodes:
             await stack.enter_async_context(simulated_nodes())
-        found = {"empty": await idle_cpu(pid)}
+        found = {"empty": await idle_cpu(pid, 8)}
         await in_batches(admin.services.run(name, ["true"], replicas=0, needs={"tape": 1}) for name in names)
-        found["1,000 stopped services"] = await idle_cpu(pid)
+        found["1,000 stopped services"] = await idle_cpu(pid, 5)
         await in_batches(admin.services.scale(name, 1) for name in names)
-        found["1,000 waiting services"] = await idle_cpu(pid)
+        found["1,000 waiting services"] = await idle_cpu(pid, 5)
         await in_batches(admin.services.remove(name) for name in names)
         await submit(team, draw_jobs(Random(1), OWNERS, impossible=1), count)
         return found | {f"{count:,} tasks that never fit": await idle_cpu(pid)}
@@ -197,7 +206,7 @@ def measure(case: Callable[[Raftos], Coroutine[Any, Any, Figures]]) -> Figures:
 
 def compare_queues(count: int) -> None:
     varied = measure(partial(busy_queue, draw_jobs(Random(0), OWNERS), count))
-    alike = (Job(number % OWNERS, {"cpu": 2_000, "memory": GIB}, {}) for number in range(2 * count))
+    alike = (Job(number % OWNERS, {"cpu": 2_000, "memory": GIB}, {}) for number in range(10**7))
     equal = measure(partial(busy_queue, alike, count))
     for key, text in (
         ("elections", "elections, apart from the killed leader's (target: 0)"),

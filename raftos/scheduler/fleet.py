@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from functools import cached_property
 
-from raftos.scheduler.fit import count_fitting, fits
+from raftos.scheduler.fit import count_fitting
 from raftos.scheduler.nodes import Node, has_labels
 from raftos.scheduler.search import Search
 from raftos.state.domains.tasks import Demand, amount_of
@@ -37,19 +37,30 @@ class Fleet:
         """Rules out the submissions that cannot start, however many tasks end."""
         return Search().update({node.name: node.room_with(node.capacity) for node in self.nodes})
 
+    @cached_property
+    def _sizes(self) -> list[list[Node]]:
+        """The nodes with equal capacities and levels, each in the order of their names."""
+        sizes: dict[object, list[Node]] = {}
+        for node in sorted(self.nodes, key=lambda node: node.name):
+            sizes.setdefault((node.level, *node.capacity.items()), []).append(node)
+        return list(sizes.values())
+
+    @property
+    def obstacle_steps(self) -> int:
+        return len(self._sizes) // 2 + len(self.nodes) // 16
+
     def obstacle(self, demand: Demand) -> str:
         """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
         if not self.nodes:
             return "a node that accepts tasks; none is available"
-        matching = [node for node in self.nodes if has_labels(node, demand)]
-        if not matching:
+        labelled = ([node for node in size if has_labels(node, demand)] for size in self._sizes)
+        if not (matching := list(filter(None, labelled))):
             labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
             return f"a node with {labels}; no schedulable node matches"
         together = demand.together or 1
-        outdated = [
-            node.name for node in matching if node.level < demand.level and fits(node.capacity, demand)
-        ]
-        room = sum(count_fitting(node.capacity, demand) for node in matching if node.level >= demand.level)
+        fitting = [(size, count) for size in matching if (count := count_fitting(size[0].capacity, demand))]
+        outdated = [node.name for size, _ in fitting if size[0].level < demand.level for node in size]
+        room = sum(count * len(size) for size, count in fitting if size[0].level >= demand.level)
         if room >= together:
             return ""
         if outdated:
@@ -60,7 +71,7 @@ class Fleet:
             )
         if room:
             return f"capacity for {together} tasks together; there is capacity for {room}"
-        nearest = min(matching, key=lambda node: (_excess(node, demand)[0], node.name))
+        nearest = min((size[0] for size in matching), key=lambda node: (_excess(node, demand)[0], node.name))
         _, name = _excess(nearest, demand)
         needed, available = demand.needs[name], nearest.capacity.get(name, 0)
         return f"{amount_of(name, needed)}; {nearest.name} is closest with {amount_of(name, available)}"

@@ -72,6 +72,8 @@ EXPLAIN_STEPS_PER_S = 4_000
 """A longer pass of explanations is followed by a longer pause."""
 YIELD_S = 0.002
 """The pause between two parts of a long job. A request needs several iterations of the event loop."""
+MANY_SHAPES, BATCH_S = 1_000, 0.02
+"""With many different requests, rounds cost more, so changes are collected for this long."""
 MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
 LEFT_AFTER_MS = 3_600_000
@@ -249,8 +251,9 @@ class SchedulerTerm:
         if now_s >= self._explain_at_s:
             await self._explain(now_ms, AWAITING_RESTORE if is_paused else "")
         if not is_done:
-            await asyncio.sleep(YIELD_S)
             self._wakeup.set()
+        if not is_done or len(cache.ready.shapes) > MANY_SHAPES:
+            await asyncio.sleep(BATCH_S if is_done else YIELD_S)
 
     def _place(self, now_ms: int) -> bool:
         """Submit new assignments without waiting for earlier rounds to commit. False if work is left."""

@@ -32,7 +32,7 @@ from raftos.state.domains.tasks.assign_new import NewTask
 
 MAX_PLACED = 1_000
 """Maximum tasks placed per round; more would delay the other commands in the same log entry."""
-ROUND_STEPS = 800
+ROUND_STEPS = 400
 TURN_STEPS = 5
 VISITS_PER_STEP = 4
 RESERVE_AFTER_MS = 5_000

@@ -18,8 +18,10 @@ from raftos.scheduler.turns import Turns
 from raftos.state.domains.tasks import NUMBER_BITS
 
 EXPLAIN_AFTER_MS = 1_000
-MAX_EXPLAINED = 100
-"""How many reasons one pass changes, and how many equal submissions of a page are told of an obstacle."""
+MAX_EXPLAINED = 500
+"""How many reasons one pass changes."""
+MAX_EQUAL = 100
+"""How many equal submissions of a page get their obstacle as a reason."""
 MAX_POSITION = 1_000
 MAX_OBSTRUCTED = 1_000
 EXACT_POSITIONS = 20
@@ -116,12 +118,12 @@ class Explanation:
                 continue
             count += 1
             equal[page, entry.shape] += 1
-            is_last = equal[page, entry.shape] == MAX_EXPLAINED
+            is_last = equal[page, entry.shape] == MAX_EQUAL
             pages.append((page, rows ^ (page.shape.equal(rows, entry.shape) if is_last else 1 << entry.row)))
             demand = entry.queue.demand
             if entry.shape not in known:
                 known[entry.shape] = self._fleet.obstacle(demand)
-                self._budget.steps += len(self._fleet.nodes)
+                self._budget.steps += self._fleet.obstacle_steps
             limit = self._cache.shares[page.principal].obstacle(
                 demand, self._cache.withheld.get(page.principal, ())
             )

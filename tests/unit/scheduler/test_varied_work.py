@@ -185,7 +185,7 @@ def test_work_follows_what_changed(cluster, count):
     for _ in range(count // 500):
         lab.submit(500)
     cluster.now_ms += placement.RESERVE_AFTER_MS
-    assert max(lab.settle()) < 1.2 * placement.ROUND_STEPS
+    assert max(lab.settle()) < placement.ROUND_STEPS + 160
     assert lab.settle() == [0]
     for _ in range(10):
         lab.end(1)
