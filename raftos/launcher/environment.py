@@ -116,9 +116,20 @@ def _install(entry: Path, work: Path) -> None:
     options = json.loads(file.read_bytes()) if (file := entry / UV_OPTIONS_FILE).exists() else []
     if (entry / "uv.lock").exists():
         _uv(venv, work, "sync", "--frozen", "--active", "--no-install-local", *options)
+    elif (requirements := entry / "requirements.txt").exists():
+        try:
+            _uv(venv, work, "venv", "--clear", str(venv), *options)
+        except JobError as error:
+            raise JobError(str(error), "no_python") from error
+        # uv uses only the first index that has a name. Searching all is safe if hashes pin every file.
+        pins = re.findall(r"(?m)^\w\S*==.*", requirements.read_text("utf-8").replace("\\\n", ""))
+        is_pinned = pins and all("--hash=" in each for each in pins)
+        strategy = {"UV_INDEX_STRATEGY": "unsafe-best-match"} if is_pinned else {}
+        _uv(
+            venv, work, "pip", "install", "--no-deps", f"--python={venv}", "-r", str(requirements), **strategy
+        )
     else:
-        _uv(venv, work, "venv", "--clear", str(venv), *options)
-        _uv(venv, work, "pip", "install", "--no-deps", f"--python={venv}", "-r", f"{entry}/requirements.txt")
+        _uv(venv, work, "sync", "--active", "--no-install-local")
     for site in venv.glob("lib/*/site-packages"):
         (site / "raftos-project.pth").write_text(_SITE_HOOK)
 

@@ -76,6 +76,8 @@ class Project(TypedDict):
     """For those of `packages` whose version comes from git."""
     is_install_optional: NotRequired[bool]
     """If uv fails, the job runs with the node's libraries, as a Poetry project did in version 0.4."""
+    is_python_optional: NotRequired[bool]
+    """If the node lacks Poetry's Python, the libraries come from `[project]`, as they did in version 0.4."""
 
 
 class Manifest(TypedDict):

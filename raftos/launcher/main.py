@@ -19,6 +19,7 @@ from raftos.launcher import layout
 from raftos.launcher.api import Api, JobError
 from raftos.launcher.checkpoint import Checkpoint
 from raftos.launcher.environment import install_packages, is_met_by_node, virtual_environment
+from raftos.launcher.fallback import add_node_libraries, differences
 from raftos.launcher.files import StagedFiles, listing_of
 from raftos.launcher.outputs import store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
@@ -96,27 +97,44 @@ def launch(manifest_path: str, argv: list[str]) -> int:
 def _prepare_environment(
     stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, tree: Path, work: Path
 ) -> None:
-    env, packages, is_optional = os.environ, [], False
+    env, table = os.environ, manifest["environment"]
+    project = layout.Project(files={}, links={}, packages=[])
     if "project" in manifest:
-        project: layout.Project = staged.read_json(manifest["project"])
+        project = staged.read_json(manifest["project"])
         extract_project(staged, project, tree)
-        packages, is_optional = project["packages"], project.get("is_install_optional", False)
     if manifest["python"]:
         env.setdefault("PYTHONUNBUFFERED", "1")
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
-    if manifest["environment"] and not is_met_by_node(staged, manifest["environment"], tree.parent):
-        path = env["PATH"]
-        try:
-            venv = stack.enter_context(virtual_environment(staged, manifest["environment"], work))
-            env["PATH"] = f"{venv}/bin:{path}"
-            if packages:
-                install_packages(venv, project, tree)
-            env["VIRTUAL_ENV"] = str(venv)
-        except JobError as error:
-            if error.code != "uv_failed" or not is_optional:
-                raise
-            env["PATH"] = path
-            sys.stderr.write(f"{layout.PROGRAM}: warning: the job's libraries come from the node: {error}\n")
+    if not table or is_met_by_node(staged, table, tree.parent):
+        return
+    path = env["PATH"]
+
+    def activate(files: layout.FileTable) -> str:
+        venv = stack.enter_context(virtual_environment(staged, files, work))
+        env["PATH"] = f"{venv}/bin:{path}"
+        if project["packages"]:
+            install_packages(venv, project, tree)
+        env["VIRTUAL_ENV"] = str(venv)
+        return f"{venv}/bin/python3"
+
+    try:
+        activate(table)
+        if project.get("is_install_optional"):
+            add_node_libraries(tree.with_name("site"))
+    except JobError as error:
+        if error.code == "no_python" and project.get("is_python_optional"):
+            source, python = "pyproject.toml", activate({"pyproject.toml": table["pyproject.toml"]})
+        elif error.code in {"uv_failed", "no_python"} and project.get("is_install_optional"):
+            source, python, env["PATH"] = "the node", sys.executable, path
+        else:
+            raise
+        staged.extract({"locked.txt": table["requirements.txt"]}, tree.parent)
+        named = differences(tree.with_name("locked.txt").read_text("utf-8"), python)
+        for line in (
+            f"the job's libraries come from {source}: {error}",
+            f"differences from the lock: {named}",
+        ):
+            sys.stderr.write(f"{layout.PROGRAM}: warning: {line}\n")
 
 
 def _group_of_one() -> dict[str, str]:

@@ -12,7 +12,7 @@ import pytest
 
 from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
-from raftos.client.jobs.project import Selection
+from raftos.client.jobs.project import Project, Selection
 from raftos.state.domains.tasks.spec import Spec
 from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.trees import write
@@ -293,14 +293,69 @@ def test_poetry_is_ignored_if_an_older_node_could_fail_to_install(caplog):
     assert "--label launcher_v3=yes" in caplog.text
 
 
+def write_wheel(directory, name, version):
+    directory.mkdir(parents=True, exist_ok=True)
+    info = f"{name}-{version}.dist-info"
+    with zipfile.ZipFile(directory / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr(f"{info}/RECORD", "")
+
+
+def test_second_index_does_not_hide_a_locked_version(cluster, tmp_path, monkeypatch):
+    monkeypatch.setenv("POETRY_CACHE_DIR", str(tmp_path / "cache"))
+    write_wheel(tmp_path / "raftos-test-tool", "raftos_test_tool", "1")
+    write_wheel(tmp_path / "packaging", "packaging", "0.1")
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as index:
+        threading.Thread(target=index.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{index.server_port}/"
+        text = f"""[tool.poetry]
+            package-mode = false
+            source = [{{ name = "own", url = "{url}", priority = "explicit" }}]
+            [tool.poetry.dependencies]
+            python = "^3.11"
+            packaging = "23.2"
+            raftos-test-tool = {{ version = "1", source = "own" }}
+        """
+        write({"pyproject.toml": text, "a.py": "import packaging; print(packaging.__version__)"})
+        try:
+            ran = cluster.cli("run", "--project", ".", "a.py")
+        finally:
+            index.shutdown()
+    assert (ran.stdout, "warning" in ran.stderr) == ("23.2\n", False), ran.stderr
+
+
+def test_poetry_project_imports_what_only_the_node_has_with_a_warning(cluster):
+    text = '[tool.poetry]\npackage-mode = false\ndependencies = { python = "^3.11", packaging = "23.2" }'
+    write({"pyproject.toml": text, "a.py": "import raftos.client, packaging; print(packaging.__version__)"})
+    ran = cluster.cli("run", "--project", ".", "a.py")
+    assert (ran.stdout, "raftos is not in poetry.lock" in ran.stderr) == ("23.2\n", True), ran.stderr
+    assert "ModuleNotFoundError" in cluster.cli("run", "--project", ".", "a.py", "--group", "main").stderr
+    write({".python-version": "3.99"})
+    ran = cluster.cli("run", "--project", ".", "a.py")
+    assert f"packaging {ran.stdout.strip()} (locked: 23.2)" in ran.stderr
+
+
+def test_node_without_poetrys_python_uses_requires_python(cluster, monkeypatch):
+    write({"pyproject.toml": HEAD.format("app") + 'dependencies = ["six==1.16.0"]', "a.py": LIST})
+    write({"poetry.lock": ""})
+    exported = ['six==1.15.0 ; python_version >= "3.99"\n', ">=3.99"]  # From a client that has this Python.
+    monkeypatch.setattr(Project, "_resolve", lambda *_: ["", *exported])
+    for _ in ("installed", "cached"):
+        ran = cluster.cli("run", "--project", ".", "a.py")
+        assert (ran.stdout, "six 1.16.0 (locked: 1.15.0)" in ran.stderr) == ("six\n", True), ran.stderr
+
+
+def test_warning_about_another_tools_lock_names_a_way_to_use_it(cluster, printed):
+    write({"pyproject.toml": HEAD.format("app") + 'dependencies = ["six"]', "pdm.lock": ""})
+    write({"requirements.txt": "six==1.15.0\nidna==3.4", "a.py": f"{LIST}; print(m.version('six'))"})
+    shell(cluster.cli("run", "--project", ".", "a.py").stderr.split("`")[1])
+    assert printed(". a.py") == "idna six\n1.15.0"
+
+
 def test_built_project_restarts_without_its_index(printed, tmp_path):
-    with zipfile.ZipFile(tmp_path / "raftos_test_tool-1-py3-none-any.whl", "w") as wheel:
-        wheel.writestr(
-            "raftos_test_tool-1.dist-info/METADATA",
-            "Metadata-Version: 2.1\nName: raftos-test-tool\nVersion: 1\n",
-        )
-        wheel.writestr("raftos_test_tool-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
-        wheel.writestr("raftos_test_tool-1.dist-info/RECORD", "")
+    write_wheel(tmp_path, "raftos_test_tool", "1")
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as index:
         threading.Thread(target=index.serve_forever, daemon=True).start()

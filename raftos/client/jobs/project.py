@@ -105,6 +105,8 @@ class Project:
                 if self._has(POETRY_LOCK) or (self._is_poetry() and "project" not in self._document):
                     self._check_nodes("Poetry", [] if source else [layout.UV_LABEL, layout.V3_LABEL])
                     self._lock(POETRY_LOCK).table["is_install_optional"] = not (source or self._flags)
+                    if source and not self._flags and layout.UV_OPTIONS_FILE in self.environment:
+                        self.table["is_python_optional"] = True
                     return self
                 if workspace := self._workspace():
                     needed = [layout.UV_LABEL] * (not source) if workspace is self else [layout.V3_LABEL]
@@ -184,11 +186,15 @@ class Project:
         unused = [*_OTHER_SOURCES, REQUIREMENTS, *([] if source else [PYTHON, "setup.py"])]
         if not source and self._is_poetry():
             unused.append(PYPROJECT)
+        advice = f"; to use its versions, list them in {REQUIREMENTS}"
+        advice += f" and run `uv add --dev -r {REQUIREMENTS}`" * (source == PYPROJECT)
         for name in filter(self._has, unused):
             if name != source:
-                warn(f"{name} is not used; the job's libraries come from {source or 'the node'}")
-        if outer := [each for each in self.root.parents if (each / LOCK).exists()]:
-            warn(f"{outer[0] / LOCK} is not used; to use it, give --project {outer[0]}")
+                how = advice * (source != REQUIREMENTS and name in {*_OTHER_SOURCES, REQUIREMENTS})
+                warn(f"{name} is not used; the job's libraries come from {source or 'the node'}{how}")
+        names = [LOCK] if source else [LOCK, POETRY_LOCK, PYPROJECT, REQUIREMENTS]
+        if outer := [each / name for each in self.root.parents for name in names if (each / name).exists()]:
+            warn(f"{outer[0]} is not used; to use it, give --project {outer[0].parent}")
 
     def _lock(self, source: str | None) -> Project:
         if source not in {LOCK, POETRY_LOCK}:

@@ -198,3 +198,11 @@ def test_launcher_compares_python_versions_as_pip_does(operator):
     for bound, version in product(bounds, [(3, 11, 0), (3, 11, 2), (3, 11, 10), (3, 12, 0), (3, 13, 1)]):
         wanted = f"{operator}{bound}, <3.13"
         assert satisfies(version, wanted) == (".".join(map(str, version)) in SpecifierSet(wanted))
+
+
+@pytest.mark.parametrize("name", ["pyproject.toml", "requirements.txt", "uv.lock"])
+def test_dependencies_of_an_enclosing_project_draw_a_warning(caplog, monkeypatch, name):
+    write({name: "", "scripts/a.py": ""})
+    monkeypatch.chdir("scripts")
+    Package("a.py", project=".")
+    assert f"{name} is not used; to use it, give --project" in caplog.text
