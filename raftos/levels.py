@@ -273,6 +273,9 @@ SPELLINGS_SINCE = 6
 AGENT_HOLDERS_SINCE = 7
 """The cluster records which process holds an agent's id."""
 
+DRIVER_UID_SINCE = 7
+"""The steps that a flow's driver submits run under the uid of the earlier steps."""
+
 PAUSE_REASON_SINCE = 7
 """A task that succeeded records how long it was paused."""
 

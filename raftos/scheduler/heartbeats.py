@@ -437,7 +437,7 @@ class HeartbeatTracker:
                 count=work.count,
                 head=work.head.node if work.head else self._head(task, work.together),
                 owner=work.owner,
-                origin=work.origin if level >= PRINCIPALS_SINCE else None,
+                origin=work.account_origin if level >= PRINCIPALS_SINCE else None,
                 rank=rank,
                 service=work.service,
                 session=work.session,

@@ -138,12 +138,18 @@ class AsyncFlows:
 
     async def _status(self, reader: StatusReader) -> FlowRun:
         status = await reader.read()
-        if status.state != "incomplete" or not reader.record.driver:
+        if status.state != "incomplete":
             return status
         if await self._drivers.active(reader.record):
             return msgspec.structs.replace(status, state="running")
         latest = await self._open(status.id)  # A driver may have ended since the record was read.
-        return status if latest.record == reader.record else await self._status(latest)
+        if latest.record != reader.record:
+            return await self._status(latest)
+        for at, step in enumerate(reader.record.steps):
+            if reader.is_due(step):
+                reason = f"waits for `raftos flow resume {status.id}`"
+                status.steps[at] = msgspec.structs.replace(status.steps[at], reason=reason)
+        return status
 
     async def list(self) -> builtins.list[FlowSummary]:
         """List the runs of the last 30 days, the latest first."""
@@ -167,7 +173,8 @@ class AsyncFlows:
                 yield changed
             elif any(map(reader.can_expand, reader.record.steps)):
                 verified, manifest, _ = await self._verify(run)
-                await self._complete(verified.record, manifest)
+                if not verified.record.cancelled:
+                    await self._complete(verified.record, manifest)
                 reader = await self._open(run)
             elif now.state == "running":
                 await asyncio.sleep(POLL_S)
@@ -244,8 +251,10 @@ class AsyncFlows:
 
     async def cancel(self, run: str) -> FlowRun:
         """Cancel the steps that have not finished. Raises as `resume`."""
+        await self._drivers.stop((await self._verify(run))[0].record)
         reader, _, status = await self._verify(run)
-        await self._drivers.stop(reader.record)
+        if not all(step.is_submitted for step in reader.record.steps):
+            await self._save(msgspec.structs.replace(reader.record, cancelled=True))
         for step in reversed(status.steps):
             await self._cancel(step)
         return await self.show(run)
@@ -355,6 +364,7 @@ class AsyncFlows:
 
         `kept` has, by step, the tasks of this run that a retry does not repeat.
         """
+        record.cancelled = False
         reader, earlier = await self._reader(record), None
         results = {step.name: step.result for step in (await reader.read()).steps}
         expired = {step.task for step in record.steps if step.task} - reader.details.keys()

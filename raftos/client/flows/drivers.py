@@ -1,7 +1,8 @@
 """Drivers: short jobs that submit the steps of a run when no client does.
 
 A driver waits, as a pending task, for a step whose result has items. It leaves the next steps to a following
-client, because the work that a task submits runs under its owner's delegated uid and on isolated nodes only.
+client, because the work that a task submits runs on isolated nodes only, with at most the role `user`.
+The cluster recognizes a driver by its command (`state/domains/tasks/drivers.py`).
 """
 
 from __future__ import annotations

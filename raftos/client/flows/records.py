@@ -97,6 +97,8 @@ class Record(msgspec.Struct, omit_defaults=True):
     """Saved by a client that saw the end, because the record outlasts the tasks and their files."""
     driver: DriverSecrets | None = None
     """None if only a client can submit the steps."""
+    cancelled: bool = False
+    """The steps that have no task are cancelled, until the run is resumed or retried."""
 
     def __post_init__(self) -> None:
         if any(each >= at for at, step in enumerate(self.steps) for each in step.after):

@@ -52,7 +52,7 @@ class StatusReader:
         has_items = not step.source or bool(source and source.state == "succeeded")
         return (
             has_items
-            and not step.is_submitted
+            and not (step.is_submitted or self.record.cancelled)
             and all(self.record.steps[at].is_submitted for at in step.after)
         )
 
@@ -69,6 +69,8 @@ class StatusReader:
         dependencies = self._dependencies(step)
         identity = (step.name, [each.name for each in dependencies], step.task)
         if not step.is_submitted:
+            if self.record.cancelled:
+                return FlowStep(*identity, "cancelled")
             return FlowStep(*identity, "unsubmitted", step.source and f"needs the result of {step.source}")
         if task is None:
             with suppress(NotFound):

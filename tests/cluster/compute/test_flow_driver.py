@@ -83,6 +83,14 @@ def test_following_client_submits_the_steps_under_its_own_uid(ann):
     assert results["early"] == results["late"] > 0
 
 
+def test_all_steps_share_a_uid_and_home_without_a_client(ann):
+    step = """[steps.{}]\nafter = "{}"\ncommand = 'echo \\"$(id -u) $HOME\\" > $RAFTOS_RESULT'\n"""
+    steps = {"early": "split", "late": "parts", "last": "sizes"}
+    write({"flow.toml": SPLIT + CHAIN + "".join(step.format(*each) for each in steps.items())})
+    results = {step.name: step.result for step in outcome(ann, ann.flows.submit("flow.toml").id).steps}
+    assert results["early"] == results["late"] == results["last"] is not None
+
+
 def test_driver_adopts_a_step_that_the_client_did_not_record(ann):
     write({"flow.toml": SPLIT})
     done = ann.flows.wait(ann.flows.submit("flow.toml").id)
@@ -103,6 +111,19 @@ def test_cancel_stops_the_driver(team, ann):
     ann.flows.cancel(run.id)
     assert [each.state for each in ann.tasks.submissions(name=f"flow-{run.id}")] == ["cancelled"]
     assert "flow cancelled" not in findings(team)
+    assert [step.state for step in ann.flows.wait(run.id).steps] == ["succeeded", "cancelled"]
+
+
+@pytest.mark.parametrize("action", ["resume", "retry"])
+def test_run_without_a_driver_says_how_to_continue_and_can_be_cancelled(team, ann, action):
+    write({"waiting.toml": SPLIT})
+    with client_of_token(team[0], team[0].cli("token", "jwt").stdout.strip()) as client:
+        run = outcome(client, client.flows.submit("waiting.toml").id)
+        assert (run.state, f"flow resume {run.id}" in run.steps[1].reason) == ("incomplete", True)
+        assert client.flows.cancel(run.id).steps[1].state == "cancelled"
+        assert client.flows.wait(run.id).state == client.flows.list()[0].state == "failed"
+        assert "flow waiting" not in findings(team)
+        assert client.flows.wait(getattr(client.flows, action)(run.id).id).state == "succeeded"
 
 
 def test_scheduled_flow_passes_on_secret_files(ann):

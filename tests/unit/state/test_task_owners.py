@@ -2,6 +2,8 @@
 
 import pytest
 
+from raftos.client.flows.drivers import _COMMAND as DRIVER_COMMAND
+from raftos.client.flows.drivers import EMPTY_JOB_SHA256
 from raftos.levels import TOKEN_NAMES_SINCE
 from raftos.state.domains.access import CreateToken, Expire, Origin, PutUser, RemoveUser, RevokeToken
 from raftos.state.domains.tasks import (
@@ -16,6 +18,7 @@ from raftos.state.domains.tasks import (
     Submit,
     task_of,
 )
+from raftos.state.domains.tasks.queries import work_of
 from tests.unit.enabling import enabled
 from tests.unit.state.test_tasks import TRUE, assigned, rejection_code, settle
 
@@ -114,3 +117,30 @@ def test_cancel_during_a_restart_ends_the_group(cluster, suffix):
     cluster.ok(Cancel(group + suffix))
     finish(cluster, f"{group}.1", 1, 143)
     assert cluster.ask(Show(group)).states == {"succeeded": 1, "cancelled": 2}
+
+
+RUN = "0123456789abcdef"
+DRIVER = Spec(("raftos-job", f"/.jobs/dev/staged/{EMPTY_JOB_SHA256}", *DRIVER_COMMAND, RUN), access="user")
+JWT = Origin("user:dev", "user", "jwt")
+
+
+@pytest.mark.parametrize(
+    ("first", "driver", "spec", "key", "inherits"),
+    [
+        (USER, USER, DRIVER, f"flow/{RUN}", True),
+        (USER, USER, DRIVER, f"flow/{RUN[::-1]}", False),
+        (USER, USER, Spec((*DRIVER.argv[:4], "evil", *DRIVER.argv[5:])), f"flow/{RUN}", False),
+        (USER, USER, Spec(DRIVER.argv, env={"RAFTOS_JOB_CLI": "evil"}), f"flow/{RUN}", False),
+        (USER, JWT, DRIVER, f"flow/{RUN}", False),
+        (JWT, USER, DRIVER, f"flow/{RUN}", False),
+        (None, USER, DRIVER, f"flow/{RUN}", False),
+    ],
+)
+def test_only_a_driver_passes_on_the_uid_of_its_run(cluster, first, driver, spec, key, inherits):
+    after = (cluster.ok(Submit(TRUE, origin=first))["id"],) if first else ()
+    parent = cluster.ok(Submit(spec, origin=driver))["id"]
+    origin = Origin("user:dev", "user", f"task:{parent}")
+    step = task_of(cluster.ok(Submit(TRUE, key=key, after=after, origin=origin))["id"])
+    work = cluster.machine.local_reader().at_once(lambda db: work_of(db, [step]))[1][step]
+    assert (work.account_origin.role_limit is None) == inherits
+    assert (work.origin.role_limit, work.spec.where) == ("user", {"isolated": "yes"})

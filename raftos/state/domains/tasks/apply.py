@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftos.levels import NAMES_SINCE, PAUSE_REASON_SINCE, TASK_OUTPUT_SINCE
+from raftos.levels import DRIVER_UID_SINCE, NAMES_SINCE, PAUSE_REASON_SINCE, TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
@@ -21,6 +21,7 @@ from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.defaults import PAUSES
+from raftos.state.domains.tasks.drivers import inherits_uid
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     KEPT,
@@ -142,6 +143,7 @@ def apply_submit(
         session,
         command.name or "",
         _pauses(spec, context),
+        origin is not None and context.level >= DRIVER_UID_SINCE and inherits_uid(db, command, origin),
     )
     blob = encode_compact(kept)
     counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)

@@ -110,6 +110,8 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str = ""
     pauses: bool = False
     """By its spec or by the cluster's default. Only the former excludes nodes that cannot pause."""
+    inherits_uid: bool = False
+    """It runs under its owner's own uid, although a task submitted it (`drivers.py`)."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -433,6 +433,14 @@ class Work(msgspec.Struct, frozen=True):
     """Additional environment variables, which the leader fills in (`scheduler/environment.py`)."""
     files: dict[str, bytes] = {}
     """The contents of its secret files, which the leader fills in too."""
+    inherits_uid: bool = False
+
+    @property
+    def account_origin(self) -> Origin | None:
+        """The origin from which a node derives the uid and home."""
+        if self.origin and self.inherits_uid:
+            return Origin(self.origin.principal, number=self.origin.number)
+        return self.origin
 
 
 _WORK = f"""
@@ -462,6 +470,7 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
                 head,
                 kept.service,
                 kept.session,
+                inherits_uid=kept.inherits_uid,
             )
     return found
 

@@ -1,0 +1,44 @@
+"""Lets the steps that a flow's driver submits run under the same uid as the earlier steps of their run.
+
+Work that a task submits otherwise gets its owner's delegated uid. A driver runs only raftos's own code, which
+verifies the run that its command names, and its credential is readable only under the uid that it passes on.
+The steps keep every other limit of a task credential. These patterns are part of `DRIVER_UID_SINCE`.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+
+from raftos.state.domains.access import Origin
+from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
+from raftos.state.domains.tasks.spec import Spec
+from raftos.state.domains.tasks.types import Submit
+
+_DRIVER = re.compile(
+    r"raftos-job\0[^\0]*/0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876\0"
+    r'sh\0-c\0exec "\$RAFTOS_JOB_CLI" flow drive "\$@"\0sh\0(?:--retry-except=[0-9,]*\0--\0)?([0-9a-f]{16})'
+)
+
+
+def inherits_uid(db: sqlite3.Connection, command: Submit, origin: Origin) -> bool:
+    """Whether a driver submits a step, or the next driver, of a run that has its owner's own uid."""
+    kind, _, task = origin.delegate.partition(":")
+    if kind != "task" or not (driver := _load(db, task)) or not (run := _run_of(driver.spec)):
+        return False
+    if not (command.key or "").startswith(f"flow/{run}") and _run_of(command.spec) != run:
+        return False
+    earlier = [found for each in (*driver.after, *command.after) if (found := _load(db, each))]
+    return bool(earlier) and all(
+        each.inherits_uid or (each.origin and each.origin.role_limit is None) for each in (driver, *earlier)
+    )
+
+
+def _run_of(spec: Spec) -> str | None:
+    found = _DRIVER.fullmatch("\0".join(spec.argv))
+    return found[1] if found and not spec.env else None
+
+
+def _load(db: sqlite3.Connection, task: str) -> Kept | None:
+    row = db.execute("SELECT kept FROM submissions WHERE id = ?", (task.partition(".")[0],)).fetchone()
+    return decode_kept(row[0]) if row else None
