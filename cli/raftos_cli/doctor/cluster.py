@@ -226,7 +226,7 @@ async def _flows(core: Core) -> AsyncIterator[Finding]:
             yield Finding("note", subject, f"step {failed.name}, task {_failure(failed)}", remedy)
         elif {row.state for row in own} == {"succeeded"} and not all(s.is_submitted for s in run.steps):
             drivers = await tasks.submissions(name=run.driver_name, limit=1, stale=True)
-            if not any(row.state in {*ACTIVE, "cancelled"} for row in drivers):
+            if not run.cancelled and not any(row.state in {*ACTIVE, "cancelled"} for row in drivers):
                 yield Finding("note", subject, "it is incomplete", f"run `raftos flow resume {run.id}`")
 
 
@@ -277,14 +277,18 @@ async def _backup(core: Core) -> AsyncIterator[Finding]:
     with suppress(NotEnabled):
         record = await AsyncBackup(core).status(stale=True)
     # Older clusters and clients record only the start of a backup.
-    last_ms = record.completed_ms or max((each.at_ms for each in await _snapshots(core)), default=0)
-    if not last_ms:
+    started_ms = max((each.at_ms for each in await _snapshots(core)), default=0)
+    if not (last_ms := record.completed_ms or started_ms):
         yield Finding("note", "backup", "no backup has completed", _BACKUP_REMEDY)
         return
     age_ms = max(0, time.time() * 1000 - last_ms)
     what = "the last backup completed" if record.completed_ms else "none is recorded as complete; one started"
     text = f"{what} {age_text(age_ms)} ago, at {local_time(last_ms)}"
     if age_ms > (record.max_age_ms or MAX_BACKUP_AGE_MS):
+        if started_ms > last_ms:
+            newer = f"one started at {local_time(started_ms)}, but is not recorded as complete"
+            remedy = "check `raftos backup ls TARGET`; if its host is older than 0.5.0, upgrade it"
+            yield Finding("note", "backup", newer, remedy)
         yield Finding("problem", "backup", text, _BACKUP_REMEDY)
     elif record.completed_ms:
         yield Finding("ok", "backup", text)
