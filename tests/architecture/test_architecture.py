@@ -37,7 +37,7 @@ DOMAIN_FILES = (
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
     "chunk_sizes", "contents", "history", "charges", "retention", "purge", "metering", "admission",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
-    "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
+    "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
     "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 
