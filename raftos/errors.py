@@ -47,6 +47,14 @@ REJOIN_ADVICE = (
 """The next step for a member that was removed, or cannot keep its id."""
 
 
+def needs_extra(extra: str) -> str:
+    """The end of an error message that says how to install an optional dependency."""
+    return (
+        f"needs the extra `{extra}`; install raftos again from its clone or wheel, with all your extras: "
+        f"`pip install '.[{extra}]'`, or the same with `pipx install --force` or `uv tool install --force`"
+    )
+
+
 class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
     """The JSON form of an error, as `{"error": ErrorBody}`."""
 
@@ -208,6 +216,8 @@ class SlowWatcher(Unavailable):
 class OutcomeUnknown(Unavailable):
     code = "outcome_unknown"
     http_status = 504
+    id: str | None = None
+    """For a ledger transfer or call: the `id` with which it is safe to repeat."""
 
 
 class Fault(RaftosError):

@@ -34,6 +34,7 @@ never falls.
 |       |         | inodes and file locks, `kv.increment`, spelling variants in chat search           |
 |       |         | late claims of chunks, assignment in the entry of the submission                  |
 | 7     | 0.6.0   | one process for each identity, the length of a task's pauses                      |
+|       |         | `chat.reopen`, the TTL of `kv.increment`, whether a repeated hold has ended       |
 |       |         | usage survives a cluster time that is ahead                                       |
 |       |         | the number of each principal's queued tasks                                       |
 
@@ -278,6 +279,15 @@ DRIVER_UID_SINCE = 7
 
 PAUSE_REASON_SINCE = 7
 """A task that succeeded records how long it was paused."""
+
+REOPEN_SINCE = 7
+"""An archived chat room can be reopened."""
+
+COUNTER_TTL_SINCE = 7
+"""An increment can give a TTL to the key that it creates."""
+
+ENDED_HOLDS_SINCE = 7
+"""The receipt of a repeated ledger hold says whether the hold has ended."""
 
 USAGE_DATES_SINCE = 7
 """Usage expires only once it is old by both cluster time and the wall clock."""

@@ -25,7 +25,7 @@ from raftos.backup.results import SUSPECT, Backup, DamagedBackup
 from raftos.backup.target import BACKUPS, CONFIG, LOCK, PACKS, DirectoryTarget, Target
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, name_of, packed, verified
 from raftos.common.textinput import WARNINGS
-from raftos.errors import UNDECODABLE, Denied, InvalidInput, NotFound
+from raftos.errors import UNDECODABLE, Denied, InvalidInput, NotFound, needs_extra
 
 FORMAT = 1
 PACK_BYTES = 16 * 2**20
@@ -75,9 +75,7 @@ def open_target(where: str | Path) -> Target:
         try:
             from raftos.backup.s3_target import S3Target
         except ImportError:
-            raise InvalidInput(
-                "an s3:// target needs the extra `backup`; run `pip install '.[backup]'` in the raftos source"
-            ) from None
+            raise InvalidInput(f"an s3:// target {needs_extra('backup')}") from None
         return S3Target(text)
     if not text or re.match(r"[A-Za-z][A-Za-z0-9+]+:/", text):
         raise InvalidInput(f"{text!r} is not a backup target; give a directory or s3://BUCKET/PREFIX")

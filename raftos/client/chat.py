@@ -1,7 +1,7 @@
 """Chat rooms. Messages in each room are numbered from 1, without gaps.
 
 Each post has a request id, so retries do not duplicate it. The user name defaults to `RAFTOS_USER`, then the
-login name.
+Unix account's name. Members replace it with the login's name if the role is `user`.
 
 **Following** a room reads its history from the last delivered sequence; events only trigger the reads. That
 sequence is enough to resume on any member without losing, reordering or repeating messages.
@@ -53,6 +53,7 @@ from raftos.state.domains.chat import (
     Posted,
     Readers,
     Redact,
+    Reopen,
     RoomChanged,
     RoomDeleted,
     RoomInfo,
@@ -129,11 +130,12 @@ class AsyncChat:
         return await self._core.command(Create(room, keep_messages, keep_ms), _decode_room)
 
     async def archive(self, room: str) -> RoomChanged:
-        """Archive a room permanently; its history stays readable.
-
-        Raises NotFound, Conflict (it is archived).
-        """
+        """Make a room read-only. Raises NotFound, Conflict (it is archived)."""
         return await self._core.command(Archive(room), _decode_room)
+
+    async def reopen(self, room: str) -> RoomChanged:
+        """Undo `archive`; for operators. Raises NotFound, Conflict (it is open), Denied, NotEnabled."""
+        return await self._core.command(Reopen(room), _decode_room)
 
     async def set_retention(
         self, room: str, *, keep_messages: int | None = None, keep_s: float | None = None
@@ -494,6 +496,7 @@ class BlockingChat(Blocking):
 
     create = blocking(AsyncChat.create)
     archive = blocking(AsyncChat.archive)
+    reopen = blocking(AsyncChat.reopen)
     set_retention = blocking(AsyncChat.set_retention)
     delete = blocking(AsyncChat.delete)
     rooms = blocking(AsyncChat.rooms)
@@ -509,7 +512,7 @@ class BlockingChat(Blocking):
 
 
 def user(name: str | None = None) -> str:
-    """Return `name`, else `RAFTOS_USER`, else the login name. Raises InvalidInput if there is none.
+    """Return `name`, else `RAFTOS_USER`, else the Unix account's name. Raises InvalidInput if there is none.
 
     An empty `name` has no fallback: a script with an unset variable must not post under its login name.
     """

@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
-from raftos.errors import InvalidInput, NotFound
+from raftos.errors import InvalidInput, NotFound, needs_extra
 
 SERVICE = "_raftos._tcp.local."
 PIN, ENDPOINT = "pin", "endpoint"
@@ -61,7 +61,7 @@ async def find(pin: str, within_s: float = LOOK_S) -> str:
     """
     if not is_installed():
         raise InvalidInput(
-            'specify a member, as in `raftos join HOST --token T`; discovery needs `pip install "zeroconf<1"`'
+            f"specify a member, as in `raftos join HOST --token T`; discovery {needs_extra('lan')}"
         )
     from zeroconf import IPVersion
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf

@@ -4,7 +4,8 @@
     client.ledger.open("lab")
     client.ledger.transfer("mint", "lab", 500, id="grant-2027")
 
-Give a transfer an `id` of your own to repeat it safely at any later time, such as after `OutcomeUnknown`.
+Give a transfer an `id` of your own to repeat it safely at any later time. After `OutcomeUnknown`, repeat a
+transfer or a call with the error's `id`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +24,7 @@ from raftos.client import atomic_file
 from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
-from raftos.errors import Conflict, InvalidInput
+from raftos.errors import Conflict, InvalidInput, OutcomeUnknown
 from raftos.ledger.wallet import Wallet as Wallet
 from raftos.rpc import contracts
 from raftos.state.command import MAX_ROWS
@@ -33,6 +35,7 @@ from raftos.state.domains.ledger import (
     EXPORT_FORMAT,
     Account,
     ExportHeader,
+    HoldReceipt,
     LedgerHead,
     Posting,
     Receipt,
@@ -42,6 +45,7 @@ from raftos.state.domains.ledger import Transfer as Transfer
 _decode_account = msgspec.msgpack.Decoder(Account).decode
 _decode_accounts = msgspec.msgpack.Decoder(ledger.Accounts).decode
 _decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
+_decode_hold = msgspec.msgpack.Decoder(HoldReceipt).decode
 _decode_postings = msgspec.msgpack.Decoder(ledger.Postings).decode
 _decode_head = msgspec.msgpack.Decoder(LedgerHead).decode
 _decode_blocks = msgspec.msgpack.Decoder(ledger.Blocks).decode
@@ -51,6 +55,18 @@ _decode_contract = msgspec.msgpack.Decoder(ledger.Contract).decode
 def new_id() -> str:
     """A unique id. It begins with the time, which keeps the members' index compact."""
     return f"{time.time_ns() // 1_000_000:012x}{os.urandom(8).hex()}"
+
+
+@contextmanager
+def repeatable(id: str) -> Iterator[None]:
+    """Add the id that makes a repetition safe to an OutcomeUnknown."""
+    try:
+        yield
+    except OutcomeUnknown as error:
+        if error.id is None:
+            error.id, error.message = id, f"{error.message}; it is safe to repeat with the id {id}"
+            error.args = (error.message,)
+        raise
 
 
 def _arguments(args: Mapping[str, Any] | None) -> dict[str, Any]:
@@ -104,9 +120,10 @@ class AsyncLedger:
     ) -> Receipt:
         """Move an amount. Raises Conflict (overdraft, reused id), InvalidInput, NotFound, Denied."""
         transfer = Transfer(debit, credit, amount, new_id() if id is None else id, memo)
-        return await self._core.command(
-            ledger.PostTransfers((await self._signed(transfer, wallet),)), _decode_receipt
-        )
+        with repeatable(transfer.id):
+            return await self._core.command(
+                ledger.PostTransfers((await self._signed(transfer, wallet),)), _decode_receipt
+            )
 
     async def transfer_all(self, transfers: Sequence[Transfer], *, wallets: Sequence[Wallet] = ()) -> Receipt:
         """Post up to 100 transfers in order: all, or none. Each wallet signs for its accounts.
@@ -130,11 +147,14 @@ class AsyncLedger:
         memo: str = "",
         timeout_s: float = DEFAULT_HOLD_MS / 1000,
         wallet: Wallet | None = None,
-    ) -> Receipt:
-        """Reserve an amount until `settle`, `release` or the timeout. Raises like `transfer`."""
+    ) -> HoldReceipt:
+        """Reserve an amount until `settle`, `release` or the timeout.
+
+        Repeating a hold that has ended reserves nothing: check `ended`. Raises like `transfer`.
+        """
         timeout_ms = round(timeout_s * 1000)
         transfer = await self._signed(Transfer(debit, credit, amount, id, memo), wallet, timeout_ms)
-        return await self._core.command(ledger.PlaceHold(transfer, timeout_ms), _decode_receipt)
+        return await self._core.command(ledger.PlaceHold(transfer, timeout_ms), _decode_hold)
 
     async def _signed(self, transfer: Transfer, wallet: Wallet | None, timeout_ms: int = 0) -> Transfer:
         if wallet is None:
@@ -239,9 +259,10 @@ class AsyncLedger:
         payment = None if pay is None else await self._signed(Transfer(pay[0], name, pay[1], call_id), wallet)
         if payment is not None:
             payment.validate()
-        return await self._core.ask(
-            contracts.CALL, contracts.CallContract(name, function, call_id, _arguments(args), payment)
-        )
+        with repeatable(call_id):
+            return await self._core.ask(
+                contracts.CALL, contracts.CallContract(name, function, call_id, _arguments(args), payment)
+            )
 
     async def contract(self, name: str) -> ledger.Contract:
         """Read the script and state of a contract. Raises NotFound."""

@@ -58,7 +58,7 @@ _ADDED: dict[Role, str] = {
     "operator": """
         services.register services.deregister
         files.set files.drop leader.transfer cluster.promote cluster.remove quota.set snapshot
-        cluster.compact cluster.level cluster.busiest chat.retain chat.delete
+        cluster.compact cluster.level cluster.busiest chat.retain chat.delete chat.reopen
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """

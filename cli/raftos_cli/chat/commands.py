@@ -4,21 +4,26 @@ A message is printed as `#12 14:03 ann: text`, with the date before the time unl
 lines are indented, and long lines are wrapped on a terminal. Escape sequences in names and texts never reach
 the terminal.
 
-The sender is `--as NAME`, then RAFTOS_USER, then the login name.
+The sender is `--as NAME`, then RAFTOS_USER, then the Unix account's name. The role `user` always acts under
+its login's name.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 import textwrap
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftos.common.textinput import read_text
+from raftos.errors import Denied, NotEnabled, RaftosError
 from raftos_cli.common.base import (
     Group,
     Invocation,
@@ -29,7 +34,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.confirm import Retention, confirm
+from raftos_cli.common.confirm import Retention, confirm, confirm_on_terminal, yes_option
 from raftos_cli.common.follow import read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
@@ -37,7 +42,8 @@ from raftos_cli.common.show import add_show
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos.state.domains.chat import Message, RoomInfo
+    from raftos.rpc.access import Myself
+    from raftos.state.domains.chat import Message, Posted, RoomInfo
 
 INDENT = "    "
 
@@ -63,7 +69,11 @@ def room_names(client: Client, _typed: str) -> list[str]:
 room_argument = click.argument("room", type=Text(), shell_complete=room_names)
 sequence_argument = click.argument("sequence", type=WholeNumber(1))
 as_option = click.option(
-    "--as", "name", type=Text(), metavar="NAME", help="User name.  [default: RAFTOS_USER, or your login]"
+    "--as",
+    "name",
+    type=Text(),
+    metavar="NAME",
+    help="The name to use; for operators.  [default: RAFTOS_USER]",
 )
 keep_messages_option = click.option(
     "--keep-messages", type=WholeNumber(1), metavar="N", help="Retain only the newest N messages."
@@ -75,6 +85,37 @@ keep_option = click.option(
     metavar="DURATION",
     help="Delete messages older than this, like 24h or 30d.",
 )
+
+
+def chosen_name(name: str | None) -> str | None:
+    """The name from --as or RAFTOS_USER, if there is one."""
+    return (os.environ.get("RAFTOS_USER") or None) if name is None else name
+
+
+def effective_name(run: Invocation, chosen: str | None, me: Myself) -> str:
+    """The chosen name, or else the login's. Warns if the members will ignore the choice."""
+    if me.role == "user" and chosen not in {None, me.name}:
+        run.output.warn(f"the name {chosen!r} is ignored: with the role user, you always chat as {me.name!r}")
+        return me.name
+    return me.name if chosen is None else chosen
+
+
+def _warn_if_ignored(run: Invocation, client: Client, name: str | None) -> None:
+    if chosen := chosen_name(name):
+        with suppress(RaftosError):  # The write is committed, so the command must not fail now.
+            effective_name(run, chosen, client.access.whoami())
+
+
+def _change_own(run: Invocation, client: Client, name: str | None, change: Callable[..., Posted]) -> Posted:
+    """Change a message as its sender, which the dashboard and the terminal chat set to the login."""
+    try:
+        changed = change(sender=name)
+    except Denied:
+        with suppress(NotEnabled):  # 0.1.0 has no logins.
+            return change(sender=effective_name(run, chosen_name(name), client.access.whoami()))
+        raise
+    _warn_if_ignored(run, client, name)
+    return changed
 
 
 # Commands that list, create, change and delete rooms.
@@ -150,15 +191,27 @@ def create(run: Invocation, room: str, keep_messages: int | None, keep_s: float 
     """,
 )
 @room_argument
+@yes_option
 @pass_invocation
-def archive(run: Invocation, room: str) -> None:
-    """Archive ROOM permanently; its history stays readable.
+def archive(run: Invocation, room: str, yes: bool = False) -> None:
+    """Make ROOM read-only, until an operator reopens it. Asks first on a terminal.
 
     Exits 3 if there is no such room, 4 if it is already archived.
     """
+    confirm_on_terminal(f"Make {room} read-only for everyone? Only an operator can reopen it.", yes=yes)
     with run.client() as client:
         archived = client.chat.archive(room)
     run.output.data(archived, lambda: f"{room}: archived")
+
+
+@chat.command("reopen", examples="raftos chat reopen general")
+@room_argument
+@pass_invocation
+def reopen(run: Invocation, room: str) -> None:
+    """Reopen the archived ROOM. Exits 3 if there is no such room, 4 if it is open."""
+    with run.client() as client:
+        reopened = client.chat.reopen(room)
+    run.output.data(reopened, lambda: f"{room}: reopened")
 
 
 @chat.command(
@@ -232,6 +285,7 @@ def send(run: Invocation, room: str, text: str, name: str | None, reply_to: int 
     content = _content(text)
     with run.client() as client:
         posted = client.chat.send(room, content, sender=name, reply_to=reply_to)
+        _warn_if_ignored(run, client, name)
     value = {"room": posted.room, "sequence": posted.sequence}
     run.output.data(value, lambda: f"{room} #{posted.sequence}")
 
@@ -255,7 +309,7 @@ def edit(run: Invocation, room: str, sequence: int, text: str, name: str | None)
     """
     content = _content(text)
     with run.client() as client:
-        edited = client.chat.edit(room, sequence, content, sender=name)
+        edited = _change_own(run, client, name, partial(client.chat.edit, room, sequence, content))
     value = {"room": edited.room, "sequence": edited.sequence}
     run.output.data(value, lambda: f"{room} #{sequence}: edited")
 
@@ -277,7 +331,7 @@ def redact(run: Invocation, room: str, sequence: int, name: str | None) -> None:
     `raftos node compact`. Exits 3 if the message does not exist, 6 if another user sent it.
     """
     with run.client() as client:
-        redacted = client.chat.redact(room, sequence, sender=name)
+        redacted = _change_own(run, client, name, partial(client.chat.redact, room, sequence))
     value = {"room": redacted.room, "sequence": redacted.sequence}
     run.output.data(value, lambda: f"{room} #{sequence}: redacted")
 
@@ -429,6 +483,7 @@ def read(run: Invocation, room: str, up_to: int | None, name: str | None) -> Non
     with run.client() as client:
         newest = client.chat.page(room, last=1).last if up_to is None else up_to
         marked = client.chat.mark_read(room, newest, reader=name)
+        _warn_if_ignored(run, client, name)
     noted = f"has read up to #{marked.sequence}" if marked.sequence else "is off the list of readers"
     run.output.data(marked, lambda: f"{room}: {one_line(marked.reader)} {noted}")
 

@@ -10,14 +10,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.errors import InvalidInput, RaftosError
-from raftos_cli.chat.commands import as_option, room_names
+from raftos.errors import InvalidInput, NotEnabled, RaftosError, needs_extra
+from raftos_cli.chat.commands import as_option, chosen_name, effective_name, room_names
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 
 if TYPE_CHECKING:
     from raftos_cli.chat.tui.app import Chat
-
-EXTRA = 'pip install "textual<9"'
 
 
 @click.command(
@@ -32,13 +30,13 @@ EXTRA = 'pip install "textual<9"'
 @as_option
 @pass_invocation
 def tui(run: Invocation, room: str | None, name: str | None) -> int:
-    """Open the terminal chat, starting in ROOM.
+    """Open the terminal chat under your login's name, starting in ROOM.
 
     It reconnects automatically if a member fails; the last line shows the connected member. F1 lists the
     keyboard shortcuts.
     """
     if importlib.util.find_spec("textual") is None:
-        raise RaftosError(f"the terminal chat needs textual, which is not installed: {EXTRA}")
+        raise RaftosError(f"the terminal chat {needs_extra('tui')}")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise InvalidInput("the terminal chat needs a terminal; in scripts, use `raftos chat follow`")
     return asyncio.run(_chat(run, room, name))
@@ -51,9 +49,13 @@ async def _chat(run: Invocation, room: str | None, name: str | None) -> int:
     from raftos.state.domains.chat import Mark
     from raftos_cli.chat.tui.app import Chat
 
-    name = user(name)
-    Mark(room or "any", name, 0).validate()
+    name = chosen_name(name)
+    Mark(room or "any", "any" if name is None else name, 0).validate()
     async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
+        try:
+            name = effective_name(run, name, await client.access.whoami())
+        except NotEnabled:  # 0.1.0 has no logins.
+            name = user(name)
         chat = Chat(client, name, room)
         _exit_on_signals(chat)
         # Leave the mouse to the terminal, so that selecting and copying text still work.

@@ -99,14 +99,15 @@ def put(
 )
 @click.argument("key", type=Text(), shell_complete=keys)
 @click.option("--by", type=int, default=1, show_default=True, metavar="N", help="The amount to add.")
+@click.option("--ttl", type=Duration(), metavar="DURATION", help="The TTL of the key, if this creates it.")
 @pass_invocation
-def increment(run: Invocation, key: str, by: int) -> None:
+def increment(run: Invocation, key: str, by: int, ttl: float | None = None) -> None:
     """Add to the integer under KEY, and print the sum.
 
     A missing key counts as 0. Exits 4 if the value is not an integer, or the sum does not fit 64 bits.
     """
     with run.client() as client:
-        number = client.kv.increment(key, by)
+        number = client.kv.increment(key, by, ttl_s=ttl)
     run.output.data({"key": key, "value": number}, lambda: str(number))
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
+from decimal import Decimal
 from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -51,6 +53,10 @@ def _read_group(file: BinaryIO, text: str, group_id: str, memo: str) -> list[Tra
             place = f"{name_of(file)}, line {number}"
             fields = decode_document(line, dict, place)
             try:
+                if isinstance(fields.get("amount"), float):
+                    # Read the digits again: a float would round 1.00000000000000001 to a whole number.
+                    exact = msgspec.json.Decoder(float_hook=Decimal).decode(line)["amount"]
+                    fields["amount"] = int(exact) if exact == int(exact) else fields["amount"]
                 defaults = {"id": f"{group_id}/{len(transfers) + 1}", "memo": memo}
                 transfers.append(msgspec.convert(defaults | fields, Transfer))
                 transfers[-1].validate()
@@ -164,16 +170,28 @@ def _row(name: str, posting: Posting) -> list[Any]:
     ]
 
 
+def _open_holds(name: str, newest_first: Iterable[Posting]) -> Iterator[Posting]:
+    ended = set()
+    for posting in newest_first:
+        entry = posting.entry
+        if entry.debit == name and entry.kind in {"settle", "release"}:
+            ended.add(entry.id)
+        elif entry.debit == name and entry.kind == "hold" and entry.id not in ended:
+            yield posting
+
+
 @ledger.command("history", examples="raftos ledger history lab --limit 1000 -o jsonl")
 @click.argument("name", type=Text())
 @click.option(
     "--limit", type=WholeNumber(1, 10**9), default=50, metavar="N", help="Entries to show.  [default: 50]"
 )
+@click.option("--held", is_flag=True, help="Only the open holds on this account.")
 @pass_invocation
-def history(run: Invocation, name: str, limit: int) -> None:
+def history(run: Invocation, name: str, limit: int, held: bool = False) -> None:
     """List the entries of an account, newest first."""
     with run.client() as client:
-        found = list(islice(client.ledger.history(name), limit + 1))
+        postings = client.ledger.history(name)
+        found = list(islice(_open_holds(name, postings) if held else postings, limit + 1))
     titles = ("BLOCK", "TIME", "KIND", "ACCOUNT", "AMOUNT", "BALANCE", "ID", "MEMO")
     columns = [Column(title, number=title in {"BLOCK", "AMOUNT", "BALANCE"}) for title in titles]
     items = (

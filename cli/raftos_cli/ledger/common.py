@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from raftos.errors import OutcomeUnknown
 from raftos_cli.common.base import Invocation, Text
 from raftos_cli.common.output import Column, print_table
 
@@ -31,14 +30,14 @@ def load_wallet(path: str | None) -> Wallet | None:
 
 def post(run: Invocation, id: str | None, send: Callable[[BlockingLedger, str], Receipt]) -> None:
     """Send a request under the given id or a new one, and print its receipt."""
-    from raftos.client.ledger import new_id
+    from raftos.client.ledger import new_id, repeatable
+    from raftos.state.domains.ledger import HoldReceipt
 
     used = new_id() if id is None else id
-    try:
-        with run.client() as client:
-            receipt = send(client.ledger, used)
-    except OutcomeUnknown as error:
-        raise OutcomeUnknown(f"{error.message}; it is safe to repeat with the id {used}") from error
+    with repeatable(used), run.client() as client:
+        receipt = send(client.ledger, used)
+    if isinstance(receipt, HoldReceipt) and receipt.ended:
+        run.output.warn(f"the hold {used} has ended and reserves nothing; a new hold needs another id")
     text = f"{used}: {'already ' if receipt.repeated else ''}in block {receipt.height}"
     run.output.data({"id": used, **msgspec.structs.asdict(receipt)}, lambda: text)
 

@@ -120,15 +120,16 @@ class AsyncKv:
             key, _to_json(value), expect_version=expect_version, ttl_s=ttl_s, expect_revision=expect_revision
         )
 
-    async def increment(self, key: str, by: int = 1) -> int:
+    async def increment(self, key: str, by: int = 1, *, ttl_s: Duration | None = None) -> int:
         """Add to a key's decimal integer exactly once, and return the sum.
 
-        A missing key counts as 0, and a TTL keeps running. Raises Conflict, and changes nothing, unless the
-        value and the sum are signed 64-bit integers.
+        A missing key counts as 0, and is created with `ttl_s`; an existing key keeps its expiry. Raises
+        Conflict, and changes nothing, unless the value and the sum are signed 64-bit integers.
         """
         if type(by) not in {int, bool} and hasattr(by, "__index__"):  # Such as a NumPy integer.
             by = int(by)
-        return (await self._core.command(Increment(key, by), _decode_incremented)).value
+        ttl_ms = msgspec.UNSET if ttl_s is None else _milliseconds(ttl_s)
+        return (await self._core.command(Increment(key, by, ttl_ms), _decode_incremented)).value
 
     async def update(
         self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S

@@ -92,7 +92,9 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "usage.budget_changed": Readable("ledger", "account"),
     "kv.written kv.deleted": Readable("kv", "key"),
     "kv.locked kv.unlocked": Readable("kv", "name", LOCKED),
-    "chat.created chat.archived chat.changed chat.deleted chat.trimmed": Readable("chat", "room"),
+    "chat.created chat.archived chat.reopened chat.changed chat.deleted chat.trimmed": Readable(
+        "chat", "room"
+    ),
     "chat.posted chat.edited chat.redacted chat.marked": Readable("chat", "room"),
     "files.written files.removed files.made inodes.changed": Readable("files", "path"),
     "secrets.written secrets.removed": Readable("secret", "name"),

@@ -64,7 +64,7 @@ _TABLE: dict[str, Rule] = {
     # Chat
     "chat.history chat.markers chat.mark": needs("read", "chat", "room"),
     "chat.create chat.archive chat.post chat.edit chat.redact": needs("write", "chat", "room"),
-    "chat.retain chat.delete": needs("write", "chat", "room"),
+    "chat.retain chat.delete chat.reopen": needs("write", "chat", "room"),
     "chat.rooms": Rule(answer=chat.list_rooms),
     "chat.search": Rule(answer=chat.search),
     "beacons beacons.announce": Rule(chat.check_beacon),

@@ -477,4 +477,4 @@ def test_chat_requires_textual_and_a_terminal(raftos: Raftos, monkeypatch: pytes
     )
     refused = raftos("chat", "tui")
     assert refused.exit_code == 1
-    assert 'pip install "textual<9"' in refused.stderr
+    assert all(word in refused.stderr for word in (".[tui]", "pipx", "uv tool"))

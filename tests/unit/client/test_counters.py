@@ -84,3 +84,14 @@ def test_commands(kv):
     assert CliRunner().invoke(root, ["kv", "increment", "n", "--by", "-3"]).output == "-3\n"
     put = ["kv", "put", "n", "0", "--expect-revision", str(kv.get("n").revision)]
     assert [CliRunner().invoke(root, put).exit_code for _ in range(2)] == [0, 4]
+
+
+def test_ttl_applies_only_to_a_key_that_the_increment_creates(kv):
+    kv.put("permanent", "1")
+    kv.put("reference", "", ttl_s="1h")
+    assert CliRunner().invoke(root, ["kv", "increment", "n", "--ttl", "1h"]).output == "1\n"
+    assert [kv.increment(key, ttl_s="9h") for key in ("n", "permanent")] == [2, 2]
+    assert kv.get("n").expires_ms == pytest.approx(kv.get("reference").expires_ms, abs=600_000)
+    assert kv.get("permanent").expires_ms is None
+    with pytest.raises(InvalidInput):
+        kv.increment("n", ttl_s=0)

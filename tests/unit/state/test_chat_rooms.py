@@ -5,7 +5,19 @@ import random
 import pytest
 
 from raftos.errors import NotFound
-from raftos.state.domains.chat import Create, Delete, Edit, History, Mark, Redact, Rooms, Search, SetRetention
+from raftos.state.domains.chat import (
+    Archive,
+    Create,
+    Delete,
+    Edit,
+    History,
+    Mark,
+    Redact,
+    Reopen,
+    Rooms,
+    Search,
+    SetRetention,
+)
 from tests.unit.enabling import enabled
 from tests.unit.state.test_chat import code_of, post, sequences, settle
 from tests.unit.state.test_chat_search import found
@@ -81,3 +93,14 @@ def test_copy_lacks_removed_text(feeder, tmp_path, level):
     (tmp_path / "copy").rename(feeder.folder / "copy")
     feeder.machine.replace_by_copy(feeder.folder / "copy")
     assert found(feeder, words[1]) == [("r", 2)]
+
+
+def test_reopened_room_continues_its_history(latest):
+    latest.do(post(), Archive("r"))
+    assert [code_of(each) for each in latest.do(post(), Reopen("s"))] == ["conflict", "not_found"]
+    *_, again = latest.do(Reopen("r"), post(), post(), Reopen("r"))
+    assert (code_of(again), sequences(latest)) == ("conflict", [1, 2, 3])
+
+
+def test_reopening_needs_its_level(room):
+    assert code_of(room.do(Archive("r"), Reopen("r"))[1]) == "not_enabled"

@@ -175,8 +175,8 @@ class Model:
                 self._invalidate(room, fields["sequence"])
             case "chat.marked" if fields["reader"] == self.user:
                 room.read = fields["sequence"]
-            case "chat.archived":
-                room.archived = True
+            case "chat.archived" | "chat.reopened":
+                room.archived = event.type == "chat.archived"
             case "chat.trimmed":
                 self._trim(room, fields["first"])
             case _:

@@ -29,11 +29,13 @@ from raftos.state.domains.chat.types import (
     Post,
     Posted,
     Redact,
+    Reopen,
     RetentionChanged,
     RoomArchived,
     RoomChanged,
     RoomCreated,
     RoomDeleted,
+    RoomReopened,
     RoomTrimmed,
     SetRetention,
     Sweep,
@@ -61,7 +63,7 @@ _LAST_NUMBER = """
 """
 _RETAIN = "UPDATE chat_rooms SET keep_messages = ?, keep_ms = ? WHERE room = ?"
 _MARKER_BYTES = "SELECT count(*), total(length(CAST(reader AS BLOB))) FROM chat_markers WHERE room = ?"
-_ARCHIVE = "UPDATE chat_rooms SET archived = TRUE WHERE room = ?"
+_ARCHIVE = "UPDATE chat_rooms SET archived = ? WHERE room = ?"
 # Allocates the next sequence number, if the room accepts the message. The SQL function `noted` passes the
 # room's number and, in the low 40 bits, the sequence back to Python; a separate SELECT would make a post 50 %
 # slower.
@@ -134,15 +136,17 @@ def apply_create(db: sqlite3.Connection, command: Create, context: Context) -> R
     return Ok(RoomChanged(command.room, context.revision))
 
 
-def apply_archive(db: sqlite3.Connection, command: Archive, context: Context) -> Result:
+def apply_archive(db: sqlite3.Connection, command: Archive | Reopen, context: Context) -> Result:
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
     _, _, _, archived, _, _ = room
-    if archived:
-        return Rejected("conflict", "the room is archived already")
-    context.run(_ARCHIVE, (command.room,))
-    context.emit(RoomArchived(command.room))
+    if archived == isinstance(command, Archive):
+        return Rejected(
+            "conflict", "the room is archived already" if archived else "the room is open already"
+        )
+    context.run(_ARCHIVE, (not archived, command.room))
+    context.emit(RoomReopened(command.room) if archived else RoomArchived(command.room))
     return Ok(RoomChanged(command.room, context.revision))
 
 

@@ -44,10 +44,12 @@ from raftos.state.domains.chat.types import (
     MessageRedacted,
     Post,
     Redact,
+    Reopen,
     RetentionChanged,
     RoomArchived,
     RoomCreated,
     RoomDeleted,
+    RoomReopened,
     Rooms,
     RoomTrimmed,
     Search,
@@ -146,6 +148,7 @@ DOMAIN = Domain(
     commands={
         Create: apply_create,
         Archive: apply_archive,
+        Reopen: apply_archive,
         SetRetention: apply_set_retention,
         Delete: apply_delete,
         Sweep: apply_sweep,
@@ -162,6 +165,7 @@ DOMAIN = Domain(
     events=(
         RoomCreated,
         RoomArchived,
+        RoomReopened,
         RetentionChanged,
         RoomDeleted,
         RoomTrimmed,

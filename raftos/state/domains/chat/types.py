@@ -31,12 +31,13 @@ and a search also scans the unindexed ones (`state/fulltext.py`, docs/decisions/
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated, ClassVar
 
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE
+from raftos.levels import POLICIES_SINCE, REOPEN_SINCE, ROOM_CHANGES_SINCE
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
@@ -146,10 +147,20 @@ class Create(Command, frozen=True, tag="chat.create"):
 
 
 class Archive(Command, frozen=True, tag="chat.archive"):
-    """Archive a room, making it permanently read-only.
+    """Archive a room, making it read-only until an operator reopens it.
 
     Rejected with `not_found` when there is no such room, `conflict` when it is archived already.
     """
+
+    room: Room
+
+    validate = _check_fields
+
+
+class Reopen(Command, frozen=True, tag="chat.reopen"):
+    """Reopen an archived room. `not_found` when there is no such room, `conflict` when it is open."""
+
+    since: ClassVar[int] = REOPEN_SINCE
 
     room: Room
 
@@ -469,6 +480,9 @@ class FoundPage(msgspec.Struct, frozen=True, omit_defaults=True):
     more: bool
     cursor: int | None = None
 
+    def __iter__(self) -> Iterator[Found]:
+        return iter(self.items)
+
 
 class Readers(msgspec.Struct, frozen=True):
     """A room's read markers, by reader, and its newest message."""
@@ -489,6 +503,12 @@ class RoomCreated(Event, frozen=True, tag="chat.created"):
 
 class RoomArchived(Event, frozen=True, tag="chat.archived"):
     """A room was archived."""
+
+    room: str
+
+
+class RoomReopened(Event, frozen=True, tag="chat.reopened"):
+    """An archived room was reopened."""
 
     room: str
 
@@ -545,6 +565,7 @@ class RoomTrimmed(Event, frozen=True, tag="chat.trimmed"):
 ANSWERS: Answers = {
     Create: RoomChanged,
     Archive: RoomChanged,
+    Reopen: RoomChanged,
     SetRetention: RoomChanged,
     Delete: RoomChanged,
     Sweep: Swept,

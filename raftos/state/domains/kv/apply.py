@@ -212,7 +212,8 @@ def _sum(value: bytes, by: int) -> int | None:
 
 def apply_increment(db: sqlite3.Connection, command: Increment, context: Context) -> Result:
     key = command.key
-    *_, expires_ms, value = db.execute(_ROW, (key,)).fetchone() or (None, b"0")
+    new_expires_ms = context.time_ms + command.ttl_ms if command.ttl_ms else None
+    *_, expires_ms, value = db.execute(_ROW, (key,)).fetchone() or (new_expires_ms, b"0")
     if (number := _sum(value, command.by)) is None:
         problem = "would not fit 64 bits" if _INTEGER.fullmatch(value) else "is not a 64-bit integer"
         return Rejected("conflict", f"the value of key {shown(key)} {problem}; it was not changed")

@@ -26,7 +26,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import FIRST_LEVEL, INCREMENT_SINCE, LOCK_KEYS_SINCE
+from raftos.levels import COUNTER_TTL_SINCE, FIRST_LEVEL, INCREMENT_SINCE, LOCK_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.features import since as since_level
@@ -173,6 +173,11 @@ class Increment(Command, frozen=True, tag="kv.increment"):
 
     key: Key
     by: Annotated[int, described("The amount to add, which may be negative.")] = 1
+    ttl_ms: Annotated[
+        int | msgspec.UnsetType,
+        since_level(COUNTER_TTL_SINCE),
+        described("The TTL of the key, if this increment creates it.", minimum=1, maximum=MAX_TTL_MS),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_key(self.key)
@@ -181,6 +186,8 @@ class Increment(Command, frozen=True, tag="kv.increment"):
         if type(self.by) is not int:
             raise InvalidInput(f"`by` must be an int, not {type(self.by).__name__}")
         check_number("by", self.by, LEAST_COLUMN, MAX_COLUMN)
+        if self.ttl_ms is not msgspec.UNSET:
+            check_number("ttl_ms", self.ttl_ms, 1, MAX_TTL_MS)
 
 
 class Delete(Command, frozen=True, tag="kv.delete"):

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from raftos.errors import Conflict, Denied, LimitReached, NotFound
+from raftos.levels import ENDED_HOLDS_SINCE
 from raftos.state.command import Command, Ok
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, OriginField, principals
@@ -22,6 +23,7 @@ from raftos.state.domains.ledger.types import (
     ACCOUNTS,
     ChownAccount,
     ExpireHold,
+    HoldReceipt,
     OpenAccount,
     PlaceHold,
     PostTransfers,
@@ -84,7 +86,7 @@ def authorized_unit(db: sqlite3.Connection, block: BlockBuilder, caller: Origin,
     """The unit of a transfer that the caller may make."""
     account, signature = block.account(transfer.debit), transfer.signature
     if account.contract:
-        raise Denied(f"only its contract can debit {account.name}")
+        raise Denied(f"only its contract can debit {account.name}; use `raftos ledger contract call`")
     if not _owns(db, caller, account):
         if account.principal == caller.principal:
             raise Denied(f"{account.name} belongs to a removed user of your name; an admin can transfer it")
@@ -122,6 +124,9 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
         authorized_unit(db, block, caller_of(command.origin), transfer), command.timeout_ms
     )
     if (receipt := records.repeated(db, entry)) is not None:
+        (expires_ms,) = db.execute(_EXPIRY, (entry.debit, entry.id)).fetchone() or (0,)
+        if context.level >= ENDED_HOLDS_SINCE and expires_ms <= context.time_ms:
+            return Ok(HoldReceipt(receipt.height, receipt.hash, repeated=True, ended=True))
         return Ok(receipt)
     refuse_contract(block, entry.credit)
     block.add(entry)

@@ -263,6 +263,12 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     repeated: bool = False
 
 
+class HoldReceipt(Receipt, frozen=True, gc=False):
+    """A hold's receipt. `ended`: a repeated hold was settled, released or timed out, and reserves nothing."""
+
+    ended: bool = False
+
+
 class LedgerHead(msgspec.Struct, frozen=True):
     height: int
     hash: str
@@ -325,7 +331,7 @@ ANSWERS: Answers = {
     OpenAccount: Account,
     ChownAccount: Account,
     PostTransfers: Receipt,
-    PlaceHold: Receipt,
+    PlaceHold: HoldReceipt,
     SettleHold: Receipt,
     ReleaseHold: Receipt,
     ExpireHold: Receipt,
