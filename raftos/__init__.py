@@ -24,9 +24,11 @@ __all__ = ["AsyncClient", "Client", "to_dict"]
 aliases.install()
 
 
-def __getattr__(name: str) -> Any:
-    if name not in __all__:
-        raise AttributeError(f"module 'raftos' has no attribute {name!r}")
-    import raftos.client
+if not TYPE_CHECKING:  # Type checkers would accept every name.
 
-    return getattr(raftos.client, name)
+    def __getattr__(name: str) -> Any:
+        if name not in __all__:
+            raise AttributeError(f"module 'raftos' has no attribute {name!r}")
+        import raftos.client
+
+        return getattr(raftos.client, name)

@@ -15,18 +15,20 @@ if TYPE_CHECKING:
 __all__ = ["AsyncClient", "Client", "to_dict"]
 
 
-def __getattr__(name: str) -> Any:
-    match name:
-        case "AsyncClient":
-            from raftos.client.aio import AsyncClient
+if not TYPE_CHECKING:  # Type checkers would accept every name.
 
-            return AsyncClient
-        case "Client":
-            from raftos.client.sync import Client
+    def __getattr__(name: str) -> Any:
+        match name:
+            case "AsyncClient":
+                from raftos.client.aio import AsyncClient
 
-            return Client
-        case "to_dict":
-            from raftos.client.results import to_dict
+                return AsyncClient
+            case "Client":
+                from raftos.client.sync import Client
 
-            return to_dict
-    raise AttributeError(f"module 'raftos.client' has no attribute {name!r}")
+                return Client
+            case "to_dict":
+                from raftos.client.results import to_dict
+
+                return to_dict
+        raise AttributeError(f"module 'raftos.client' has no attribute {name!r}")

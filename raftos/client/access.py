@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.common.redaction import Confidential
@@ -110,8 +110,8 @@ def _hashed(password: str) -> str:
     return passwords.hashed(password)
 
 
-def _milliseconds(ttl_s: float | None) -> int | None:
-    return None if ttl_s is None else max(1, int(ttl_s * 1000))
+def _milliseconds(ttl_s: Duration | None) -> int | None:
+    return None if ttl_s is None else max(1, int(seconds("ttl_s", ttl_s) * 1000))
 
 
 @normalized
@@ -135,7 +135,7 @@ class AsyncAccess:
         role: Role,
         *,
         name: str | None = None,
-        ttl_s: float | None = None,
+        ttl_s: Duration | None = None,
         uses: int | None = None,
         policies: Sequence[str] | None = None,
     ) -> NewToken:
@@ -156,7 +156,7 @@ class AsyncAccess:
         return keys.mint(keys.pin_of(await self.authority()))
 
     async def create_personal_token(
-        self, role: UserRole, *, name: str = "personal", ttl_s: float | None = None
+        self, role: UserRole, *, name: str = "personal", ttl_s: Duration | None = None
     ) -> NewToken:
         """Create a token that acts for the logged-in user, with at most this role. Needs no admin.
 
@@ -326,13 +326,15 @@ class AsyncAccess:
         """
         return (await self._core.ask(CODE, GetCode())).code
 
-    async def jwt(self, *, ttl_s: float = 600.0, secrets: Sequence[str] = ()) -> Jwt:
+    async def jwt(self, *, ttl_s: Duration = 600.0, secrets: Sequence[str] = ()) -> Jwt:
         """Return a signed JWT for this client's identity; with `secrets`, it reads only those.
 
         Verify it with the keys at `/.well-known/jwks.json` on any member. Its audience is the cluster's name.
         Raises Denied, and Conflict for `secrets` unless the cluster's secret scope is `named`.
         """
-        return await self._core.ask(JWT, GetJwt(int(ttl_s * 1000), _as_tuple(secrets) or msgspec.UNSET))
+        return await self._core.ask(
+            JWT, GetJwt(int(seconds("ttl_s", ttl_s) * 1000), _as_tuple(secrets) or msgspec.UNSET)
+        )
 
     async def certificate(self, public_key: str) -> str:
         """Return an etcd client certificate for a P-256 public key, both in PEM.

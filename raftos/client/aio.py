@@ -14,7 +14,7 @@ from typing import Any, Self
 
 import msgspec
 
-from raftos.client.arguments import Duration, normalized, seconds
+from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
 from raftos.client.contexts import resolve
 from raftos.client.core import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, Core
 from raftos.client.events import Event, EventSource, Wanted
@@ -74,7 +74,7 @@ class AsyncClient(AsyncNouns):
         subject: str | None = None,
         since: int | None = None,
         stale: bool = False,
-        give_up_s: float | None = None,
+        give_up_s: Duration | None = None,
     ) -> AsyncFollowing[Event]:
         """Follow cluster events. Returns an async iterator that is also a context manager.
 
@@ -89,7 +89,12 @@ class AsyncClient(AsyncNouns):
         Unreachable.
         """
         subscription = Wanted(
-            topics=topics, prefix=prefix, subject=subject, since=since, stale=stale, give_up_s=give_up_s
+            topics=topics,
+            prefix=prefix,
+            subject=subject,
+            since=since,
+            stale=stale,
+            give_up_s=optional_seconds("give_up_s", give_up_s),
         )
         return AsyncFollowing(self._core, EventSource(self._core, subscription, lambda event: event))
 

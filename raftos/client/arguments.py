@@ -70,6 +70,10 @@ def _parsed(name: str, parse: Callable[[str], Any], value: object) -> Any:
         raise InvalidInput(f"`{name}`: {error}") from None
 
 
+def optional_seconds(name: str, value: Duration | None) -> float | None:
+    return None if value is None else seconds(name, value)
+
+
 def seconds(name: str, value: Duration) -> float:
     if isinstance(value, str):
         return float(_parsed(name, lambda text: parse_duration(text, allow_zero=True), value))
@@ -82,7 +86,7 @@ def seconds(name: str, value: Duration) -> float:
 
 async def within(timeout_s: Duration | None, subject: str, wait: Awaitable[Value]) -> Value:
     try:
-        async with asyncio.timeout(None if timeout_s is None else seconds("timeout_s", timeout_s)):
+        async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             return await wait
     except TimeoutError:
         raise TimeoutError(f"{subject} did not finish within {timeout_s} s; it was not cancelled") from None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.rpc.beacons import ANNOUNCE, LIST, Announce, Beacon, ListTopic
@@ -21,12 +21,12 @@ class AsyncBeacons:
     def __init__(self, core: Core) -> None:
         self._core = core
 
-    async def announce(self, topic: str, name: str, state: str = "", *, ttl_s: float = 10.0) -> None:
+    async def announce(self, topic: str, name: str, state: str = "", *, ttl_s: Duration = 10.0) -> None:
         """Publish short-lived state, such as presence, under a topic for `ttl_s` seconds (0.001 to 60).
 
         Raises InvalidInput, TooLarge (a text is longer than 256 bytes), LimitReached.
         """
-        await self._core.ask(ANNOUNCE, Announce(topic, name, state, round(ttl_s * 1000)))
+        await self._core.ask(ANNOUNCE, Announce(topic, name, state, round(seconds("ttl_s", ttl_s) * 1000)))
 
     async def list(self, topic: str) -> Sequence[Beacon]:
         """List a topic's beacons (short-lived states) by name, as one member sees them.

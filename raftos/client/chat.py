@@ -26,7 +26,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
@@ -119,7 +119,7 @@ class AsyncChat:
         self._core = core
 
     async def create(
-        self, room: str, *, keep_messages: int | None = None, keep_s: float | None = None
+        self, room: str, *, keep_messages: int | None = None, keep_s: Duration | None = None
     ) -> RoomChanged:
         """Create a room. It retains all messages unless limited by `keep_messages` or `keep_s`.
 
@@ -138,7 +138,7 @@ class AsyncChat:
         return await self._core.command(Reopen(room), _decode_room)
 
     async def set_retention(
-        self, room: str, *, keep_messages: int | None = None, keep_s: float | None = None
+        self, room: str, *, keep_messages: int | None = None, keep_s: Duration | None = None
     ) -> RoomChanged:
         """Replace both retention limits of a room; None removes one. Raises NotFound, Denied, NotEnabled."""
         keep_ms = None if keep_s is None else _milliseconds(keep_s)
@@ -299,7 +299,7 @@ class AsyncChat:
         *,
         since: int | None = None,
         changes: bool = False,
-        give_up_s: float | None = None,
+        give_up_s: Duration | None = None,
         on_gap: OnGap = None,
     ) -> AsyncFollowing[Message]:
         """Follow a room: an async iterator of its messages, and a context manager.
@@ -312,7 +312,13 @@ class AsyncChat:
         Unreachable.
         """
         source = RoomSource(
-            self._core, self, room, since, changes=changes, give_up_s=give_up_s, on_gap=on_gap
+            self._core,
+            self,
+            room,
+            since,
+            changes=changes,
+            give_up_s=optional_seconds("give_up_s", give_up_s),
+            on_gap=on_gap,
         )
         return AsyncFollowing(self._core, source)
 
@@ -524,7 +530,8 @@ def user(name: str | None = None) -> str:
         raise InvalidInput("cannot determine the user name; set RAFTOS_USER") from error
 
 
-def _milliseconds(duration_s: float) -> int:
+def _milliseconds(keep_s: Duration) -> int:
+    duration_s = seconds("keep_s", keep_s)
     if not 0 < duration_s < 1e12:
         raise InvalidInput(f"keep_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
     return max(1, round(duration_s * 1000))

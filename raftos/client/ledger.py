@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from raftos.client import atomic_file
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.errors import Conflict, InvalidInput, OutcomeUnknown
@@ -145,14 +145,14 @@ class AsyncLedger:
         *,
         id: str,
         memo: str = "",
-        timeout_s: float = DEFAULT_HOLD_MS / 1000,
+        timeout_s: Duration = DEFAULT_HOLD_MS / 1000,
         wallet: Wallet | None = None,
     ) -> HoldReceipt:
         """Reserve an amount until `settle`, `release` or the timeout.
 
         Repeating a hold that has ended reserves nothing: check `ended`. Raises like `transfer`.
         """
-        timeout_ms = round(timeout_s * 1000)
+        timeout_ms = round(seconds("timeout_s", timeout_s) * 1000)
         transfer = await self._signed(Transfer(debit, credit, amount, id, memo), wallet, timeout_ms)
         return await self._core.command(ledger.PlaceHold(transfer, timeout_ms), _decode_hold)
 

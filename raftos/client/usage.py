@@ -7,7 +7,7 @@ from datetime import date
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import InvalidInput
@@ -46,7 +46,7 @@ class AsyncUsage:
         cpu: int = 0,
         memory: int = 0,
         gpu: int = 0,
-        grace_s: float = DEFAULT_GRACE_MS / 1000,
+        grace_s: Duration = DEFAULT_GRACE_MS / 1000,
         used_cpu: bool | None = None,
     ) -> Prices:
         """Set the price of a core, a GiB and a GPU per hour, paid to `account`. Raises NotFound, Conflict.
@@ -55,7 +55,8 @@ class AsyncUsage:
         """
         option = msgspec.UNSET if used_cpu is None else used_cpu
         return await self._core.command(
-            usage.SetPrices(account, cpu, memory, gpu, round(grace_s * 1000), option), _decode_prices
+            usage.SetPrices(account, cpu, memory, gpu, round(seconds("grace_s", grace_s) * 1000), option),
+            _decode_prices,
         )
 
     async def set_budget(self, principal: str, account: str) -> Budget:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Conflict, NotFound, Unavailable
@@ -62,10 +62,10 @@ class AsyncVolumes:
         """List the unfinished and recent exports, imports and moves, oldest first."""
         return (await self._core.query(ListTransfers(), _decode_transfers)).items
 
-    async def wait(self, transfer: Transfer, *, timeout_s: float | None = None) -> Transfer:
+    async def wait(self, transfer: Transfer, *, timeout_s: Duration | None = None) -> Transfer:
         """Wait until a transfer has ended. Raises Conflict if it failed, and TimeoutError."""
         failures = 0
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while transfer.steps:
                 await asyncio.sleep(POLL_S)
                 try:

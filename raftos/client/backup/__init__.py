@@ -23,7 +23,7 @@ from raftos.backup.results import (
     RestoredContents,
     Verification,
 )
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_folder
 from raftos.client.backup.chunk_reader import decode_groups, decode_members
 from raftos.client.backup.worker import BackupWorker
@@ -106,8 +106,9 @@ class AsyncBackup:
         """Get the cluster's record of the newest completed backup. Raises NotEnabled before level 6."""
         return await self._core.query(ShowBackup(), _decode_status, stale=stale)
 
-    async def set_max_age(self, max_age_s: float | None) -> BackupStatus:
+    async def set_max_age(self, max_age_s: Duration | None) -> BackupStatus:
         """Raise BACKUP_OVERDUE if no backup completes for this long; None for never. Needs the role admin."""
+        max_age_s = optional_seconds("max_age_s", max_age_s)
         if max_age_s and not 1 <= max_age_s <= MAX_BACKUP_AGE_MS / 1000:
             raise InvalidInput("the maximum age must be from 1 second to 3650 days, or 0 for none")
         return await self._core.command(SetBackupMaxAge(round((max_age_s or 0) * 1000)), _decode_status)

@@ -18,7 +18,7 @@ from typing import Any, TypedDict, Unpack
 
 from raftos.bundled import catalog
 from raftos.bundled.dask_tls import security_of
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized
 from raftos.client.blocking import Blocking
 from raftos.client.dask.environment import archive_raftos, dependency_block
 from raftos.client.jobs import AsyncJobs
@@ -45,8 +45,8 @@ class DaskOptions(TypedDict, total=False):
 
     threads: int
     packages: Sequence[str]
-    lease_s: float
-    timeout_s: float
+    lease_s: Duration
+    timeout_s: Duration
     scheduler_where: Mapping[str, str]
     project: str | Path
     exclude: Sequence[str]

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Literal, TextIO, TypeVar, overload
 
 import msgspec
 
-from raftos.client.arguments import WrongType, normalized
+from raftos.client.arguments import Duration, WrongType, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.files.attributes import attributes_of
@@ -446,7 +446,7 @@ class AsyncFiles:
         path: str,
         *,
         copies: int | None = None,
-        keep_s: float | None = None,
+        keep_s: Duration | None = None,
         quota_bytes: int | None = None,
         retained_quota_bytes: int | None = None,
     ) -> Status:
@@ -454,6 +454,7 @@ class AsyncFiles:
 
         `keep_s` is how long old versions and deleted files are kept. Raises NotFound, Conflict (a file).
         """
+        keep_s = optional_seconds("keep_s", keep_s)
         keep_ms = None if keep_s is None else INHERITED if keep_s < 0 else round(keep_s * 1000)
         self._sender.forget_groups()
         retained = msgspec.UNSET if retained_quota_bytes is None else retained_quota_bytes

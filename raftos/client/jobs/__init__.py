@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack, cast
 
 import msgspec
 
@@ -21,6 +21,7 @@ from raftos.client.core import Core
 from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
+from raftos.client.jobs.options import JobOptions, RunOptions
 from raftos.client.jobs.outputs import check_directory, download_outputs, has_outputs
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
@@ -107,7 +108,7 @@ class AsyncJobs:
         extras: Sequence[str] = (),
         groups: Sequence[str] = (),
         progress: Progress | None = None,
-        **options: Any,
+        **options: Unpack[JobOptions],
     ) -> Submitted:
         """Upload a script, or a bundled job given by name, with its inputs and submit it.
 
@@ -121,8 +122,9 @@ class AsyncJobs:
         """
         if script is None and module is None:
             raise InvalidInput("give a script or a module")
+        items = cast("Sequence[str] | None", options.get("items"))  # `normalized` has converted them.
         job = await asyncio.to_thread(
-            Package, script, args, inputs, items=options.get("items"), keep_logs=keep_logs,
+            Package, script, args, inputs, items=items, keep_logs=keep_logs,
             project=project, module=module, exclude=exclude,
             selection=Selection(package, extras, groups), task=options,
             nodes=await self._store.node_labels() if project else (),
@@ -145,7 +147,7 @@ class AsyncJobs:
         args: Sequence[str] = (),
         *,
         output_dir: str | Path | None = None,
-        **options: Any,
+        **options: Unpack[RunOptions],
     ) -> TaskDetail:
         """`submit`, wait, and `fetch` into `output_dir`. A failed job is returned too: check its `state`."""
         if output_dir is not None:

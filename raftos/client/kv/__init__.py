@@ -19,7 +19,7 @@ from typing import Any, Literal, TypeVar, overload
 
 import msgspec
 
-from raftos.client.arguments import Duration, WrongType, normalized, seconds, warn_once
+from raftos.client.arguments import Duration, WrongType, normalized, optional_seconds, seconds, warn_once
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core, check
 from raftos.client.events import Event, EventSource, Wanted
@@ -216,7 +216,7 @@ class AsyncKv:
         prefix: bool = False,
         since: int | None = None,
         values: bool = False,
-        give_up_s: float | None = None,
+        give_up_s: Duration | None = None,
     ) -> AsyncFollowing[KeyChange]:
         """Watch one key or, with `prefix`, all keys that start with `key`.
 
@@ -230,7 +230,7 @@ class AsyncKv:
             subject=None if prefix else key,
             since=since,
             values=values,
-            give_up_s=give_up_s,
+            give_up_s=optional_seconds("give_up_s", give_up_s),
         )
         return AsyncFollowing(self._core, EventSource(self._core, subscription, _change))
 

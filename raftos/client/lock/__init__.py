@@ -45,7 +45,7 @@ from typing import Any, Self
 import msgspec
 
 from raftos.client import at_fork
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.kv import AsyncKv, Item
@@ -287,7 +287,7 @@ class AsyncLocks:
         self._tenures = Tenures(self._leases)
 
     def __call__(
-        self, name: str, *, ttl_s: float = TTL_S, wait_s: float | None = None, owner: str | None = None
+        self, name: str, *, ttl_s: Duration = TTL_S, wait_s: Duration | None = None, owner: str | None = None
     ) -> AsyncLock:
         """Return the named lock, for use with `async with`.
 
@@ -297,26 +297,35 @@ class AsyncLocks:
         tries once, None waits indefinitely. `owner` names the holder and defaults to USER@HOST. Raises
         InvalidInput; entering raises as `AsyncLock.acquire` does.
         """
-        return AsyncLock(self._tenures, name, ttl_s=ttl_s, wait_s=wait_s, owner=owner)
+        return AsyncLock(
+            self._tenures,
+            name,
+            ttl_s=seconds("ttl_s", ttl_s),
+            wait_s=optional_seconds("wait_s", wait_s),
+            owner=owner,
+        )
 
     async def acquire(
-        self, name: str, *, ttl_s: float = TTL_S, wait_s: float | None = None, owner: str | None = None
+        self, name: str, *, ttl_s: Duration = TTL_S, wait_s: Duration | None = None, owner: str | None = None
     ) -> Holding:
         """Acquire a lock for `ttl_s` seconds without automatic renewal.
 
         Pass its token to `renew` and `release`. Raises Conflict, which names the holder, when it was not free
         within `wait_s`, and InvalidInput.
         """
+        ttl_s = seconds("ttl_s", ttl_s)
+        wait_s = optional_seconds("wait_s", wait_s)
         check(name, ttl_s, wait_s)
         holder = _holder(owner, None)
         lease = await self._tenures.win(name, holder, ttl_s=ttl_s, wait_s=wait_s)
         return Holding(name, lease.token, holder.owner, holder.host, holder.pid, _left_s(lease.ends_s))
 
-    async def renew(self, name: str, token: int, *, ttl_s: float = TTL_S) -> Renewed:
+    async def renew(self, name: str, token: int, *, ttl_s: Duration = TTL_S) -> Renewed:
         """Set a lock to expire `ttl_s` seconds from now.
 
         Raises NotFound if it is not held, Conflict if it is held with another token.
         """
+        ttl_s = seconds("ttl_s", ttl_s)
         check(name, ttl_s, None)
         sent_s = now_s()
         try:
@@ -435,7 +444,7 @@ class BlockingLocks(Blocking):
     list = blocking(AsyncLocks.list)
 
     def __call__(
-        self, name: str, *, ttl_s: float = TTL_S, wait_s: float | None = None, owner: str | None = None
+        self, name: str, *, ttl_s: Duration = TTL_S, wait_s: Duration | None = None, owner: str | None = None
     ) -> BlockingLock:
         """Return the named lock, for use in a `with` block.
 

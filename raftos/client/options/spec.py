@@ -7,6 +7,7 @@ from typing import Any, Literal, TypedDict
 
 from msgspec.structs import replace
 
+from raftos.client.arguments import Duration
 from raftos.client.machines import absolute_cwd
 from raftos.client.options.table import Kind, options_of
 from raftos.client.options.values import parse_signal
@@ -47,12 +48,12 @@ class TaskOptions(TypedDict, total=False):
     cwd: str
     access: AccessOption
     image: str
-    time_limit_s: float
-    lost_after_s: float
-    output_limit_bytes: int
+    time_limit_s: Duration
+    lost_after_s: Duration
+    output_limit_bytes: int | str
     secret_files: Sequence[str]
     stop_signal: str
-    stop_timeout_s: float
+    stop_timeout_s: Duration
     stop_target: StopTarget
     on_disconnect: OnDisconnect
 

@@ -18,7 +18,7 @@ from typing import Any, Unpack
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
@@ -219,7 +219,7 @@ class AsyncServices:
         json: Any = msgspec.UNSET,
         all_instances: bool = False,
         fan_out: FanOut | None = None,
-        timeout_s: float = 30.0,
+        timeout_s: Duration = 30.0,
     ) -> Any:
         """Request each `NAME[/PATH]` concurrently from its nearest instance, and combine the responses.
 
@@ -240,16 +240,17 @@ class AsyncServices:
         needs_tls = any(each.tls for call in calls for each in call.instances)
         context = (await self.tls_identity()).client_context() if needs_tls else None
         body = None if json is msgspec.UNSET else msgspec.json.encode(json)
-        return await Caller(body, context, timeout_s).gather(calls, fan_out or FanOut())
+        return await Caller(body, context, seconds("timeout_s", timeout_s)).gather(calls, fan_out or FanOut())
 
     async def wait(
-        self, name: str, *, version: int | None = None, timeout_s: float = WAIT_S
+        self, name: str, *, version: int | None = None, timeout_s: Duration = WAIT_S
     ) -> ServiceDetail | None:
         """Wait until exactly the desired instances run and are healthy. Returns None once it is removed.
 
         Pass the `version` that a change returned, so that a rollback is noticed however early it happens.
         Raises RaftosError with the reason if the rollout fails, and Unavailable at the timeout.
         """
+        timeout_s = seconds("timeout_s", timeout_s)
         deadline = time.monotonic() + timeout_s
         while True:
             try:

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from raftos.client.arguments import Duration
 from raftos.client.options.spec import TaskOptions, build_spec, given_options
 from raftos.errors import InvalidInput
 from raftos.launcher import layout
@@ -44,11 +45,11 @@ class ServiceOptions(TaskOptions, total=False):
     min_replicas: int
     max_replicas: int
     target_cpu_percent: int
-    scale_down_after_s: float
+    scale_down_after_s: Duration
     ports: Sequence[str]
     check: str
-    check_interval_s: float
-    check_timeout_s: float
+    check_interval_s: Duration
+    check_timeout_s: Duration
     check_host: str
     tls: bool
     reload_signal: str
@@ -56,10 +57,10 @@ class ServiceOptions(TaskOptions, total=False):
     routes: Sequence[str]
     rate_limit: int
     max_unavailable: int
-    replace_after_s: float
-    drain_s: float
-    min_healthy_s: float
-    healthy_deadline_s: float
+    replace_after_s: Duration
+    drain_s: Duration
+    min_healthy_s: Duration
+    healthy_deadline_s: Duration
     unset_env: Sequence[str]
     unset_labels: Sequence[str]
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
 from raftos.client.blocking import Blocking, blocking, blocking_handle
 from raftos.client.core import Core
 from raftos.client.machines import Ran, collect
@@ -62,8 +62,8 @@ class AsyncSessions:
         env: Mapping[str, str] | None = None,
         ports: Sequence[str] = (),
         app: App = "shell",
-        duration_s: float = 4 * 3600,
-        idle_s: float = 0,
+        duration_s: Duration = 4 * 3600,
+        idle_s: Duration = 0,
         unenforced: bool = False,
         secrets: Sequence[str] = (),
         access: AccessOption = "none",
@@ -79,8 +79,8 @@ class AsyncSessions:
             dict(env or {}),
             tuple(ports),
             app,
-            round(duration_s * 1000),
-            round(idle_s * 1000),
+            round(seconds("duration_s", duration_s) * 1000),
+            round(seconds("idle_s", idle_s) * 1000),
             unenforced,
             secrets=secret_variables(secrets) or msgspec.UNSET,
             access=msgspec.UNSET if access == "none" else access,
@@ -100,18 +100,20 @@ class AsyncSessions:
             if (cursor := page.cursor) is None:
                 return items
 
-    async def wait_running(self, session: str, *, timeout_s: float | None = None) -> SessionDetail:
+    async def wait_running(self, session: str, *, timeout_s: Duration | None = None) -> SessionDetail:
         """Wait until a session has a node. Raises Conflict if it is closed, TimeoutError."""
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while (found := await self.show(session)).state == "pending":  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
         if found.state != "running":
             raise Conflict(f"session {session} is {found.state}: {found.reason or 'open a new one'}")
         return found
 
-    async def extend(self, session: str, duration_s: float) -> SessionDetail:
+    async def extend(self, session: str, duration_s: Duration) -> SessionDetail:
         """Add to the duration of your session. Raises NotFound, Denied, Conflict, LimitReached."""
-        return await self._core.command(ExtendSession(session, round(duration_s * 1000)), _decode)
+        return await self._core.command(
+            ExtendSession(session, round(seconds("duration_s", duration_s) * 1000)), _decode
+        )
 
     async def close(self, session: str) -> SessionDetail:
         """Kill a session's processes. It stays `closing` while its node is down. Raises NotFound, Denied."""

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import suppress
 from typing import Any, Self
 
+from raftos.client.arguments import Duration, optional_seconds
 from raftos.client.blocking import Background, Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Conflict, NotFound, RaftosError
@@ -43,9 +44,9 @@ class AsyncSessionStream:
         ).login_path
         return stream
 
-    async def read(self, *, timeout_s: float | None = None) -> bytes:
+    async def read(self, *, timeout_s: Duration | None = None) -> bytes:
         """Wait for bytes; empty at the end. Raises TimeoutError, and Conflict or NotFound if it broke."""
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while True:
                 page, data = await self._page(), bytearray()
                 for piece in page.pieces:

@@ -2,6 +2,8 @@ import inspect
 
 import pytest
 
+from raftos.client.jobs import AsyncJobs
+from raftos.client.jobs.options import RunOptions
 from raftos.client.options.spec import build_spec
 from raftos.client.options.table import OPTIONS, options_of
 from raftos.client.services.definition import ServiceOptions, with_options
@@ -24,6 +26,11 @@ DECLARED = {
 @pytest.mark.parametrize("kind", DECLARED)
 def test_sdk_declares_every_option(kind):
     assert {option.argument.partition(".")[0] for option in options_of(kind)} <= DECLARED[kind].keys()
+
+
+def test_jobs_declare_the_options_that_they_pass_on():
+    passed = {*DECLARED["task"], *inspect.signature(AsyncJobs.submit).parameters}
+    assert RunOptions.__annotations__.keys() == passed - {"self", "argv", "cwd", "script", "args", "options"}
 
 
 def test_every_spec_field_has_an_option():

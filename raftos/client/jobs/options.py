@@ -1,0 +1,64 @@
+"""The keyword arguments of jobs, for type checkers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TypedDict
+
+from raftos.client.arguments import Duration, Needs, Word
+from raftos.client.files.upload import Progress
+from raftos.client.options.spec import AccessOption
+from raftos.client.tasks.template import Quote
+from raftos.state.domains.tasks.spec import OnDisconnect, StopTarget
+
+
+class JobOptions(TypedDict, total=False):
+    """The options of `tasks.submit`, except `cwd`."""
+
+    count: int | None
+    items: Sequence[Word] | None
+    key: str | None
+    after: Sequence[str]
+    priority: int
+    parallel: int | None
+    together: int | None
+    env: Mapping[str, Word] | None
+    cpu: float | str | None
+    memory: int | str | None
+    gpu: int | None
+    needs: Needs | None
+    where: Mapping[str, str] | None
+    ports: Sequence[str]
+    time_limit_s: Duration | None
+    retries: int
+    losses: int
+    lost_after_s: Duration | None
+    quote: Quote
+    placeholders: bool
+    replace: str
+    output_limit_bytes: int | str | None
+    large_output: bool
+    access: AccessOption | None
+    secrets: Sequence[str]
+    image: str | None
+    secret_files: Sequence[str]
+    stop_signal: str | None
+    stop_timeout_s: Duration | None
+    stop_target: StopTarget | None
+    name: str | None
+    on_disconnect: OnDisconnect | None
+
+
+class RunOptions(JobOptions, total=False):
+    """All options of `jobs.submit`."""
+
+    inputs: Sequence[str | Path]
+    keep_logs: bool
+    project: str | Path | None
+    module: str | None
+    exclude: Sequence[str]
+    package: str | None
+    extras: Sequence[str]
+    groups: Sequence[str]
+    progress: Progress | None
