@@ -8,9 +8,9 @@ from contextlib import closing
 from pathlib import Path
 
 from raftos.errors import StartupError
-from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RESTORED_EVENTS_SINCE, TRANSFERS_SINCE
+from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RESTORED_EVENTS_SINCE
 from raftos.state import migrations
-from raftos.state.domains.transfers.records import interrupt_transfers
+from raftos.state.domains.table import DOMAINS
 from raftos.state.recovery import RESTORED
 from raftos.state.restorability import BASE_SCHEMA
 from raftos.state.tally import CLUSTER_LEVEL, SCHEDULING, UNLIMITED, enabled_level
@@ -41,8 +41,9 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
             db.execute(_SET, (RESTORED, 1, UNLIMITED, FIRST_LEVEL))
             if paused:
                 db.execute(_SET, (SCHEDULING, 0, 0, FIRST_LEVEL))
-            if level >= TRANSFERS_SINCE:
-                interrupt_transfers(db)
+            for domain in DOMAINS:
+                if domain.on_adopt and domain.since <= level:
+                    domain.on_adopt(db)
             db.execute("DELETE FROM members")
             db.execute("UPDATE machine SET cluster_id = ?", (cluster_id,))
             db.execute("COMMIT")

@@ -219,6 +219,14 @@ class Domain:
     """`due(db, now_ms)` returns the commands to propose as time passes, such as expiries. It only reads; each
     command carries the version of the row that it was computed from, so that a stale one can be detected.
     """
+    on_adopt: Callable[[sqlite3.Connection], None] | None = None
+    """Runs on a backup's state before a new cluster starts from it (`adoption.py`)."""
+    on_restore: Callable[[sqlite3.Connection, Context, int], None] | None = None
+    """Runs in that cluster's first entry, with the wall-clock time (`recovery.py`)."""
+    check_restorable: Callable[[sqlite3.Connection], object] | None = None
+    """Decodes the rows that `on_restore` will read."""
+    revision_tallies: tuple[str, str] | None = None
+    """The domain's own revision and its first one that is not compacted, which a recovery raises."""
     upgrades: Mapping[int, str] = field(default_factory=dict)
     """For third-party domains: maps each state format below 10 to the SQL that upgrades it to the next
     format.

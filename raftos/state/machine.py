@@ -24,14 +24,12 @@ the log.
 from __future__ import annotations
 
 import sqlite3
-import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-from raftos.common.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
 from raftos.state.apply_batch import STAMPS, ApplyBatch, CommandTable, Stamp
 from raftos.state.background_apply import BackgroundApply
@@ -43,13 +41,12 @@ from raftos.state.events import EventBatch
 from raftos.state.reader import LocalReader, Reader
 from raftos.state.snapshot import Copied
 from raftos.state.space import DiskSpace, SpaceMeter, file_bytes
+from raftos.state.state_file import StateFile
 from raftos.state.storage import Applying, CannotApply, StateIncomplete
 from raftos.state.view import LongReads, StateView, Viewed
 from raftos.state.writer import StateWriter
 
 __all__ = ["Applying", "CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
-
-Seen = TypeVar("Seen")
 
 
 class _ViewRequest(NamedTuple):
@@ -82,18 +79,9 @@ class Machine:
         self._domains = domains
         self._max_requests = max_requests
         self._commands = CommandTable(domains)
-        self._schema = "".join(
-            (
-                tally.SCHEMA,
-                clock.SCHEMA,
-                events.SCHEMA,
-                dedup.SCHEMA,
-                *(domain.schema for domain in domains),
-            )
-        )
+        own = tally.SCHEMA + clock.SCHEMA + events.SCHEMA + dedup.SCHEMA
+        self._schema = own + "".join(domain.schema for domain in domains)
         self._upgrades = upgrades_of(domains)
-        self._copy_lock = threading.Lock()
-        self._long_reads = LongReads()
         self._view_request: _ViewRequest | None = None
         self._held_results: list[list[bytes]] = []
         """Results of the entries that `apply` ran before it paused to open a requested read view; retained so
@@ -103,12 +91,6 @@ class Machine:
         """If set, `Machine.apply` applies no log entries and raises CannotApply with this message."""
         self.on_resumed: Callable[[], None] = lambda: None
         self._pauses = 0
-        self._synced_folder_of: Path | None = None
-        self._sync_trouble = ""
-        self._disk_lock = threading.Lock()
-        """Serializes fsyncs: one that overlaps a failing fsync could report success although data was
-        lost.
-        """
         self._listeners: list[Callable[[Sequence[EventBatch]], None]] = []
         self._replaced_listeners: list[Callable[[], None]] = []
         self.tells_contents = False
@@ -127,6 +109,7 @@ class Machine:
         """
         self._db = storage.open_state(path, cluster_id, self._schema, self._upgrades)
         self._place = Place(path, current_file(path))
+        self._file = StateFile(self._place)
         self.space = SpaceMeter(self._place)
         try:
             self._load(self._place.path)
@@ -142,7 +125,7 @@ class Machine:
 
     def _new_writer(self, db: sqlite3.Connection, previous: StateWriter | None = None) -> StateWriter:
         declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
-        return StateWriter(db, self._commands, declared, self._max_requests, self._note_error, previous)
+        return StateWriter(db, self._commands, declared, self._max_requests, self._file.note_error, previous)
 
     @property
     def is_applying(self) -> bool:
@@ -301,7 +284,7 @@ class Machine:
             (_, receive), self._view_request = self._view_request, None
             try:
                 self.save()
-                view = StateView(self._place.path, self._long_reads)
+                view = StateView(self._place.path, self._file.long_reads)
             except (CannotApply, sqlite3.Error) as error:
                 receive(error)
             else:
@@ -397,7 +380,7 @@ class Machine:
             try:
                 storage.commit_nothing(self._db)
             except sqlite3.Error as error:  # A lasting error fails the next save, which reports it.
-                self._note_error(error)
+                self._file.note_error(error)
 
     @contextmanager
     def wal_pinned(self) -> Iterator[None]:
@@ -407,7 +390,7 @@ class Machine:
             self.extend_wal()
 
     def has_long_reads(self) -> bool:
-        return self._long_reads.count > 0
+        return self._file.long_reads.count > 0
 
     @contextmanager
     def writer_paused(self) -> Iterator[None]:
@@ -422,69 +405,6 @@ class Machine:
             resume, self.on_resumed = self.on_resumed, lambda: None
             resume()
 
-    def checkpoint(self, *, restart: bool = False) -> int:
-        """Run `storage.checkpoint`; call it on a thread. Raises CannotApply."""
-        with self._disk_lock:
-            path = self._place.path
-            # After a failed fsync the WAL may be incomplete on disk, so a power failure during a checkpoint
-            # could corrupt the database.
-            self._raise_if_sync_failed()
-            try:
-                return storage.checkpoint(path, restart=restart)
-            except (sqlite3.Error, OSError) as error:
-                if path != self._place.path:
-                    # The database file was replaced during the checkpoint, so the error no longer matters.
-                    return 0
-                self._note_error(error)
-                raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
-
-    def copy_to(self, path: Path, *, pinned: bool = False) -> Copied:
-        """Write a consistent copy of the state to `path`. Call it on a thread; `apply` may run meanwhile.
-
-        Returns the position recorded in the copy. Raises CannotApply, and leaves no file, on a disk error.
-        Copies are made one at a time, and nothing else may use `path`. A file named `COPY_NAME` in the
-        state's directory is removed when the state is opened.
-        """
-        with self._copy_lock, self._long_reads.running():
-            return self._copy(path, pinned=pinned)
-
-    def _copy(self, path: Path, *, pinned: bool) -> Copied:
-        while True:
-            source = self._place.path
-            try:
-                return snapshot.copy_state(source, path, pinned=pinned)
-            except (sqlite3.Error, OSError) as error:
-                # If the database file was replaced during the copy, the old file is gone: copy the new one.
-                if source != self._place.path:
-                    continue
-                if storage.is_damage(error):
-                    self._place.note_damage(source, error)
-                    raise CannotApply(f"cannot copy the state, which is damaged: {error}") from error
-                raise CannotApply(f"cannot copy the state: {error}; free some space") from error
-
-    def sync(self) -> int:
-        """Sync the saved state to disk, and return the log index that is now durable. Call it on a thread.
-
-        Raises CannotApply. After one failed sync, it and `checkpoint` always raise: see `sync_trouble`.
-        """
-        with self._disk_lock:
-            while True:
-                self._raise_if_sync_failed()
-                path, index = self._place.path, self.saved_index
-                try:
-                    storage.sync_log(path)
-                    if self._synced_folder_of != path:
-                        sync_folder(path.parent)
-                        sync_folder(path.parent.parent)
-                        self._synced_folder_of = path
-                except OSError as error:
-                    if self._place.path == path:
-                        self._note_lost_sync(error)
-                        raise CannotApply(f"cannot sync the state: {error}; check the disk") from error
-                else:
-                    if self._place.path == path:
-                        return index
-
     @property
     def sync_trouble(self) -> str:
         """The error of a failed sync, after which the process must exit; empty if there was none.
@@ -492,20 +412,7 @@ class Machine:
         After a failed fsync the lost pages look clean and later syncs succeed without them, so this process
         can no longer know which part of the state is durable.
         """
-        return self._sync_trouble
-
-    def _note_error(self, error: BaseException) -> None:
-        if storage.is_damage(error):
-            self._place.note_damage(self._place.path, error)
-        self._note_lost_sync(error)
-
-    def _note_lost_sync(self, error: BaseException) -> None:
-        if storage.is_lost_sync(error):
-            self._sync_trouble = f"cannot sync the state: {error}; check the disk and start again"
-
-    def _raise_if_sync_failed(self) -> None:
-        if self._sync_trouble:
-            raise CannotApply(self._sync_trouble)
+        return self._file.sync_trouble
 
     def replace(self, incoming: Path) -> None:
         """Switch to the state in `incoming`, a closed and synced file in this directory (`restore_file`).
@@ -532,7 +439,9 @@ class Machine:
         try:
             self._switch_to(copy, found)
         except Exception as error:
-            self._sync_trouble = f"cannot switch to the compacted state: {error}; start this member again"
+            self._file.sync_trouble = (
+                f"cannot switch to the compacted state: {error}; start this member again"
+            )
             raise
         self._stamps = stamps
 
@@ -555,27 +464,24 @@ class Machine:
         with suppress(OSError):  # The next startup removes any leftover database files.
             remove(old_path)
 
+    # Work on the file, for other threads. `StateFile` describes each method.
+
+    def checkpoint(self, *, restart: bool = False) -> int:
+        return self._file.checkpoint(restart=restart)
+
+    def copy_to(self, path: Path, *, pinned: bool = False) -> Copied:
+        return self._file.copy_to(path, pinned=pinned)
+
+    def sync(self) -> int:
+        return self._file.sync(lambda: self.saved_index)
+
     def tables(self) -> list[str]:
-        """Return the names of the tables that `damage` can check. Call both methods on a worker thread."""
-        return self._inspect_file(storage.tables)
+        """Return the names of the tables that `damage` can check."""
+        return self._file.inspect(storage.tables)
 
     def damage(self, table: str, *others: str, pace: Callable[[], None] | None = None) -> str | None:
         """Describe the on-disk corruption of tables, or return None. Raises sqlite3.Error if unreadable."""
-        return self._inspect_file(lambda path: storage.damage(path, table, *others, pace=pace))
-
-    def _inspect_file(self, inspect: Callable[[Path], Seen]) -> Seen:
-        """Call `inspect` with the current state file, and retry if the file was replaced meanwhile."""
-        while True:
-            path = self._place.path
-            try:
-                with self._long_reads.running():
-                    result = inspect(path)
-            except sqlite3.Error:
-                if path == self._place.path:
-                    raise
-            else:
-                if path == self._place.path:
-                    return result
+        return self._file.inspect(lambda path: storage.damage(path, table, *others, pace=pace))
 
     def check(self) -> None:
         """Raise AssertionError with a message for each violated invariant."""
@@ -593,7 +499,7 @@ class Machine:
     def close(self) -> None:
         """Close the file, without saving."""
         self._cancel_background()
-        if self._sync_trouble:
+        if self._file.sync_trouble:
             storage.close_unmoved(self._db)
         else:
             self._db.close()

@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftos.common.cron import time_text
 from raftos.levels import RECOVERY_SINCE, RESTORED_EVENTS_SINCE
 from raftos.state.command import encode_entry
 from raftos.state.domain import Context
-from raftos.state.domains import access, cluster, etcd
+from raftos.state.domains import access, cluster
 from raftos.state.domains.access import principals
-from raftos.state.domains.triggers import records
-from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, EVENTS_RESUMED, ROW_BYTES, STATE_BYTES
+from raftos.state.domains.table import DOMAINS
+from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, EVENTS_RESUMED
 
 RESTORED = "cluster.restored"
 """A tally that is 1 from a restore until the new cluster's first entry."""
@@ -58,7 +57,9 @@ def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_
     if is_restore:
         context.counts[RESTORED] = 0
         _age_tokens(db, context, wall_ms - max(time_ms, context.time_ms) - context.counts[CLOCK_AHEAD])
-        _skip_occurrences(db, context, wall_ms)
+        for domain in DOMAINS:
+            if domain.on_restore:
+                domain.on_restore(db, context, wall_ms)
 
 
 def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
@@ -72,8 +73,9 @@ def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> 
         counts[EVENTS_DROPPED] = context.revision
         db.execute("DELETE FROM events")
     context.revision += 1
-    counts[etcd.REVISION] = raised(counts[etcd.REVISION], wall_ms)
-    counts[etcd.COMPACTED] = counts[etcd.REVISION] + 1
+    for revision, compacted in filter(None, (domain.revision_tallies for domain in DOMAINS)):
+        counts[revision] = raised(counts[revision], wall_ms)
+        counts[compacted] = counts[revision] + 1
 
 
 def _age_tokens(db: sqlite3.Connection, context: Context, elapsed_ms: int) -> None:
@@ -83,14 +85,3 @@ def _age_tokens(db: sqlite3.Connection, context: Context, elapsed_ms: int) -> No
             "UPDATE tokens SET expires_ms = expires_ms - ? WHERE expires_ms IS NOT NULL", (elapsed_ms,)
         )
         context.counts[access.CHANGES] += 1
-
-
-def _skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
-    """The old cluster has run what was queued or became due after the backup."""
-    for (size_bytes,) in db.execute("DELETE FROM trigger_queue RETURNING length(occurrence)").fetchall():
-        context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
-    for record in records.load_all(db):
-        record.cursor = max(record.cursor, wall_ms) if record.settings.source.cron else context.revision - 1
-        record.queued, record.blocked = 0, False
-        record.gap = f"occurrences before the restore at {time_text(wall_ms)} were skipped"
-        db.execute("UPDATE triggers SET record = ? WHERE name = ?", (records.encode(record), record.name))

@@ -10,7 +10,6 @@ from raftos import levels
 from raftos.errors import UNDECODABLE
 from raftos.state import clock, dedup, events, migrations, storage, tally
 from raftos.state.domains.table import DOMAINS
-from raftos.state.domains.triggers import records
 from raftos.state.integrity import find_damage
 
 BASE_SCHEMA = "".join(
@@ -59,8 +58,9 @@ def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
     for table, names in _expected_columns(level).items():
         if not names <= columns.get(table, names):
             return f"the table {table!r} has the wrong columns"
-    if "triggers" in columns:
-        records.load_all(db)  # The first entry of a restored cluster rewrites them.
+    for domain in DOMAINS:
+        if domain.check_restorable and domain.name in columns:
+            domain.check_restorable(db)
     return None
 
 

@@ -110,7 +110,7 @@ def test_checkpoint_during_a_copy_does_not_block_the_writer(
     reading.execute("SELECT * FROM machine").fetchone()
     feeder.do(kv.Put("b", bytes(50_000)))
     monkeypatch.setattr(storage, "READER_WAIT_S", 3600)  # Any wait makes the test time out.
-    with feeder.machine._long_reads.running():
+    with feeder.machine._file.long_reads.running():
         asyncio.run(checkpoint(feeder.machine))
     reading.close()
     feeder.machine.checkpoint()

@@ -124,5 +124,6 @@ DOMAIN = Domain(
     kept_bytes=kept_bytes,
     grows={Txn: _stores},
     due=due,
+    revision_tallies=(REVISION, COMPACTED),
     check=check,
 )

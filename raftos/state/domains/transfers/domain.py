@@ -153,5 +153,6 @@ DOMAIN = Domain(
     commands={StartTransfer: apply_start, AdvanceTransfer: steps.apply_advance},
     queries={ListTransfers: records.list_transfers},
     answers=ANSWERS,
+    on_adopt=records.interrupt_transfers,
     check=check,
 )

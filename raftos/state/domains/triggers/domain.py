@@ -59,5 +59,7 @@ DOMAIN = Domain(
     tallies={TRIGGERS: Tally(MAX_TRIGGERS, TRIGGERS_SINCE)},
     kept_bytes=kept_bytes,
     grows=dict.fromkeys((types.PutTrigger, types.FireTrigger, steps.Advance), lambda _: True),
+    on_restore=records.skip_occurrences,
+    check_restorable=records.load_all,
     check=check,
 )

@@ -6,6 +6,7 @@ import sqlite3
 
 import msgspec
 
+from raftos.common.cron import time_text
 from raftos.state.command import Ok, Rejected, encode_compact
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
@@ -19,6 +20,7 @@ from raftos.state.domains.triggers.types import (
     TriggerSource,
 )
 from raftos.state.limits import shown
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 
 class Occurrence(msgspec.Struct, frozen=True):
@@ -149,3 +151,14 @@ def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str:
     if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):
         return ""
     return f"its owner needs write grants for tasks and trigger:{record.name}"
+
+
+def skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
+    """The old cluster has run what was queued or became due after the backup."""
+    for (size_bytes,) in db.execute("DELETE FROM trigger_queue RETURNING length(occurrence)").fetchall():
+        context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
+    for record in load_all(db):
+        record.cursor = max(record.cursor, wall_ms) if record.settings.source.cron else context.revision - 1
+        record.queued, record.blocked = 0, False
+        record.gap = f"occurrences before the restore at {time_text(wall_ms)} were skipped"
+        db.execute("UPDATE triggers SET record = ? WHERE name = ?", (encode(record), record.name))
