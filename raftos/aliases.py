@@ -26,6 +26,7 @@ MODULES: dict[str, str] = {
     "raftos.client.sending": "raftos.client.files.sender",
     "raftos.client.syncing": "raftos.client.files.dir_sync",
     "raftos.client.uploading": "raftos.client.files.upload",
+    "raftos.rpc.roles": "raftos.member.policy.roles",
     "raftos.services": "raftos.rpc",
     "raftos.services.stores": "raftos.rpc.chunks",
     "raftos.services.table": "raftos.rpc.registry",

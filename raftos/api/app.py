@@ -72,7 +72,7 @@ OPEN_ROUTES = frozenset(
 """Routes that need no credential: health checks, public keys, documentation, the dashboard and login."""
 
 NAMED = {"/metrics": "metrics", "/v1/batch": "batch"}
-"""Path -> permission name in `rpc/roles.py`, for routes whose handlers do not authorize requests
+"""Path -> permission name in `member/policy/table.py`, for routes whose handlers do not authorize requests
 themselves.
 """
 IDENTIFY_S = 1.0

@@ -9,17 +9,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from raftos.config import Config
 from raftos.consensus.base import Consensus, Handler, Role
-from raftos.errors import (
-    InvalidInput,
-    RaftosError,
-    Unavailable,
-)
+from raftos.errors import InvalidInput, RaftosError, Unavailable
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member.admission import AdmissionControl
 from raftos.member.agents import agent_calls, agent_relay
@@ -35,6 +32,9 @@ from raftos.member.health.shared_uids import shared_uid_alarms
 from raftos.member.health.trust import StateTrust
 from raftos.member.health.witness import Witness
 from raftos.member.policy.rate import RateLimiter
+from raftos.member.policy.rules import Rule
+from raftos.member.policy.secrets import check_spec
+from raftos.member.policy.table import REQUESTS, UNDECLARED
 from raftos.member.reads import Consistency, StateReads
 from raftos.member.requests.checked_writes import in_order
 from raftos.member.requests.feature_gate import BOOTSTRAPPING, not_enabled
@@ -45,7 +45,7 @@ from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, StateHash, Status
 from raftos.state.command import Query, tag_of
-from raftos.state.domains import access, agents, members, secrets, usage
+from raftos.state.domains import access, agents, members, secrets
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
@@ -103,7 +103,7 @@ class Member:
             guard=self.disk_guard,
             reads=reads,
             roster=self.roster,
-            cipher=self.secret_cipher,
+            spec_rule=Rule(lookup=partial(check_spec, self.secret_cipher)),
             admission=self.admission,
         )
         self.submit, self.submit_own = writes.submit, writes.submit_own
@@ -177,14 +177,13 @@ class Member:
         admitted: list[Admitted] = []
         rejected: dict[int, RaftosError] = {}
         for index, original in enumerate(queries):
-            query = original
-            # Give the usage query the current time, so that it can count the run time of unfinished tasks.
-            if type(original) is usage.GetUsage:
+            query, name = original, tag_of(type(original))
+            if REQUESTS.get(name, UNDECLARED).timed:
                 query = msgspec.structs.replace(original, now_ms=self.consensus.cluster_time_ms())
             try:
-                rule = self.allow(who, tag_of(type(query)), query)
+                rule = self.allow(who, name, query)
                 if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):
-                    raise not_enabled(tag_of(type(query)), query.min_level, level, self.roster)
+                    raise not_enabled(name, query.min_level, level, self.roster)
                 checked = Guarded(query, who, rule) if rule.lookup or rule.answer else query
                 admitted.append(checked if budget is None else Metered(checked, budget))
             except RaftosError as error:

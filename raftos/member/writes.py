@@ -3,37 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 
 import msgspec
 
 from raftos.consensus.base import Consensus
-from raftos.errors import (
-    Denied,
-    InvalidInput,
-    RaftosError,
-    Unauthorized,
-)
-from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
+from raftos.errors import Denied, InvalidInput, RaftosError, Unauthorized
+from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member.admission import AdmissionControl
 from raftos.member.auth import ownership
 from raftos.member.auth.authorizer import Authorizer
-from raftos.member.auth.signatures import check_signatures
-from raftos.member.handlers.secret_cipher import SecretCipher
-from raftos.member.handlers.trigger_sources import check_source
 from raftos.member.health import disk_guard
 from raftos.member.health.trust import StateTrust
-from raftos.member.policy.rules import Rule
-from raftos.member.policy.secrets import check_spec
+from raftos.member.policy import roles
+from raftos.member.policy.rules import Request, Rule
+from raftos.member.policy.table import REQUESTS, UNDECLARED
 from raftos.member.reads import StateReads
 from raftos.member.requests.checked_writes import CheckedWrites, in_order
 from raftos.member.requests.feature_gate import not_enabled
 from raftos.member.requests.proposer import Outcome, Proposer, Settle, Write, settle_uploads
 from raftos.member.roster import Roster
-from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
-from raftos.state.command import REQUEST_ID_BYTES, Command, tag_of
-from raftos.state.domains import access, agents, chat, ledger, tasks, triggers
+from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
+from raftos.state.domains import access
 from raftos.state.features import required_level
 from raftos.state.machine import Machine
 
@@ -42,8 +33,6 @@ Done = Callable[[str, str, str, str, RaftosError | None], None]
 
 _SUBJECTS = ("user", "target", "node", "name", "id")
 """Request fields that can be the subject of an audit entry, in order of preference."""
-
-_PREPARED = (agents.Forget, tasks.Cancel, tasks.Retry, ledger.PostTransfers, ledger.PlaceHold)
 
 
 class WritePath:
@@ -57,7 +46,7 @@ class WritePath:
         guard: disk_guard.DiskGuard,
         reads: StateReads,
         roster: Roster,
-        cipher: SecretCipher,
+        spec_rule: Rule,
         admission: AdmissionControl,
     ) -> None:
         self._consensus = consensus
@@ -67,7 +56,7 @@ class WritePath:
         self._disk_guard = guard
         self._reads = reads
         self._roster = roster
-        self._spec_rule = Rule(lookup=partial(check_spec, cipher))
+        self._spec_rule = spec_rule
         self._proposer = Proposer(consensus, machine, admission)
         self.on_done: Done = lambda *_: None
         """Called for each request that the audit log records."""
@@ -114,47 +103,34 @@ class WritePath:
             try:
                 if request_id is not None and len(request_id) != REQUEST_ID_BYTES:
                     raise InvalidInput(f"`request_id` has to be a version 7 UUID of {REQUEST_ID_BYTES} bytes")
-                if (rule := batch.simple.get(type(command))) is not None:
-                    if rule.check:
-                        rule.check(who, command)
-                    if type(command) is chat.Post:
-                        sender = who.name if who.role == "user" else command.sender
-                        command = chat.Post(command.room, sender, command.text, command.reply_to, who.name)
+                if (known := batch.simple.get(type(command))) is not None:
+                    check, sign = known
+                    if check:
+                        check(who, command)
+                    if sign:
+                        command = sign(who, command, LEVEL)
                     command.validate()
                     batch.admitted[index] = request_id, command
                     continue
-                rule = self._authorizer.allow(who, tag_of(type(command)), command, internal=command.internal)
-                stamped = self._admit(who, command)
+                request = REQUESTS.get(name := tag_of(type(command)), UNDECLARED)
+                rule = self._authorizer.allow(who, name, command, internal=command.internal)
+                stamped = self._admit(who, command, request)
                 if rule.lookup:
                     batch.lookups[index] = rule, command
-                if isinstance(command, _PREPARED):
+                if request.prepare:
                     batch.simple.clear()  # Drop cached authorizations: they may expire during the await.
-                    await self._prepare(who, command, deadline)
-                batch.admit(index, (request_id, stamped), rule, self._machine.level)
+                    await request.prepare(self, who, command, deadline)
+                batch.admit(index, (request_id, stamped), request, rule, self._machine.level)
             except RaftosError as error:
                 batch.refused[index] = error
         return batch
 
     async def check_write(self, who: Identity, command: Command, deadline: float) -> None:
         """Check a command's permission, fields and secrets without proposing it. Raises RaftosError."""
-        self._authorizer.allow(who, tag_of(type(command)), command)
-        lookups = self._secret_lookups(who, {0: (None, self._admit(who, command))})
+        self._authorizer.allow(who, name := tag_of(type(command)), command)
+        lookups = self._secret_lookups(who, {0: (None, self._admit(who, command, REQUESTS[name]))})
         if rejected := await self._authorizer.look_up(who, lookups, deadline):
             raise rejected[0]
-
-    async def _prepare(self, who: Identity, command: Command, deadline: float) -> None:
-        """Run a command's checks before it is proposed, such as verifying signatures. Raises RaftosError.
-
-        Before an agent is deleted, this revokes its token.
-        """
-        if isinstance(command, ledger.PostTransfers):
-            await check_signatures(command.transfers)
-        elif isinstance(command, ledger.PlaceHold):
-            await check_signatures([command.transfer], command.timeout_ms)
-        elif isinstance(command, agents.Forget) and who is not MEMBER:  # An expired agent may return.
-            await self._revoke_agent(command.name, deadline)
-        elif isinstance(command, tasks.Cancel | tasks.Retry):
-            ownership.check_id_range(command)
 
     def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
         """Return an access check for each command whose task specification refers to secrets.
@@ -184,15 +160,10 @@ class WritePath:
             subject = f"{request.name} {request.principal}"
         self.on_done(who.name or subject, who.address, name, subject, error)
 
-    async def _revoke_agent(self, name: str, deadline: float) -> None:
-        """Revoke the token of a down agent whose record is about to be deleted.
-
-        The revocation comes first, because without the record the token could not be traced to the agent.
-        """
+    async def query_own(self, query: Query, deadline: float) -> object:
+        """Return the result or the error of a small linearizable query. Raises Unavailable."""
         await self._consensus.read_barrier(deadline)
-        found = self._reads.query_now(agents.Get(name))
-        if isinstance(found, agents.Agent) and found.state == "down":
-            await self.submit_own(access.RevokeAgent(found.id), deadline)
+        return self._reads.query_now(query)
 
     async def submit_own(self, command: Command, deadline: float) -> None:
         """Commit a command with the member's own identity. Raises the command's error, or Unavailable."""
@@ -200,18 +171,19 @@ class WritePath:
         if isinstance(outcome, RaftosError):
             raise outcome
 
-    def _admit(self, who: Identity, command: Command) -> Command:
-        """Validate a command and add the caller's identity to it. Raises InvalidInput, NotEnabled,
-        NotReady.
-        """
+    def _admit(self, who: Identity, command: Command, request: Request) -> Command:
+        """Validate a command, and add its caller to it. Raises InvalidInput, NotEnabled, NotReady."""
         self._trust.require()
         level = self._machine.level
         if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
             raise not_enabled(tag_of(type(command)), needed, level, self._roster)
-        command = command if who is MEMBER else ownership.with_origin(roles.signed(command, who), who, level)
-        if isinstance(command, (chat.Post, chat.Edit)) and level >= POLICIES_SINCE:
-            command = msgspec.structs.replace(command, login=who.name)
+        if request.sign:
+            command = request.sign(who, command, level)
+        if who is not MEMBER:
+            if request.owner:
+                command = msgspec.structs.replace(command, **{request.owner: who.name})
+            command = ownership.with_origin(command, who, level)
         command.validate()
-        if isinstance(command, triggers.PutTrigger):
-            check_source(command.source)
+        if request.validate:
+            request.validate(command)
         return command

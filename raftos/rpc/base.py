@@ -31,7 +31,7 @@ class Identity(msgspec.Struct, frozen=True):
 
     name: str
     role: Role | None = None
-    """The caller's role (`rpc/roles.py`); None if it is unauthenticated."""
+    """The caller's role (`member/policy/table.py`); None if it is unauthenticated."""
     token: str = ""
     """The id of the caller's token; empty if the credential is not stored in the state."""
     expires_ms: int | None = None

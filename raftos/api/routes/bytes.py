@@ -27,7 +27,7 @@ NEEDS: Mapping[tuple[str, str], str] = {
     ("PUT", STORE): "stores.keep",
     ("GET", STORE): "stores.read",
 }
-"""(method, path) -> the command, query or RPC that the client needs permission for (`rpc/roles.py`)."""
+"""(method, path) -> the command, query or RPC that the client needs permission for."""
 
 
 def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:

@@ -11,9 +11,9 @@ import msgspec
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, RaftosError, Unauthorized
 from raftos.member.auth.credentials import Credentials
+from raftos.member.policy import roles
 from raftos.member.policy.events import Read
-from raftos.member.policy.rules import PUBLIC, Rule, rule_for
-from raftos.rpc import roles
+from raftos.member.policy.rules import PUBLIC, Rule
 from raftos.rpc.base import MEMBER, Identity
 from raftos.security.keys import login_of
 from raftos.state.domains.tasks import owners
@@ -85,7 +85,7 @@ class Authorizer:
             raise Denied(f"{name} creates something that outlives a JWT or task; use the login's own token")
         if who.is_personal and name in roles.NEEDS_PASSWORD_LOGIN:
             raise Denied(f"a personal token cannot be used for {name}; log in with your password")
-        rule = rule_for(who, name)
+        rule = roles.rule_for(who, name)
         if rule.check and request is not None:
             rule.check(who, request)
         return rule

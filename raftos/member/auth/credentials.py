@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftos.launcher import layout
-from raftos.rpc import roles
+from raftos.member.policy import roles
 from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
 from raftos.state.domains.access import Credential

@@ -5,9 +5,13 @@ from __future__ import annotations
 import sqlite3
 from functools import partial
 
+import msgspec
+
 from raftos.errors import Denied
+from raftos.levels import POLICIES_SINCE
 from raftos.rpc.base import Identity
 from raftos.rpc.beacons import CHAT_TOPICS, Announce, ListTopic
+from raftos.state.command import Command
 from raftos.state.domains import chat
 from raftos.state.domains.access.grants import Mode
 from raftos.state.domains.chat import queries
@@ -28,3 +32,17 @@ def search(db: sqlite3.Connection, who: Identity, query: chat.Search) -> chat.Fo
     if query.room is not None:
         who.grants.require("read", "chat", query.room)
     return queries.search(db, query, partial(who.grants.allows, "read", "chat"))
+
+
+def sign_post(who: Identity, post: chat.Post, level: int) -> Command:
+    """Only roles above `user` can post under another name."""
+    sender = who.name if who.role == "user" else post.sender
+    login = who.name if level >= POLICIES_SINCE else post.login
+    return chat.Post(post.room, sender, post.text, post.reply_to, login)
+
+
+def sign_change(who: Identity, command: chat.Edit | chat.Redact | chat.Mark, level: int) -> Command:
+    fields = ["reader" if isinstance(command, chat.Mark) else "sender"] if who.role == "user" else []
+    if isinstance(command, chat.Edit) and level >= POLICIES_SINCE:
+        fields.append("login")
+    return msgspec.structs.replace(command, **dict.fromkeys(fields, who.name))

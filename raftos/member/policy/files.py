@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -143,3 +144,11 @@ def read_content(db: sqlite3.Connection, who: Identity, query: inodes.OpenConten
     if isinstance(query, inodes.GetLayout):
         return inode_queries.layout(db, query, partial(_is_visible, who.grants))
     return inode_queries.open_content(db, query, partial(_is_visible, who.grants))
+
+
+def check_write(who: Identity, request: Any) -> None:
+    who.grants.require("write", "files", request.save.path)
+
+
+def limit_purge(who: Identity, command: files.Purge, _level: int) -> files.Purge:
+    return msgspec.structs.replace(command, only_path=True) if who.role == "user" else command

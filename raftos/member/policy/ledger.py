@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
+from raftos.member.auth.signatures import check_signatures
 from raftos.rpc.base import Identity
 from raftos.rpc.contracts import CallContract
 from raftos.state.domains import ledger, usage
@@ -48,3 +49,12 @@ def own_usage(db: sqlite3.Connection, who: Identity, query: usage.GetUsage) -> u
 
 def own_budget(db: sqlite3.Connection, who: Identity, _query: usage.ListBudgets) -> usage.Budgets:
     return records.budgets_of(db, who.principal)
+
+
+async def verify_signatures(
+    _member: object, _who: Identity, command: ledger.PostTransfers | ledger.PlaceHold, _deadline: float
+) -> None:
+    if isinstance(command, ledger.PlaceHold):
+        await check_signatures([command.transfer], command.timeout_ms)
+    else:
+        await check_signatures(command.transfers)

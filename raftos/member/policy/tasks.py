@@ -5,10 +5,13 @@ from __future__ import annotations
 import sqlite3
 from typing import Any
 
+import msgspec
+
 from raftos.errors import Denied, NotFound
 from raftos.rpc.base import Identity
 from raftos.state.domains import tasks
 from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.sessions import ListSessions, SessionPage
 from raftos.state.domains.sessions import queries as sessions
 from raftos.state.domains.tasks import queries, summaries
@@ -70,3 +73,11 @@ def _require_own(db: sqlite3.Connection, who: Identity, task: str) -> None:
     check_id(task)
     if owned(db, who.principal, [task]) != [True]:
         raise NotFound(f"you have no task {task}; your policy shows only your own tasks")
+
+
+def isolate(who: Identity, command: tasks.Submit, _level: int) -> tasks.Submit:
+    """Restrict the tasks of anyone but an admin to isolated nodes, whatever their spec says."""
+    if who.may_learn_secret:
+        return command
+    spec = msgspec.structs.replace(command.spec, where={**command.spec.where, ISOLATED: "yes"})
+    return msgspec.structs.replace(command, spec=spec)

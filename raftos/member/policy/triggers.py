@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import sqlite3
 
+from raftos.member.handlers.trigger_sources import check_source
 from raftos.rpc.base import Identity
-from raftos.state.domains.triggers import ListTriggers, TriggerCommand, Triggers, queries
+from raftos.state.domains.triggers import ListTriggers, PutTrigger, TriggerCommand, Triggers, queries
 
 
 def check_launch(who: Identity, command: TriggerCommand) -> None:
@@ -17,3 +18,7 @@ def check_launch(who: Identity, command: TriggerCommand) -> None:
 def list_triggers(db: sqlite3.Connection, who: Identity, query: ListTriggers) -> Triggers:
     found = queries.list_triggers(db, query).items
     return Triggers([each for each in found if who.grants.allows("read", "trigger", each.name)])
+
+
+def validate(command: PutTrigger) -> None:
+    check_source(command.source)

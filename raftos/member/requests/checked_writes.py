@@ -7,13 +7,9 @@ from typing import TypeVar
 
 from raftos.errors import RaftosError
 from raftos.levels import LEVEL
-from raftos.member.policy.rules import Rule
+from raftos.member.policy.rules import Check, Request, Rule, Sign
 from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
-from raftos.state.domains import chat, files, inodes, kv
-
-SIMPLE = frozenset({kv.Put, kv.Increment, kv.Delete, kv.Touch, kv.Txn, chat.Post})
-"""Commands that are not prepared or audited, and name no task, upload or secret. Only a post is signed."""
 
 Value = TypeVar("Value")
 
@@ -22,23 +18,20 @@ class CheckedWrites:
     def __init__(self) -> None:
         self.admitted: dict[int, Write] = {}
         self.refused: dict[int, RaftosError] = {}
-        self.simple: dict[type[Command], Rule] = {}
-        """SIMPLE kinds that passed every check once. Further ones need only `Rule.check` and `validate`."""
+        self.simple: dict[type[Command], tuple[Check | None, Sign | None]] = {}
+        """The kinds with `Request.simple` that have passed every check once."""
         self.others: dict[int, Write] = {}
         """The admitted writes of all other kinds."""
         self.lookups: dict[int, tuple[Rule, Command]] = {}
         self.uploads: dict[int, Command] = {}
 
-    def admit(self, place: int, write: Write, rule: Rule, level: int) -> None:
+    def admit(self, place: int, write: Write, request: Request, rule: Rule, level: int) -> None:
         _, command = self.admitted[place] = write
-        if type(command) in SIMPLE and not rule.lookup and level == LEVEL:
-            self.simple[type(command)] = rule
+        if request.simple and not rule.lookup and level == LEVEL:
+            self.simple[type(command)] = rule.check, request.sign
             return
         self.others[place] = write
-        if (
-            isinstance(command, files.Commit | files.CommitMany | files.Part | inodes.SaveInode)
-            and command.upload
-        ):
+        if request.uploads and getattr(command, "upload", None):
             self.uploads[place] = command
 
     def accepted(self) -> list[Write]:

@@ -11,7 +11,7 @@ from raftos.member.auth.access import AccessService
 from raftos.member.auth.authorizer import Authorizer
 from raftos.member.auth.credentials import Credentials
 from raftos.member.auth.ownership import refusals
-from raftos.rpc import roles
+from raftos.member.policy import roles
 from raftos.rpc.access import GetCode, GetJwt, GetS3Keys, LogOut
 from raftos.rpc.base import Identity
 from raftos.security import keys

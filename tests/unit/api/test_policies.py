@@ -9,12 +9,12 @@ import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RateLimited
 from raftos.member.policy.rate import RateLimiter
-from raftos.member.requests.checked_writes import SIMPLE
-from raftos.rpc import roles
+from raftos.member.policy.rules import Request
+from raftos.member.policy.table import REQUESTS
 from raftos.rpc.base import Identity
-from raftos.state.command import tag_of
 from raftos.state.domains.access import Origin, SetDefaultPolicy, SetPolicy
 from raftos.state.domains.access.grants import Grants, compile_grants, parse_resource
+from raftos.state.domains.table import OFFERED
 from raftos.state.domains.tasks import Spec, Submit
 from tests.unit.api.harness import Api
 from tests.unit.api.policy_cases import base64
@@ -332,9 +332,10 @@ def test_every_write_of_a_batch_is_checked(tmp_path):
 
 
 def test_simple_commands_need_none_of_the_checks_they_skip():
-    signed = roles.SIGNED.keys() - {"chat.post"}  # The short path signs a post itself; see test_batching.py.
-    for kind in SIMPLE:
-        assert tag_of(kind) not in {*roles.AUDITED, *roles.OWNED, *signed}
+    simple = {OFFERED[name]: request for name, request in REQUESTS.items() if request.simple}
+    assert simple
+    for kind, request in simple.items():
+        assert request == Request(request.role, request.rule, sign=request.sign, simple=True)
         assert not {"origin", "spec"}.intersection(kind.__struct_fields__)
 
 

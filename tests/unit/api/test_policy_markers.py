@@ -11,9 +11,8 @@ from raftos.api.routes.bytes import NEEDS
 from raftos.api.routes.domains import path_of
 from raftos.gateways.etcd.gateway import STREAMS
 from raftos.gateways.s3.gateway import BUCKET, OBJECT, SERVICE
+from raftos.member.policy import roles
 from raftos.member.policy.events import EVENT_RULES
-from raftos.member.policy.rules import RULES
-from raftos.rpc import roles
 from raftos.rpc.registry import SERVICES
 from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.table import EVENTS, OFFERED, QUERIES
@@ -42,9 +41,7 @@ LOGIN_VERBS = [
 ]
 
 
-def test_every_request_and_event_has_a_rule_and_a_case():
-    assert roles.MAY["user"] - set(RULES) == set()
-    assert set(RULES) <= set(roles.NEEDED)
+def test_every_event_has_a_rule_and_every_request_a_case():
     assert set(EVENT_RULES) == set(EVENTS)
     tested = {case.name for case in CASES} | {*LOGIN_VERBS, "logout", "metrics", "batch", "events"}
     assert roles.MAY["user"] - tested == set()

@@ -9,7 +9,7 @@ import pytest
 
 from raftos.errors import Denied, NotFound
 from raftos.member.policy.events import audience_of, check_watch
-from raftos.member.policy.rules import rule_for
+from raftos.member.policy.roles import rule_for
 from raftos.rpc.base import Identity
 from raftos.rpc.beacons import Announce, ListTopic
 from raftos.state import db_files, storage

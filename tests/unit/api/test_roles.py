@@ -1,4 +1,4 @@
-"""Authorization on every entry point: each role can do exactly what `rpc/roles.py` lists."""
+"""Authorization on every entry point: each role can do exactly what `member/policy/table.py` lists."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftos.api.app import NAMED, OPEN_ROUTES
 from raftos.api.routes.bytes import NEEDS
 from raftos.api.routes.domains import path_of
 from raftos.member.auth.audit import Audit
-from raftos.rpc import roles
+from raftos.member.policy import roles, table
 from raftos.rpc.base import MEMBER
 from raftos.rpc.registry import SERVICES
 from raftos.security import keys, passwords
@@ -48,7 +48,7 @@ async def token_of(api: Api, role: Role, **more: Any) -> str:
 def test_every_request_type_has_exactly_one_role() -> None:
     known = {*OFFERED, *QUERIES, *VERBS, *NAMED.values(), "events"}
     assert set(roles.NEEDED) == known
-    assert sum(len(names.split()) for names in roles._ADDED.values()) == len(known)
+    assert sum(len(names.split()) for names in table._TABLE) == len(known)
 
 
 @pytest.mark.parametrize(

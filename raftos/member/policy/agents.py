@@ -1,0 +1,14 @@
+"""Prepares the deletion of an agent."""
+
+from raftos.member.policy.rules import OwnRequests
+from raftos.rpc.base import MEMBER, Identity
+from raftos.state.domains import access, agents
+
+
+async def revoke_token(member: OwnRequests, who: Identity, command: agents.Forget, deadline: float) -> None:
+    """The revocation comes first, because without the record the token could not be traced to the agent."""
+    if who is MEMBER:  # An agent that has only expired may return.
+        return
+    found = await member.query_own(agents.Get(command.name), deadline)
+    if isinstance(found, agents.Agent) and found.state == "down":
+        await member.submit_own(access.RevokeAgent(found.id), deadline)
