@@ -37,6 +37,7 @@ never falls.
 |       |         | `chat.reopen`, the TTL of `kv.increment`, whether a repeated hold has ended       |
 |       |         | usage survives a cluster time that is ahead                                       |
 |       |         | the number of each principal's queued tasks                                       |
+|       |         | volumes keep their path, encrypted moves, transfers on a drained node             |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -297,6 +298,9 @@ SCHEDULE_REWIND_SINCE = 7
 
 QUEUE_COUNTS_SINCE = 7
 """The state counts each principal's queued tasks, so that checking their limit reads one row."""
+
+VOLUME_PATHS_SINCE = 7
+"""A volume keeps its path, its move is encrypted, and a drained node allows its export and import."""
 
 
 def unknown(level: int) -> str:

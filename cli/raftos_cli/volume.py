@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
+from raftos.errors import RaftosError, Unavailable
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
+from raftos_cli.service.display import last_lines
 from raftos_cli.task.display import age_text
 
 if TYPE_CHECKING:
@@ -19,6 +22,7 @@ if TYPE_CHECKING:
     from raftos.state.domains.transfers import Transfer
 
 WAIT_S, POLL_S = 10.0, 0.2
+MAX_CRASHES, SETTLE_S = 5, 2.0
 
 volume = Group(
     "volume",
@@ -79,11 +83,20 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
     )
 
 
+@volume.command("chown", examples="raftos volume chown data ann")
+@click.argument("name", type=Text(), shell_complete=volume_names)
+@click.argument("principal", type=Text())
+@pass_invocation
+def chown(run: Invocation, name: str, principal: str) -> None:
+    """Give an unused volume to a user, to token:ID or to `cluster`; for admins."""
+    with run.client() as client:
+        changed = client.volumes.chown(name, principal)
+    run.output.data(changed, lambda: f"{changed.name} now belongs to {changed.owner}.")
+
+
 def _wait(run: Invocation, client: Client, started: Transfer) -> Transfer:
     run.output.say(f"The {started.kind} has started, and continues without this command.")
     done = client.volumes.wait(started)
-    if done.warning:
-        run.output.warn(done.warning)
     run.output.data(done, lambda: None)
     return done
 
@@ -138,13 +151,34 @@ def move(run: Invocation, name: str, node: str, wait: bool) -> None:
     with run.client() as client:
         started = client.volumes.move(name, node)
         if not wait:
+            if started.warning:
+                run.output.warn(started.warning)
             run.output.data(started, lambda: None)
             run.output.say("The move has started; `raftos volume transfers` shows its progress.")
             return
         _wait(run, client, started)
         run.output.say(f"Moved {', '.join(each.name for each in started.volumes)} to {node}.")
         if (service := started.volumes[0].service) and client.services.show(service).desired:
-            client.services.wait(service)
+            _wait_for_service(run, client, service)
+
+
+def _wait_for_service(run: Invocation, client: Client, name: str) -> None:
+    """A move is no rollout, so nothing else would end the wait for a service that keeps crashing."""
+    from raftos.client import services
+
+    deadline_s = time.monotonic() + services.WAIT_S
+    while time.monotonic() < deadline_s:
+        with suppress(Unavailable):
+            service = client.services.show(name)
+            if (failure := service.failure) and failure.count >= MAX_CRASHES:
+                for line in last_lines(client, service):
+                    run.output.say(f"  | {line}")
+                raise RaftosError(f"{name} failed {failure.count} times after the move: {failure.reason}")
+            client.services.wait(name, timeout_s=1)
+            time.sleep(SETTLE_S)  # Without a check, an instance is healthy until it exits.
+            if client.services.show(name).failure == failure:
+                return
+    client.services.wait(name, timeout_s=1)
 
 
 @volume.command("transfers", examples="raftos volume transfers")

@@ -68,7 +68,10 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.service is None or (self.service.transfer and self.service.transfer.is_live):
             return set()
         suffixes = ("", STAGING) if self.service.transfer else ("",)
-        return {each.directory + suffix for each in self.service.volumes for suffix in suffixes}
+        # All copies of a volume have one path, through which a lost instance would write to the next copy.
+        mounts = () if self.service.transfer else self.service.volumes
+        paths = {f"path:{each.first_path.rpartition('/')[2] or each.directory}" for each in mounts}
+        return paths | {each.directory + suffix for each in self.service.volumes for suffix in suffixes}
 
     def grace_for(self, *, cancelled: bool) -> float:
         """An attempt that the node no longer owns is killed, unless a volume keeps its successor waiting."""

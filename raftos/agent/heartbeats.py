@@ -44,7 +44,7 @@ from raftos.levels import (
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
-from raftos.state.domains.agents import SHUTTING_DOWN
+from raftos.state.domains.agents import SHUTTING_DOWN, VOLUME_ROOT
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
 BATCH_DELAY_S = 0.005
@@ -319,7 +319,9 @@ class Heartbeats:
         job_labels = self._settings.jobs.labels() if self._settings.jobs else {}
         detected = job_labels | self._settings.capabilities
         # The newest label must not displace one that a node at the limit has always had.
-        for name, value in sorted(detected.items(), key=lambda each: each[0] == V3_LABEL):
+        for name, value in sorted(
+            detected.items(), key=lambda each: (each[0] == VOLUME_ROOT, each[0] == V3_LABEL)
+        ):
             if len(labels) < MAX_NAMES:
                 labels.setdefault(name, value)
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)

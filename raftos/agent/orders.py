@@ -25,11 +25,12 @@ from raftos.common.limits import MAX_PAUSE_S
 from raftos.launcher import layout
 from raftos.rpc.agents import Assigned
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, Spec
-from raftos.state.domains.tasks.instance import TransferStep, VolumeMount
+from raftos.state.domains.tasks.instance import TRANSFER_WARNING, TransferStep, VolumeMount
 from raftos.state.domains.volumes import volume_variable
 
 TRANSFER_MEMORY_BYTES = 1 << 30
 SERVICE_OPEN_FILES = 65_536
+_TRANSFER_COMMAND = (sys.executable, "-P", "-X", "utf8", "-m", "raftos.agent.transfer")
 _SECRET_FILE = ".raftos-secrets/{}"  # noqa: S105 - a path
 
 
@@ -49,7 +50,7 @@ class OrderBuilder:
         output_of: Callable[[str], str],
     ) -> None:
         self._settings, self._certificates, self._volumes = settings, certificates, volumes
-        self._output_of = output_of
+        self._output_of, self._is_shared = output_of, settings.user is not None
 
     def build(
         self, run: str, assigned: Assigned, taken: Allocation, variables: dict[str, str], until_s: float
@@ -108,9 +109,12 @@ class OrderBuilder:
         for volume in service.volumes if service else ():
             owner = None if in_container else (order.uid, order.uid) if order.uid else user(order.user)[1:3]
             await asyncio.to_thread(self._volumes.prepare, volume, owner)
-            source = str(self._volumes.path(volume))
-            mounts.append(Mount(source, volume.path or f"/volumes/{volume.name}"))
-            variables[volume_variable(volume.name)] = mounts[-1].target if in_container else source
+            if in_container:
+                path = volume.path or f"/volumes/{volume.name}"
+                mounts.append(Mount(str(self._volumes.path(volume)), path))
+            else:
+                path = str(await asyncio.to_thread(self._volumes.link, volume, is_shared=self._is_shared))
+            variables[volume_variable(volume.name)] = path
         if service and service.tls:
             await self._certificates.provide(order)
             folder = variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(order.run))
@@ -124,17 +128,12 @@ class OrderBuilder:
             raise CannotPrepare("this node keeps no home for you, because your tasks have no private uid")
         await asyncio.to_thread(self._volumes.make_root)
         paths = [str(self._volumes.path(each)) for each in volumes] or [str(order.home)]
-        argv = [
-            sys.executable,
-            "-P",
-            "-X",
-            "utf8",
-            "-m",
-            "raftos.agent.transfer",
-            step.action,
-            step.path,
-            *paths,
-        ]
+        argv = [*_TRANSFER_COMMAND, step.action, step.path, *paths]
+        for volume in volumes:
+            if warning := await asyncio.to_thread(
+                self._volumes.reserve_link, volume, is_shared=self._is_shared
+            ):
+                order = order._replace(environment={**order.environment, TRANSFER_WARNING: warning})
         return order._replace(
             argv=argv, user=None, uid=None, home=None, cpu_weight=100, memory_bytes=TRANSFER_MEMORY_BYTES
         )

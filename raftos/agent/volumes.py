@@ -4,6 +4,9 @@
     ROOT/DIRECTORY/data/    the volume, which belongs to the user that the instance runs as
 
 So an instance can neither open its volume to other users nor replace it with a link.
+
+Each copy has its own DIRECTORY. After a move or an import, the volume's first ROOT/DIRECTORY is a link to it.
+Only instances use that link. Nodes on one host share it, and deleting a copy never removes it.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import stat
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +28,7 @@ from raftos.common.durable import sync_folder
 from raftos.state.domains.tasks.instance import VolumeMount
 
 RETRY_S = 10.0
+_UNUSED = ".unused"
 _DIRECTORY = re.compile("[a-z0-9][a-z0-9-]*")
 
 _log = structlog.get_logger(__name__)
@@ -56,7 +61,7 @@ class VolumeStore:
         """Give a volume to a uid and gid, or to a container. Blocks. Raises CannotPrepare."""
         data = self.path(mount)
         try:
-            if not (mount.is_new or data.is_dir()):
+            if not (mount.is_new or data.is_dir()) or data.parent.is_symlink():
                 raise CannotPrepare(f"the volume {mount.name} is missing on this node; restore {data}")
             self.make_root()
             _make_own(data.parent, 0o700)
@@ -72,6 +77,40 @@ class VolumeStore:
                 data.parent.chmod(0o710)
         except OSError as error:
             raise CannotPrepare(f"cannot prepare the volume {mount.name}: {error}", is_broken=True) from error
+
+    def link(self, mount: VolumeMount, *, is_shared: bool) -> Path:
+        """The path for an instance: the volume's first, unless this node cannot provide that. Blocks."""
+        link, outer = Path(mount.first_path), self._outer(mount.directory)
+        if not mount.first_path:
+            return outer / "data"
+        if warning := self.reserve_link(mount, is_shared=is_shared):
+            _log.warning(warning)
+            return outer / "data"
+        if link.resolve() != outer.resolve():
+            _set_aside(link)
+            link.unlink(missing_ok=True)
+            link.symlink_to(outer)
+        return link / "data"
+
+    def reserve_link(self, mount: VolumeMount, *, is_shared: bool) -> str:
+        """Create the parent of a volume's first path, or return a warning. Blocks.
+
+        `is_shared` means that instances run as other users, who must be able to reach it.
+        """
+        link = Path(mount.first_path)
+        try:
+            if mount.first_path and link.parent != self._root:
+                _make_foreign_root(link, is_shared=is_shared)
+            if mount.first_path and (copy := link.resolve()).exists():
+                is_replaced = mount.replaces and copy == Path(mount.replaces).resolve()
+                if not is_replaced and copy.parent != self._root.resolve() and copy.exists():
+                    raise FileExistsError(f"another node on this host may still use {copy}")
+        except OSError as error:
+            return (
+                f"the volume {mount.name} cannot keep its path {link}/data on the new node ({error}), "
+                "which breaks a program that has stored it"
+            )
+        return ""
 
     @property
     def deleted(self) -> tuple[str, ...]:
@@ -94,11 +133,43 @@ class VolumeStore:
                 await asyncio.sleep(RETRY_S)
 
     def _remove_tree(self, folder: Path) -> None:
-        if os.path.lexists(folder):
+        unused = Path(f"{folder}{_UNUSED}")
+        if os.path.lexists(folder) or unused.exists():
             for parent in (self._root.parent, self._root):
                 _require_own(parent)
-            remove_tree(folder)
+            remove_tree(unused)
+            _set_aside(folder)
+            remove_tree(unused)
             sync_folder(self._root)
+
+
+def _set_aside(folder: Path) -> None:
+    """Free the name of an unused copy. With the slash, a link that has just taken its place stays."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        os.rename(f"{folder}/", f"{folder}{_UNUSED}")  # noqa: PTH104 - a Path drops the slash
+
+
+def _make_foreign_root(link: Path, *, is_shared: bool) -> None:
+    """Another node chose this path, so it may create little, and no user may control any part of it."""
+    root, home = link.parent, link.parent.parent
+    if (
+        not link.is_absolute()
+        or root.name != "volumes"
+        or not (home.name.startswith("raftos") or home.exists())
+    ):
+        raise FileNotFoundError(f"{home} is missing")
+    for folder in (*home.parents, *(home.parent.resolve() / home.name).parents, home, root):
+        if folder in {home, root}:
+            _make_own(folder, 0o711)
+        mode = folder.stat().st_mode
+        if folder.lstat().st_uid not in {0, os.geteuid()} or (
+            mode & stat.S_IWOTH and (folder == root or not mode & stat.S_ISVTX)
+        ):
+            raise PermissionError(f"another user can change {folder}")
+        if is_shared and not mode & stat.S_IXOTH:
+            raise PermissionError(f"tasks cannot enter {folder}")
+    if not os.access(root, os.W_OK):
+        raise PermissionError(f"{root} is read-only")
 
 
 def _make_own(folder: Path, mode: int) -> None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raftos.client.core import Core
 from raftos.client.options.spec import finished
+from raftos.client.volumes import warn_of_namesakes
 from raftos.errors import Conflict, InvalidInput
 from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
 from raftos.state.domains.services import PutService
@@ -65,4 +66,6 @@ async def apply_definition(
         raise Conflict(f"{command.name} was changed meanwhile; retry")
     command = replace(await staged(core, command, argv, options), if_revision=difference.revision)
     written = await core.command(command, msgspec.msgpack.Decoder(dict[str, Any]).decode)
+    if getattr(command, "volumes", None):
+        await warn_of_namesakes(core, written["revision"])
     return replace(difference, version=written.get("version", 0))

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.errors import Conflict, NotFound, Unavailable
+from raftos.common.textinput import warn
+from raftos.errors import Conflict, NotFound, RaftosError, Unavailable
 from raftos.state.domains.transfers import ListTransfers, StartTransfer, Transfer, Transfers
-from raftos.state.domains.volumes import ListVolumes, RemoveVolume, Volume, Volumes
+from raftos.state.domains.volumes import ChownVolume, ListVolumes, RemoveVolume, Volume, Volumes
 
 POLL_S = 0.25
 MAX_FAILED_POLLS = 12
@@ -21,6 +24,22 @@ _decode_transfer = msgspec.msgpack.Decoder(Transfer).decode
 _decode_transfers = msgspec.msgpack.Decoder(Transfers).decode
 _decode_volume = msgspec.msgpack.Decoder(Volume).decode
 _decode_volumes = msgspec.msgpack.Decoder(Volumes).decode
+
+
+async def warn_of_namesakes(core: Core, revision: int) -> None:
+    """Warn if the change at `revision` created a volume whose name a visible one of another owner has."""
+    with suppress(RaftosError):  # The change itself has succeeded.
+        volumes = [each for each in await AsyncVolumes(core).list() if each.state != "removing"]
+        for new in (each for each in volumes if each.directory.startswith(f"{each.short_name}-{revision}-")):
+            if old := next(
+                (each for each in volumes if each.short_name == new.short_name and each != new), None
+            ):
+                theirs, own = (each.name if "." in each.name else f"{each.name}.0" for each in (old, new))
+                warn(
+                    f"{new.service} gets the new, empty volume {own}, because {theirs} belongs to another "
+                    f"owner, {old.owner!r}. To use that one, remove the service and {own}, have an admin run "
+                    f"`raftos volume chown {theirs} {shlex.quote(new.principal)}`, and run the service again"
+                )
 
 
 @normalized
@@ -40,6 +59,10 @@ class AsyncVolumes:
         Raises NotFound, Denied, and Conflict while a service uses it.
         """
         return await self._core.command(RemoveVolume(name), _decode_volume)
+
+    async def chown(self, name: str, principal: str) -> Volume:
+        """Give a volume to a user, to `token:ID` or to `cluster`; for admins. Raises NotFound, Conflict."""
+        return await self._core.command(ChownVolume(name, principal), _decode_volume)
 
     async def export(self, name: str, path: str, *, stop: bool = False) -> Transfer:
         """Start writing a volume to a tar file in the file store. `stop` stops its service meanwhile."""
@@ -63,8 +86,8 @@ class AsyncVolumes:
         return (await self._core.query(ListTransfers(), _decode_transfers)).items
 
     async def wait(self, transfer: Transfer, *, timeout_s: Duration | None = None) -> Transfer:
-        """Wait until a transfer has ended. Raises Conflict if it failed, and TimeoutError."""
-        failures = 0
+        """Wait for a transfer's end, and log its warnings. Raises Conflict if it failed, TimeoutError."""
+        failures, warned = 0, ""
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while transfer.steps:
                 await asyncio.sleep(POLL_S)
@@ -77,6 +100,9 @@ class AsyncVolumes:
                 if not found:
                     raise NotFound(f"the {transfer.kind} {transfer.id} is no longer on record")
                 transfer, failures = found[0], 0
+                if transfer.warning != warned:
+                    warn(transfer.warning.removeprefix(warned).removeprefix("; "))
+                    warned = transfer.warning
         if transfer.error:
             raise Conflict(f"the {transfer.kind} failed, and changed no volume: {transfer.error}")
         return transfer
@@ -87,6 +113,7 @@ class BlockingVolumes(Blocking):
 
     list = blocking(AsyncVolumes.list)
     remove = blocking(AsyncVolumes.remove)
+    chown = blocking(AsyncVolumes.chown)
     export = blocking(AsyncVolumes.export)
     export_home = blocking(AsyncVolumes.export_home)
     import_ = blocking(AsyncVolumes.import_)

@@ -41,9 +41,11 @@ from raftos.state.domains.agents import (
     ENCRYPTED,
     ENFORCES,
     ISOLATED,
+    MAX_TEXT_BYTES,
     PRIVATE_TMP,
     PRIVATE_UIDS,
     TMUX,
+    VOLUME_ROOT,
 )
 
 UNPRIVILEGED = "nobody"
@@ -117,6 +119,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
     if takes_tasks:
         _check_delegation(containers=config.containers)
     gpus = detect_gpus()
+    volumes = (data / "agent" if user is None else task_directories(config).homes).absolute() / "volumes"
     return Settings(
         id=config.member_id,
         holder=holder_of(data) if data.exists() else "",
@@ -130,13 +133,13 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         gpus=gpus,
         user=user,
         work=work,
-        volumes=None if user is None else task_directories(config).homes / "volumes",
+        volumes=volumes,
         task_env=config.task_env,
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,
         private_tmp=config.task_private_tmp,
         containers=_container_engine(storage_id(config)) if config.containers else None,
-        capabilities=_capabilities(config),
+        capabilities=_capabilities(config) | _volume_label(str(volumes)),
         jobs=JobRuntime(user, work, config.task_env),
         access=access,
         accounts=_accounts(config, isolated=user is not None),
@@ -163,6 +166,10 @@ def _container_engine(node_id: str) -> ContainerEngine:
             "the setting `containers` needs a daemon that runs as root and can write to cgroup v2"
         )
     return ContainerEngine(podman, node_id)
+
+
+def _volume_label(root: str) -> dict[str, str]:
+    return {VOLUME_ROOT: root} if root.isprintable() and len(root.encode()) <= MAX_TEXT_BYTES else {}
 
 
 def _capabilities(config: Config | AgentConfig) -> dict[str, str]:

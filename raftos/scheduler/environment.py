@@ -17,6 +17,7 @@ from raftos.member.member import Member
 from raftos.scheduler.secrets import read_secrets
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import port_variable
+from raftos.state.domains.tasks.instance import TRANSFER_KEY
 from raftos.state.domains.tasks.queries import Work
 
 
@@ -35,6 +36,8 @@ def with_environment(member: Member, task: int, work: Work) -> Work | None:
             variables["RAFTOS_TOKEN"] = token()
         if spec.has_launcher_token:
             variables[TOKEN_VARIABLE] = token(launcher=True)
+    if work.service and (step := work.service.transfer) and step.is_encrypted:
+        variables[TRANSFER_KEY] = member.credentials.transfer_key(step.path).hex()
     if work.together > 1:
         variables |= member.read_now(lambda db: _head_variables(db, work))
     return msgspec.structs.replace(work, environment=variables, files=files) if variables or files else work

@@ -10,7 +10,7 @@ import msgspec
 from raftos.levels import TASKS_SINCE
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room, count_fitting
 from raftos.scheduler.forecast import Forecaster
-from raftos.state.domains.agents import Agent
+from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import Demand
 
 
@@ -97,6 +97,10 @@ class Node(msgspec.Struct):
     """The agent's reason for the last failed start."""
     rank: int = 0
     """The version number of the node's current entry in the heap of nodes; older entries are stale."""
+
+    @property
+    def is_shutting_down(self) -> bool:
+        return self.labels.get(SHUTTING_DOWN) == "yes"
 
     def used(self, free: dict[str, int]) -> float:
         """The fraction in use of the node's scarcest resource, given these free amounts."""

@@ -21,7 +21,9 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[tuple[int, int]]:
         cache.ahead[task] = cache.ahead.pop(task)  # The next round continues with the others.
         place, queue = cache.places[task], cache.queues[task >> NUMBER_BITS]
         node, share, demand = cache.nodes[place.node], cache.shares[queue.principal], queue.demand
-        is_unusable = node.draining or node.rests_until_ms > now_ms or not fits(node.capacity, demand)
+        # The service planner decides which instances may start on a drained node.
+        is_drained = node.draining and task not in cache.instances
+        is_unusable = is_drained or node.rests_until_ms > now_ms or not fits(node.capacity, demand)
         left = (node.free, share.left(share.held))
         is_over = any(
             amount and each.get(name, 0) < 0 for name, amount in demand.needs.items() for each in left

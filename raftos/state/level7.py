@@ -27,4 +27,8 @@ def _count_queued_tasks(db: sqlite3.Connection) -> None:
         db.execute(statement)
 
 
-ACTIONS = (_count_queued_tasks,)
+ACTIONS = (
+    _count_queued_tasks,
+    """CREATE TABLE volume_paths (directory TEXT PRIMARY KEY, path TEXT NOT NULL, replaces TEXT NOT NULL)
+    STRICT, WITHOUT ROWID""",
+)

@@ -31,7 +31,7 @@ MAY_IMPORT = {
     "probes": {"config", "state.domains"},
     "agent": {
         "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
-        "common.durable", "levels", "config", "common.system", "errors",
+        "common.durable", "levels", "config", "common.system", "errors", "backup.cipher",
     },
     "client": {
         "bundled.catalog", "bundled.dask_tls", "launcher.layout",

@@ -50,7 +50,7 @@ DOMAIN_USES = {
     "tasks": {"access", "agents"},
     "sessions": {"access", "agents", "tasks"},
     "services": {"access", "agents", "secrets", "tasks", "volumes"},
-    "volumes": {"access"},
+    "volumes": {"access", "agents"},
     "transfers": {"access", "agents", "files", "services", "tasks", "volumes"},
     "triggers": {"access", "services", "tasks"},
 }

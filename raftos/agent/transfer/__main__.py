@@ -11,6 +11,7 @@ import ctypes
 import io
 import json
 import os
+import shutil
 import sqlite3
 import sys
 import tarfile
@@ -18,33 +19,35 @@ from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from typing import IO
 
+from raftos.agent.transfer.encrypted import DecryptingReader, frames
 from raftos.agent.transfer.pack import pack, sign
 from raftos.agent.transfer.tree import COPY_BYTES, Omitted, TransferError
 from raftos.agent.transfer.unpack import Unpacker, require_room
 from raftos.agent.trees import remove_tree
+from raftos.backup.cipher import Cipher
 from raftos.client import Client
 from raftos.common.durable import sync_folder
 from raftos.errors import RaftosError
 from raftos.launcher.api import Api, JobError
-from raftos.state.domains.tasks.instance import STAGING
+from raftos.state.domains.tasks.instance import STAGING, TRANSFER_KEY, TRANSFER_WARNING
 
 TIMEOUT_S = 120
+CIPHER = Cipher(bytes.fromhex(os.environ.get(TRANSFER_KEY, "")) or None)
 
 
 def archive_blocks(
-    data: Path, omitted: Omitted, signature: sqlite3.Connection | None = None
+    data: Path, path: str, omitted: Omitted, signature: sqlite3.Connection | None = None
 ) -> Iterator[bytes]:
-    buffer = bytearray()
     try:
-        for piece in pack(data, signature, omitted):
-            buffer += piece
-            if len(buffer) >= COPY_BYTES:
-                yield bytes(buffer)
-                buffer.clear()
+        yield from frames(pack(data, signature, omitted), CIPHER, path)
     except OSError as error:
         raise TransferError(f"cannot read {data}: {error.strerror}") from error
-    yield bytes(buffer)
+
+
+def decrypted(file: IO[bytes], path: str) -> IO[bytes]:
+    return io.BufferedReader(DecryptingReader(file, CIPHER, path)) if CIPHER.encrypts else file
 
 
 def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> None:
@@ -56,7 +59,7 @@ def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> Non
     with client.files.open(path, "rb") as archive:
         require_room(folder, archive.seek(0, io.SEEK_END))
         archive.seek(0)
-        unpacker.unpack(archive)
+        unpacker.unpack(decrypted(archive, path))
     if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
         raise TransferError(f"cannot write to the disk: {os.strerror(ctypes.get_errno())}")
     os.close(descriptor)
@@ -65,24 +68,27 @@ def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> Non
 def run(client: Client, action: str, path: str, data: Path, omitted: Omitted) -> None:
     """Run a step for one volume, and add to `omitted`."""
     staging, local = Path(f"{data.parent}{STAGING}"), Path(f"{data.parent.name}.signature")
-    first, final = staging / "first", staging / "final"
+    first, final, remote = staging / "first", staging / "final", f"{path}.signature"
     match action:
         case "export" | "upload":
             # For a restricted user, the SDK would first store the whole archive on this node.
-            Api().upload_stream(path, partial(archive_blocks, data, omitted if action == "export" else {}))
+            Api().upload_stream(
+                path, partial(archive_blocks, data, path, omitted if action == "export" else {})
+            )
         case "download":
             download(client, path, first, Unpacker(first / "data", metadata=False))
             with closing(sqlite3.connect(local)) as signature:
                 sign(first / "data", signature)
-            client.files.put(f"{path}.signature", local)
+            with local.open("rb") as source, client.files.open(remote, "wb") as file:
+                file.writelines(frames(iter(partial(source.read, COPY_BYTES), b""), CIPHER, remote))
         case "upload_rest":
-            client.files.get(f"{path}.signature", local)
+            with client.files.open(remote, "rb") as stored, local.open("wb") as target:
+                shutil.copyfileobj(decrypted(stored, remote), target)
             with (
                 closing(sqlite3.connect(local)) as signature,
                 client.files.open(f"{path}.rest", "wb") as file,
             ):
-                for block in archive_blocks(data, omitted, signature):
-                    file.write(block)
+                file.writelines(archive_blocks(data, f"{path}.rest", omitted, signature))
         case _:
             unpacker = Unpacker(final / "data", None if action == "import" else first / "data")
             if not data.exists():
@@ -104,9 +110,11 @@ def main(action: str, path: str, *directories: str) -> str | None:
         return f"{path} is not a complete tar, tar.gz, tar.bz2 or tar.xz archive ({cause})"
     except (TransferError, JobError, RaftosError, OSError) as error:
         return str(error)
-    if omitted:
-        kinds = ", ".join(f"{kind} (first at {name!r})" for kind, name in sorted(omitted.items()))
-        Path(os.environ["RAFTOS_RESULT"]).write_text(json.dumps(f"not copied: {kinds:.900}"), "ascii")
+    kinds = ", ".join(f"{kind} (first at {name!r})" for kind, name in sorted(omitted.items()))
+    if warning := "; ".join(
+        filter(None, (os.environ.get(TRANSFER_WARNING), kinds and f"not copied: {kinds}"))
+    ):
+        Path(os.environ["RAFTOS_RESULT"]).write_text(json.dumps(warning[:1_000]), "ascii")
     return None
 
 

@@ -25,6 +25,7 @@ from raftos.client.definitions import apply_definition, staged
 from raftos.client.fanout import FanOut
 from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
+from raftos.client.volumes import warn_of_namesakes
 from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.rpc.definitions import HISTORY, Difference, GetHistory, ServiceHistory
 from raftos.rpc.machines import STATS, GetStats, InstanceStats
@@ -116,7 +117,10 @@ class AsyncServices:
 
     async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
         command = await staged(self._core, with_options(base, argv, options), argv, options)
-        return await self._core.command(command, _decode_change)
+        change = await self._core.command(command, _decode_change)
+        if command.volumes:
+            await warn_of_namesakes(self._core, change.revision)
+        return change
 
     async def restart(self, name: str) -> ServiceChange:
         """Replace all instances by a rolling update, with the current secrets. Raises NotFound, Denied."""

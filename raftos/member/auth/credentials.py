@@ -126,6 +126,10 @@ class Credentials:
         subject = _subject(principal, launcher=launcher)
         return str(keys.task_credential(self.secrets[0], self.pin, task, fencing_token, subject))
 
+    def transfer_key(self, folder: str) -> bytes:
+        """Return the key for the files of one volume move."""
+        return keys.derive(self.secrets[0], f"raftos transfer {folder}", 32)
+
     def _task_identity(self, task: int, *, launcher: bool) -> Identity | None:
         found = self.find_task(task, launcher)
         if found is None:

@@ -20,7 +20,6 @@ from raftos.scheduler.services.capacity import Capacity
 from raftos.scheduler.services.transfers import plan_transfer, users_of
 from raftos.scheduler.services.view import Instance, ServiceView
 from raftos.state.command import Command
-from raftos.state.domains.agents import SHUTTING_DOWN
 from raftos.state.domains.services.records import BeforeTask
 from raftos.state.domains.services.steps import (
     ACTIVE,
@@ -34,7 +33,17 @@ from raftos.state.domains.services.steps import (
     RunBefore,
     SetStatus,
 )
-from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, SUCCEEDED, Lose, name_of
+from raftos.state.domains.tasks import (
+    NUMBER_BITS,
+    PENDING,
+    RUNNING,
+    STOPPING,
+    SUCCEEDED,
+    Assign,
+    Assignment,
+    Lose,
+    name_of,
+)
 from raftos.state.domains.transfers import Transfer
 
 MAX_BACKOFF_MS = 60_000
@@ -131,6 +140,14 @@ class _Round:
         self._head = (record.name, term, record.revision)
         """The first fields of every step."""
         self._eligible = capacity.eligible(service.footprint)
+        node = tracker.cache.nodes.get(
+            next((each.node for each in service.volumes if each.state != "new"), "")
+        )
+        self._stays_on_drained = False
+        """A volume cannot leave by itself, so an operator's drain does not apply to its service."""
+        if node and node.alive and node.draining and not node.is_shutting_down:
+            self._stays_on_drained = True
+            self._eligible = [node] if can_take(node, service.footprint.demand) else []
         service.has_nodes = bool(self._eligible)
         self._launches = 0
         self._waits_for = ""
@@ -237,7 +254,8 @@ class _Round:
         return instance.phase == "healthy" and instance.task_state == RUNNING and self._node(instance).alive
 
     def _is_current(self, instance: Instance) -> bool:
-        return instance.version == self._record.target and not self._node(instance).draining
+        may_stay = self._stays_on_drained or not self._node(instance).draining
+        return instance.version == self._record.target and may_stay
 
     def _is_ready(self, instance: Instance) -> bool:
         has_settled = self._now_ms - instance.since_ms >= self._settings.min_healthy_ms
@@ -257,6 +275,8 @@ class _Round:
         elif instance.task_state < RUNNING:
             if self._should_move(instance, age_ms):
                 self._retire(instance)
+            elif self._stays_on_drained:
+                self._assign(instance)
         elif not self._node(instance).alive:
             is_due = (
                 instance.phase not in ACTIVE
@@ -267,7 +287,11 @@ class _Round:
         elif instance.phase == "draining":
             if age_ms >= settings.drain_ms:
                 self._retire(instance)
-        elif instance.phase in ACTIVE and instance.footprint.has_volumes and self._is_shutting_down(instance):
+        elif (
+            instance.phase in ACTIVE
+            and instance.footprint.has_volumes
+            and self._node(instance).is_shutting_down
+        ):
             self._retire(instance)  # It cannot move, and would be killed with its node.
         elif instance.phase in ACTIVE and report is not None and not report.is_preparing:
             self._observe_health(instance, report, age_ms)
@@ -281,8 +305,14 @@ class _Round:
         elif not report.healthy and age_ms >= deadline_ms and not self._service.suspended:
             self._retire(instance, f"not healthy within {deadline_ms / 1000:g} s: {report.detail}")
 
-    def _is_shutting_down(self, instance: Instance) -> bool:
-        return self._node(instance).labels.get(SHUTTING_DOWN) == "yes"
+    def _assign(self, instance: Instance) -> None:
+        """Place an instance on a drained node, which the scheduler does not consider."""
+        cache, node = self._tracker.cache, self._node(instance)
+        queue = cache.queues.get(instance.task >> NUMBER_BITS)
+        if queue and queue.placeable() and node.room.count(queue) and node.rests_until_ms <= self._now_ms:
+            share = cache.shares[queue.principal]
+            if share.allowance(queue.demand, share.held):
+                self._commands.append(Assign(self._term, (Assignment(node.name, (instance.task,)),)))
 
     def _note_start(self, instance: Instance, report: InstanceReport) -> None:
         """Count an instance's deadlines from the start of its program, and pin the image that it got."""
@@ -397,6 +427,8 @@ class _Round:
         if (self._settings.mode == "singleton" or self._service.volumes) and instances:
             if not current:
                 self._stop_first(instances[0], self._with_room_after(instances[0], nodes))
+            elif self._stays_on_drained and current[0].task_state == RUNNING:
+                self._waits_for = f"`raftos volume move`, because {current[0].node} is draining"
             return
         count = desired - len(current) - max(0, len(outdated) - max(1, desired // 4))
         launches = self._launches
@@ -440,7 +472,7 @@ class _Round:
     def _obstacle(self) -> str:
         for volume in (each for each in self._service.volumes if each.node):
             node = self._tracker.cache.nodes.get(volume.node) or Node(volume.node)
-            if not node.alive or node.draining:
+            if not node.alive or (node.draining and not self._stays_on_drained):
                 state = "draining" if node.alive else "down" if node.is_known else "not in the cluster"
                 return f"the node {volume.node}, which has the volume {volume.name} and is {state}"
         return self._capacity.obstacle(self._service.footprint)

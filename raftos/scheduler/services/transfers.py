@@ -57,14 +57,15 @@ def plan_transfer(
             return [advance(f"the node {name} is down")]
     if not all(cache.nodes[name].alive for name in names):
         return []
-    hindrance = (
-        f"{transfer.node} is draining"
-        if cache.nodes[transfer.node].draining
-        else service and service.suspended
+    node, changes_node = (
+        cache.nodes[transfer.node],
+        any(each.node != transfer.node for each in transfer.volumes),
     )
+    is_closed = node.draining if changes_node else node.is_shutting_down
+    hindrance = f"{node.name} is draining" if is_closed else service and service.suspended
     if service and service.instances and hindrance and "stop" in transfer.steps[1:]:
         return [advance(f"{service.record.name} could not start again: {hindrance}")]
-    if service and service.record.desired and transfer.volumes[0].node != transfer.node:
+    if service and service.record.desired and changes_node:
         obstacle, may_pass = _secure_room(transfer, service, capacity)
         if obstacle:
             error = f"{service.record.name} cannot run on {transfer.node}: it needs {obstacle}"

@@ -11,6 +11,7 @@ import psutil
 from raftos.client import Client
 from raftos.config import task_directories
 from raftos.host.home import Home
+from raftos.levels import LEVEL
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
 from tests.cluster.harness.hosts import free_pair
@@ -23,10 +24,11 @@ SET_UP = [each.text for each in blocks(ROOT / "docs/howto/team.md", "sh")][1]
 class TeamHosts:
     def __init__(self, folder):
         self.folder, self.ports, self._daemons = folder, {}, {}
+        self.variables = {"RAFTOS_TASK_PRIVATE_TMP": "true"}
 
     def environment(self, who):
         clean = {key: value for key, value in os.environ.items() if not key.startswith("RAFTOS_")}
-        return clean | {"RAFTOS_HOME": str(self.folder / who), "RAFTOS_TASK_PRIVATE_TMP": "true"}
+        return clean | {"RAFTOS_HOME": str(self.folder / who)} | self.variables
 
     def run(self, who, line, stdin="", *, check=True):
         """Run a command as `ann`, or as root on a host."""
@@ -45,10 +47,13 @@ class TeamHosts:
         for line in SET_UP.splitlines():
             self.run(first, line.removeprefix("raftos "), "password\n")
         self.log_in(first)
+        self.wait_for_nodes()
+
+    def wait_for_nodes(self):
         with self.client() as ann:
             wait_until(
                 "all nodes run tasks",
-                lambda: [each.level for each in ann.machines.list()] == [6] * len(self.ports),
+                lambda: [each.level for each in ann.machines.list()] == [LEVEL] * len(self.ports),
                 60,
             )
 
@@ -76,7 +81,8 @@ class TeamHosts:
         return Home(self.folder / name / "member")
 
     def volumes(self, name):
-        return sorted((task_directories(self.home(name).config()).homes / "volumes").glob("*"))
+        root = task_directories(self.home(name).config()).homes / "volumes"
+        return sorted(each for each in root.glob("*") if not each.is_symlink())
 
     def kill(self, name):
         """Kill a host's daemon, supervisor and tasks."""

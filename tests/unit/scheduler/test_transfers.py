@@ -5,6 +5,7 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from raftos.agent.attempts import Attempts
 from raftos.rpc.agents import Assigned, Stop, Sync, Told
@@ -26,7 +27,7 @@ STEPS = ["check", "upload", "download", "reserve", "stop", "upload_rest", "downl
 @pytest.fixture
 def database(world):
     for name in ZONES:
-        world.register(name, 6)
+        world.register(name, 6, volume_root=f"/{name}/volumes")
     world.behaviours |= dict.fromkeys(("data", "wal", "new"), lambda age_s: 0 if age_s else None)
     world.put("db", **OPTIONS | {"spec": {"needs": {"cpu": 600}, "where": {"node": "n1"}}})
     world.run(16)
@@ -204,9 +205,9 @@ def test_restored_cluster_drops_unfinished_transfers_and_deletes_no_copy(databas
         assert [(each.steps[0], each.volumes) for each in unfinished(db)] == [("restored", [])]
 
 
-def test_node_that_is_drained_during_an_import_keeps_its_instance(database):
+def test_target_that_is_drained_during_a_move_keeps_the_instance(database):
     before = database.run(1)[-1].instances
-    database.state.do(StartTransfer("import", "data", path="/a", replace=True), agents.Drain("n1"))
+    database.state.do(MOVE, agents.Drain("n2"))
     assert "draining" in run_until(database).error
     assert database.run(1)[-1].instances == before
 
@@ -242,3 +243,56 @@ def test_export_to_a_folder_is_rejected_before_the_service_stops(database):
         rejection_code(database.state, StartTransfer("export", "data", "/exports", stop=True)) == "conflict"
     )
     database.state.ok(StartTransfer("export", "data", "/exports/data.tar", stop=True))
+
+
+REPLACE = StartTransfer("import", "data", "/a", replace=True)
+
+
+@pytest.mark.parametrize("command", [MOVE, REPLACE, StartTransfer("export", "data", "/a", stop=True)])
+def test_service_returns_to_its_drained_node(database, command):
+    database.state.ok(agents.Drain("n1"))
+    database.state.ok(command)
+    run_until(database, "stop")
+    database.behaviours["wal"] = lambda _: 1
+    assert bool(run_until(database).error) == (command is MOVE)
+    assert serving(database) == ["n1"]
+
+
+def test_every_copy_gets_the_first_path(database):
+    previous = first = f"/n1/volumes/{database.sent[0].service.volumes[0].directory}"
+    for command in (MOVE, REPLACE, StartTransfer("move", "data", "", "n1")):
+        database.state.ok(command)
+        done, [node] = run_until(database), serving(database)
+        mount = database.sent[-1].service.volumes[0]
+        assert (mount.first_path, mount.replaces) == (first, previous)
+        assert (done.warning, done.is_encrypted) == ("", command.kind == "move")
+        previous = f"/{node}/volumes/{mount.directory}"
+
+
+def test_path_outlasts_its_node(database):
+    first = f"/n1/volumes/{database.sent[0].service.volumes[0].directory}"
+    database.register("n1", 6, volume_root="/rebuilt/volumes")
+    database.state.do(agents.Mark(1, "n1", "down"), StartTransfer("import", "data", "/a", "n2", replace=True))
+    run_until(database, "reserve")
+    assert [(each.first_path, each.replaces) for each in database.sent[-1].service.volumes] == [(first, "")]
+
+
+def test_move_to_an_older_node_warns_at_its_start(database):
+    database.register("n2", 6)
+    warning = database.state.ok(MOVE)["warning"]
+    assert ("path changes" in warning, "in transit" in warning) == (True, True)
+    assert (run_until(database).is_encrypted, serving(database)) == (False, ["n2"])
+
+
+def test_instance_on_a_new_copy_waits_for_a_lost_one_with_the_same_path(database):
+    database.state.ok(REPLACE)
+    run_until(database)
+    serving(database)
+    attempts = Attempts(executor := Mock(), {"cpu": 2000})
+    for task, work, stop in (("1", database.sent[0], ()), ("2", database.sent[-1], (Stop("1", 1),))):
+        service = replace(work.service, volumes=work.service.volumes[:1])
+        assigned = Assigned(
+            task=task, attempt=1, token=1, granted=True, spec=tasks.Spec(("x",)), service=service
+        )
+        attempts.apply_response(Sync(agent="n1"), 0, Told(lease_ms=4000, assigned=(assigned,), stop=stop), 0)
+    assert executor.start.call_count == 1

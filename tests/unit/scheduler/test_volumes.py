@@ -157,3 +157,17 @@ def test_volume_stays_on_a_node_that_was_lost_before_its_first_report(world):
     lost = tasks.Lose(1, instance.node, ((tasks.task_of(instance.id), 1),))
     world.state.do(agents.Mark(1, instance.node, "down"), lost)
     assert (world.run(5)[-1].instances, volume(world).state) == ([], "ready")
+
+
+@pytest.mark.parametrize("keeps_leader", [False, True])
+def test_instance_restarts_on_a_drained_node_until_that_shuts_down(database, keeps_leader):
+    if keeps_leader:
+        database.keep_leader()
+    [old] = database.run(1)[-1].instances
+    ending = tasks.Ending(old.node, tasks.task_of(old.id), 1, 1)
+    database.state.do(agents.Drain(old.node), tasks.Finish((ending,)))
+    [new] = database.run(8)[-1].instances
+    assert (new.node, new.state, new.id != old.id) == (old.node, "healthy", True)
+    assert database.run(8)[-1].instances == [new]
+    database.register(old.node, shutting_down="yes")
+    assert database.run(8)[-1].instances == []

@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar, NamedTuple
 
 from msgspec.structs import replace
 
-from raftos.levels import ROLLOUTS_SINCE, VOLUMES_SINCE
+from raftos.levels import ROLLOUTS_SINCE, VOLUME_PATHS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Rejected, Result, described
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.secrets import domain as secrets
@@ -33,6 +33,7 @@ from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.instance import HealthCheck, ImageDigests, InstanceOptions, VolumeMount
 from raftos.state.domains.tasks.lifecycle import cancel_submission
 from raftos.state.domains.volumes import domain as volumes
+from raftos.state.domains.volumes.records import paths_of, pin_path
 
 PRIORITY = 75
 """Above the default of tasks, so that a long queue does not starve services."""
@@ -116,6 +117,7 @@ class Launch(Step, frozen=True, tag="services.launch"):
                         each.directory,
                         template.volumes[each.short_name],
                         each.state == "new",
+                        *(paths_of(db, each.directory) if context.level >= VOLUME_PATHS_SINCE else ()),
                     )
                     for each in attached
                 ),
@@ -163,6 +165,8 @@ def _settle_new_volumes(
     for volume in volumes.of_service(db, record.name) if context.level >= VOLUMES_SINCE else ():
         if (volume.state, volume.node) == ("new", node):
             volumes.save(db, replace(volume, state="ready") if were_used else replace(volume, node=""))
+        if were_used and volume.node == node and context.level >= VOLUME_PATHS_SINCE:
+            pin_path(db, volume)
 
 
 class PinImage(Step, frozen=True, tag="services.pin_image"):

@@ -13,6 +13,7 @@ from raftos.state.features import since
 
 App = Literal["shell", "jupyter", "desktop"]
 APP_PORT = "app"
+TRANSFER_KEY, TRANSFER_WARNING = "RAFTOS_TRANSFER_KEY", "RAFTOS_TRANSFER_WARNING"
 STAGING = "-staging"
 """The suffix of the directory in which a volume's copy is built."""
 
@@ -59,14 +60,17 @@ class VolumeMount(msgspec.Struct, frozen=True, omit_defaults=True):
     directory: str
     path: str = ""
     is_new: bool = False
+    first_path: Annotated[str, described("The volume's first directory, which must lead to this one.")] = ""
+    replaces: Annotated[str, described("An unused copy, to which that path may still lead.")] = ""
 
 
-class TransferStep(msgspec.Struct, frozen=True):
+class TransferStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """Makes a task copy its volumes, or else its owner's home, to or from a path in the file store."""
 
     action: str
     path: str
     is_live: Annotated[bool, described("An instance may use the volumes meanwhile.")]
+    is_encrypted: bool = False
 
 
 class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):

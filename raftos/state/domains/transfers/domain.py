@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import msgspec
 from msgspec.structs import replace
 
-from raftos.levels import TRANSFERS_SINCE
+from raftos.levels import TRANSFERS_SINCE, VOLUME_PATHS_SINCE
 from raftos.state.command import Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
@@ -26,7 +26,9 @@ from raftos.state.domains.transfers.types import (
 )
 from raftos.state.domains.volumes import ListVolumes, Volume
 from raftos.state.domains.volumes import domain as volumes
+from raftos.state.domains.volumes.records import pass_on_path, root_of
 from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
 
 MAX_UNFINISHED = 8
 """The transfers that one principal may have at a time."""
@@ -66,7 +68,22 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
     )  # fmt: skip
     if command.kind == "export" and not locks:
         transfer.warning = "files that change during the export may be inconsistent in it"
+    if command.kind != "export" and chosen[0].state == "ready" and context.level >= VOLUME_PATHS_SINCE:
+        _plan_copy(db, transfer)
     return records.save(db, transfer, context.revision)
+
+
+def _plan_copy(db: sqlite3.Connection, transfer: Transfer) -> None:
+    """Keep the volumes' paths and encrypt a move, or warn that a node is too old for that."""
+    known = [pass_on_path(db, each, each.short_name + transfer.suffix) for each in transfer.volumes]
+    old = sorted(name for name in {transfer.volumes[0].node, transfer.node} if not root_of(db, name))
+    transfer.is_encrypted, effects = transfer.kind == "move" and not old, []
+    if (transfer.node in old or not all(known)) and not steps.in_container(db, transfer):
+        effects.append("the volume's path changes, which breaks a program that has stored it")
+    if transfer.kind == "move" and old:
+        effects.append(f"users with access to {transfer.path} can read the data in transit")
+    if effects:
+        transfer.warning = f"without raftos 0.6.0 on {' and '.join(old)}, {', and '.join(effects)}"
 
 
 def _choose(
@@ -117,6 +134,8 @@ def _refuse_nodes(
     source, service = (chosen[0].node, chosen[0].service) if chosen else (node, "")
     if command.kind == "move" and source == node:
         return Rejected("conflict", f"the volume {command.volume} is already on {node}")
+    stays = chosen and source == node and enabled_level(db) >= VOLUME_PATHS_SINCE
+    starts_service = not stays and (command.kind != "export" or (command.stop and service))
     for name in (node, source) if command.kind == "move" else (node,):
         if (agent := found(db, name)) is None:
             return Rejected("not_found", f"there is no node {shown(name)} that runs tasks")
@@ -127,7 +146,7 @@ def _refuse_nodes(
                 "conflict",
                 f"{name} lacks feature level {TRANSFERS_SINCE}; upgrade it, and let it become idle once",
             )
-        if agent.draining and name == node and (command.kind != "export" or (command.stop and service)):
+        if agent.draining and name == node and starts_service:
             return Rejected("conflict", f"the node {name} is draining, so no service can start there")
         if agent.labels.get(ISOLATED) != "yes" and principals.needs_isolation(db, caller):
             return Rejected("denied", f"the node {name} is not isolated, so it runs only admins' tasks")

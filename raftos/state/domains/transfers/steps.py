@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.errors import UNDECODABLE
+from raftos.levels import VOLUME_PATHS_SINCE
 from raftos.state.command import Rejected, Result
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.services import records as services
@@ -26,11 +27,19 @@ from raftos.state.domains.transfers import records
 from raftos.state.domains.transfers.types import AdvanceTransfer, ListTransfers, Transfer
 from raftos.state.domains.volumes import VOLUMES, Volume
 from raftos.state.domains.volumes import domain as volumes
+from raftos.state.domains.volumes.records import paths_of
 
 LOST_AFTER_MS = 30_000
 TIME_LIMIT_MS = 86_400_000
 _STALE = Rejected("conflict", "the transfer changed after this step was planned")
 _TASK = "SELECT state, reason, result FROM tasks WHERE id = ?"
+
+
+def in_container(db: sqlite3.Connection, transfer: Transfer) -> bool:
+    """A container finds its volumes at the same path on every node."""
+    record = services.load(db, transfer.volumes[0].service)
+    template = record and services.template_of(db, record.name, record.version)
+    return bool(template and template.spec.image)
 
 
 def _submit_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -> Rejected | None:
@@ -42,8 +51,14 @@ def _submit_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -
         )
         for each in transfer.volumes
     )
+    if step == "download" and context.level >= VOLUME_PATHS_SINCE and not in_container(db, transfer):
+        mounts = tuple(
+            VolumeMount(each.name, each.directory, "", False, *paths_of(db, each.directory))
+            for each in mounts
+        )
     is_live = step == "upload" and not any(each.state == "locked" for each in _current(db, transfer))
-    work = TransferStep(step if transfer.kind == "move" else transfer.kind, transfer.path, is_live)
+    action = step if transfer.kind == "move" else transfer.kind
+    work = TransferStep(action, transfer.path, is_live, transfer.is_encrypted is True)
     spec = Spec(
         ("raftos-volume", work.action, *(each.name for each in transfer.volumes)),
         needs={"cpu": 0},

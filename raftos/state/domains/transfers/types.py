@@ -91,6 +91,7 @@ class Transfer(msgspec.Struct):
     task: Annotated[str, described("The task of the current step, if it has one.")] = ""
     error: Annotated[str, described("Why it failed; empty otherwise.")] = ""
     warning: str = ""
+    is_encrypted: bool | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def task_node(self) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 import msgspec
 from msgspec.structs import astuple, replace
 
-from raftos.levels import OWN_NAMES_SINCE, VOLUMES_SINCE
+from raftos.levels import OWN_NAMES_SINCE, VOLUME_PATHS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
@@ -187,6 +187,8 @@ def apply_forget(db: sqlite3.Connection, command: ForgetVolume, context: Context
     if volume is None or (volume.state, volume.directory) != ("removing", command.directory):
         return Rejected("conflict", "the volume is not being removed")
     db.execute("DELETE FROM volumes WHERE name = ?", (volume.name,))
+    if context.level >= VOLUME_PATHS_SINCE:
+        db.execute("DELETE FROM volume_paths WHERE directory = ?", (volume.directory,))
     context.counts[VOLUMES] -= 1
     return Ok(volume)
 
