@@ -478,3 +478,29 @@ def test_chat_requires_textual_and_a_terminal(raftos: Raftos, monkeypatch: pytes
     refused = raftos("chat", "tui")
     assert refused.exit_code == 1
     assert all(word in refused.stderr for word in (".[tui]", "pipx", "uv tool"))
+
+
+@pytest.mark.usefixtures("cluster")
+def test_edit_that_overtakes_a_history_response_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    read = AsyncChat.page
+
+    async def scenario(screen: Screen) -> None:
+        async def delayed(chat, room, **selection):
+            page = await read(chat, room, **selection)
+            if page.items and page.items[-1].text == "meet at 3":
+                await screen.chat.edit(room, 2, "meet at 5", sender="bob")
+                await screen.chat.archive(room)
+                await released.wait()
+            return page
+
+        released = asyncio.Event()
+        await screen.shows("hello, all")
+        monkeypatch.setattr(AsyncChat, "page", delayed)
+        await screen.chat.send("general", "meet at 3", sender="bob")
+        await screen.shows("read-only")
+        released.set()
+        await screen.shows("meet at 5")
+        await screen.chat.reopen("general")
+        await screen.hides("read-only")
+
+    run_scenario(scenario)

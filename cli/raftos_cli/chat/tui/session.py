@@ -33,6 +33,7 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.rpc.beacons import Beacon
+from raftos.state.domains.chat import Messages
 from raftos_cli.chat.tui.model import HERE, TYPING, Link, Model, Outgoing, Room
 
 PAGE = 100
@@ -68,6 +69,8 @@ class Session:
         self._to_send = asyncio.Event()
         self._stream: AsyncFollowing[Event] | None = None
         self._age_ms: int | None = None
+        self._overlapping: dict[object, list[Event]] = {}
+        """For each history read in flight, the edits and redactions that were reported meanwhile."""
         self._opening: object = None
         """Identifies the latest `open` call, so that of concurrent calls only the latest takes effect."""
         self._typed_at = float("-inf")
@@ -100,7 +103,7 @@ class Session:
         """
         self._opening = opening = object()
         before = None if around is None else around + PAGE // 2
-        page = await self._client.chat.page(room, before=before, last=PAGE)
+        page = await self._page(room, before=before, last=PAGE)
         if self._opening is not opening:
             return False
         if self.model.window is not None and self.model.window.room != room:
@@ -121,7 +124,7 @@ class Session:
         window = self.model.window
         if window is None or not self.model.has_older:
             return
-        page = await self._client.chat.page(window.room, before=window.low, last=PAGE)
+        page = await self._page(window.room, before=window.low, last=PAGE)
         if self.model.window is window:
             self.model.prepend(page.items)
             self._fetch_soon()
@@ -131,7 +134,7 @@ class Session:
         window = self.model.window
         if window is None or not self.model.has_newer:
             return
-        page = await self._client.chat.page(window.room, since=window.high, limit=PAGE)
+        page = await self._page(window.room, since=window.high, limit=PAGE)
         if self.model.window is window:
             self.model.append(page.items, page.last)
             self._fetch_soon()
@@ -201,6 +204,9 @@ class Session:
         for item in updates:
             if isinstance(item, Event):
                 self.model.apply_event(item)
+                if item.type in {"chat.edited", "chat.redacted"}:
+                    for events in self._overlapping.values():
+                        events.append(item)
             elif isinstance(item, Interruption):
                 self._on_interruption(item)
             else:
@@ -220,6 +226,20 @@ class Session:
             self.model.link = Link(bookmark.member, before.lost, before.reason, time.monotonic())
 
     # Fetching new, changed and quoted messages.
+
+    async def _page(self, room: str, **selection: Any) -> Messages:
+        """Read a page. It may predate concurrent edits, so those are applied again once it is stored."""
+        read = object()
+        self._overlapping[read] = []
+        try:
+            return await self._client.chat.page(room, **selection)
+        finally:
+            asyncio.get_running_loop().call_soon(self._replay, self._overlapping.pop(read))
+
+    def _replay(self, events: list[Event]) -> None:
+        for event in events:
+            self.model.apply_event(event)
+            self._to_fetch.set()
 
     def _fetch_soon(self) -> None:
         self._to_fetch.set()
@@ -248,7 +268,7 @@ class Session:
         window = self.model.window
         if window is None:
             return
-        page = await self._client.chat.page(window.room, since=sequence - 1, before=sequence + 1)
+        page = await self._page(window.room, since=sequence - 1, before=sequence + 1)
         if self.model.window is not window:
             return
         if page.items:
