@@ -1,9 +1,17 @@
 # Holds the price until the buyer confirms delivery, or the arbiter decides.
-# Arguments: price, seller (an account), arbiter (a principal such as user:NAME).
+# Arguments: price, seller (an account), arbiter (a principal such as user:NAME), days (30 by default).
+# The buyer can withdraw that many days after the deposit, so a wrong name cannot strand the money.
+# A script cannot read accounts: before you deposit, check the seller's with `raftos ledger balance`.
 
 def init(ctx):
     args = ctx["args"]
-    return {"state": {"price": args["price"], "seller": args["seller"], "arbiter": args["arbiter"]}}
+    arbiter, days = str(args["arbiter"]), args.get("days", 30)
+    kind, _, name = arbiter.partition(":")
+    if arbiter != "cluster" and (kind not in ["user", "token"] or not name):
+        fail("write the arbiter as user:NAME, token:ID or cluster")
+    if type(days) != "int" or days < 0:
+        fail("days must be a whole number")
+    return {"state": {"price": args["price"], "seller": str(args["seller"]), "arbiter": arbiter, "days": days}}
 
 def deposit(ctx):
     state = ctx["state"]
@@ -11,7 +19,8 @@ def deposit(ctx):
         fail("the price was already paid")
     if ctx["paid"] != state["price"]:
         fail("pay exactly", state["price"])
-    return {"state": dict(state, buyer = ctx["caller"], refund_to = ctx["payer"])}
+    deadline_ms = ctx["time_ms"] + state["days"] * 86400000
+    return {"state": dict(state, buyer = ctx["caller"], refund_to = ctx["payer"], deadline_ms = deadline_ms)}
 
 def _pay_out(ctx, account, allowed):
     if ctx["paid"] or not ctx["balance"]:
@@ -25,3 +34,8 @@ def release(ctx):
 
 def refund(ctx):
     return _pay_out(ctx, "refund_to", ["arbiter"])
+
+def withdraw(ctx):
+    if ctx["time_ms"] < ctx["state"].get("deadline_ms", 0):
+        fail("the deadline has not passed")
+    return _pay_out(ctx, "refund_to", ["buyer"])

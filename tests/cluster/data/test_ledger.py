@@ -14,7 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftos.client.ledger import Transfer, Wallet
-from raftos.errors import Conflict, Denied, InvalidInput, OutcomeUnknown, Unavailable
+from raftos.errors import Conflict, Denied, InvalidInput, OutcomeUnknown, RaftosError, Unavailable
 from raftos.ledger.verify import verify
 from tests.cluster.harness.agents import client_of_token, new_token
 from tests.cluster.harness.daemons import running_cluster, wait_until
@@ -91,6 +91,75 @@ def test_forged_and_replayed_signatures_are_refused(single):
                 client.ledger.transfer_all([bad])
         assert client.ledger.transfer_all([signed]).repeated
         assert client.ledger.head().hash == receipt.hash
+
+
+@pytest.mark.nightly
+def test_ended_holds_are_reported_and_open_ones_listed(single):
+    with single.client() as client:
+        client.ledger.open("payer", floor=-100)
+        client.ledger.hold("mint", "payer", 1, id="incoming")
+        assert not any(client.ledger.hold("payer", "mint", 3, id=each).ended for each in "aab")
+        client.ledger.settle("payer", "b")
+        assert client.ledger.hold("payer", "mint", 3, id="b").ended
+        brief = ("ledger", "hold", "payer", "mint", "5", "--id", "c", "--for", "1s")
+        assert "has ended" not in single.cli(*brief).output
+        wait_until("it expires", lambda: client.ledger.balance("payer").held == 3)
+    again = single.cli(*brief)
+    assert (again.exit_code, "already" in again.stdout, "has ended" in again.stderr) == (0, True, True)
+    assert single.cli("ledger", "history", "payer", "--held", "-o", "name").stdout == "a\n"
+
+
+@pytest.mark.nightly
+def test_file_accepts_a_float_only_if_it_is_whole(single):
+    with single.client() as client:
+        client.ledger.open("floats")
+        for amount, code in {
+            "1200.0": 0,
+            "1e2": 0,
+            "1.5": 2,
+            "1.00000000000000001": 2,
+            "1e999": 2,
+            "NaN": 2,
+        }.items():
+            line = f'{{"debit": "mint", "credit": "floats", "amount": {amount}}}'
+            assert single.cli("ledger", "transfer", "-f", "-", stdin=line.encode()).exit_code == code, amount
+        assert client.ledger.balance("floats").balance == 1300
+
+
+@pytest.mark.nightly
+def test_escrow_with_wrong_names_strands_nothing(single):
+    source, terms = (
+        (EXAMPLES / "escrow.star").read_text(),
+        {"price": 4, "seller": "nobody", "arbiter": "user:x"},
+    )
+    with single.client(timeout_s=30) as client:
+        with pytest.raises(RaftosError, match="user:NAME"):
+            client.ledger.deploy("plain", source, terms | {"arbiter": "x"})
+        for name, days in (("running", 30), ("overdue", 0)):
+            client.ledger.deploy(name, source, terms | {"days": days})
+            client.ledger.call(name, "deposit", pay=("mint", 4))
+        with pytest.raises(Conflict, match="deadline"):
+            client.ledger.call("running", "withdraw")
+        client.ledger.call("overdue", "withdraw")
+        assert client.ledger.balance("overdue").balance == 0
+    denied = single.cli("ledger", "transfer", "running", "mint", "4")
+    assert (denied.exit_code, "--context" in denied.output) == (6, False)
+
+
+@pytest.mark.nightly
+def test_unknown_outcome_names_the_id_to_repeat(raftos_cluster):
+    patient, hasty = raftos_cluster.client(timeout_s=30).ledger, raftos_cluster.client(timeout_s=3).ledger
+    patient.open("a", floor=-100)
+    hasty.open("b")
+    for member in raftos_cluster.members:
+        raftos_cluster.pause(member)
+    with pytest.raises(OutcomeUnknown) as raised:
+        hasty.transfer("a", "b", 9)
+    for member in raftos_cluster.members:
+        raftos_cluster.resume(member)
+    assert raised.value.id in str(raised.value)
+    patient.transfer("a", "b", 9, id=raised.value.id)
+    assert patient.balance("b").balance == 9
 
 
 def test_escrow_pays_once_and_only_as_its_script_says(single):
