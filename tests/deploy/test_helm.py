@@ -83,7 +83,7 @@ interrupted tmux-42 sh -c "tail -f --pid=$$ typed | script -qc 'raftos session a
 FLASK = """
 END
 raftos kv put config/greeting bonjour
-PYTHONPATH=../libraries python -c 'from app import app; print(app.test_client().get("/").text)'
+PYTHONPATH=../libraries python -c 'import app; print(app.create_app().test_client().get("/").text)'
 """
 
 

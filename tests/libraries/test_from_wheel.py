@@ -8,10 +8,13 @@ from pathlib import Path
 import pytest
 
 from tests.install.conda import shell
+from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 HERE = Path(__file__).parent
-LIBRARIES = "pytest pytest-xdist fastapi httpx fsspec pandas pyarrow duckdb 'dask[dataframe,distributed]'"
+LIBRARIES = (
+    "pytest pytest-xdist fastapi flask httpx fsspec pandas pyarrow duckdb 'dask[dataframe,distributed]'"
+)
 OFFLINE = "unshare -n sh -c 'ip link set lo up; exec \"$@\"' -" if os.geteuid() == 0 else ""
 
 
@@ -38,3 +41,10 @@ def test_plugin_does_not_warn_a_program_that_calls_pytest(project, package):
     (project / "test_sum.py").write_text("def test_sum(): assert 1 + 1 == 2")
     program = f"import {package}, pytest; exit(pytest.main(['-q', '-Werror', 'test_sum.py']))"
     assert "1 passed" in shell(f'.venv/bin/python -c "{program}"', project)
+
+
+def test_flask_example_can_be_tested_without_a_context(project, tmp_path):
+    pages = ROOT / "docs" / "howto"
+    (project / "app.py").write_text(next(blocks(pages / "web-apps.md", "py")).text)
+    (project / "test_app.py").write_text([*blocks(pages / "testing-applications.md", "py")][-1].text)
+    assert "1 passed" in shell(f"{OFFLINE} .venv/bin/pytest -q test_app.py", project, RAFTOS_HOME=tmp_path)
