@@ -75,7 +75,7 @@ def take_dashboard(page: Page, home: Path) -> None:
     page.set_viewport_size({"width": 1280, "height": 860})
     page.screenshot(path=FOLDER / "dashboard.png")
     page.get_by_role("link", name="Tasks", exact=True).click()
-    page.locator(".list .rows a").first.click()
+    page.locator(".list td a").first.click()
     page.get_by_text("epoch 3").wait_for()
     page.screenshot(path=FOLDER / "dashboard-task.png")
 

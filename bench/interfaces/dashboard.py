@@ -27,7 +27,7 @@ _OPEN = """() => new Promise((done, fail) => {
     setTimeout(() => fail(new Error("the task list did not open")), 20000);
     const began = performance.now();
     new MutationObserver((_, observer) => {
-        if (!document.querySelector(".list .tasks li")) return;
+        if (!document.querySelector(".list tbody tr")) return;
         observer.disconnect();
         requestAnimationFrame(() => setTimeout(() => done(performance.now() - began)));
     }).observe(document.body, { childList: true, subtree: true });

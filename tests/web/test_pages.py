@@ -64,14 +64,14 @@ def test_array_is_one_row_and_filter_searches_past_the_first_page(page):
     for _ in range(100):
         submit(page, "hay", spec=nowhere)
     visit(page, "tasks")
-    rows = page.locator(".list li")
+    rows = page.locator(".list tbody tr")
     expect(rows).to_have_count(100)
     page.get_by_role("button", name="Older tasks").click()
     expect(rows.first).to_contain_text("Needle")
     page.get_by_label("Filter tasks").fill("needle")
     expect(page.get_by_role("button", name="Newer tasks")).to_have_count(0)
     expect(rows).to_have_text([re.compile(r"Needle.*30 pending")])
-    rows.click()
+    rows.get_by_role("link").click()
     expect(page.locator(".pane .tasks li")).to_have_count(30)
 
 
@@ -258,3 +258,23 @@ def test_failover_from_another_name_of_the_member(page, home):
         expect(page.get_by_text("live, via")).to_be_visible()
     finally:
         printed(f"raftos dev restart {number}", home)
+
+
+def test_internal_names_are_hidden_or_explained(page, home):
+    printed("raftos ledger account create own && echo hi | raftos fs put - /versioned", home)
+    for place, shown in {
+        "nodes": "cores?",
+        "more": "quota",
+        "files/versioned": "Version 1: 3 bytes",
+        "accounts": r"admin \(cluster\)",
+    }.items():
+        visit(page, place)
+        expect(page.locator("main")).to_contain_text(re.compile(shown))
+        assert not re.search(r"launcher_v|^(inodes|chunks)", page.locator("main").inner_text(), re.MULTILINE)
+
+
+def test_overview_shows_warnings(page):
+    warnings = [{"alarm": "NO_LINK", "node": "n2", "message": "n2 cannot reach n3; check port 4002"}]
+    status = call(page, "query", "status", consistency=None) | {"warnings": warnings}
+    page.route("**/v1/status", lambda route: route.fulfill(json=status))
+    expect(page.get_by_label("Needs attention")).to_contain_text("NO_LINK n2 n2 cannot reach n3")

@@ -66,7 +66,7 @@ def test_instances_are_grouped_and_nodes_show_free_capacity(page, home):
         "raftos service run web --replicas 2 --cpu 0.25 --node n2 --min-healthy 1s --wait -- sleep 200", home
     )
     visit(page, "tasks")
-    expect(page.locator(".list summary")).to_contain_text("web service, 2 instances")
+    expect(page.locator(".list tr", has_text="web")).to_contain_text("service, 2 instances")
     visit(page, "nodes")
     page.get_by_label("Name or label").fill("node=n2")
     cores = call(page, "query", "agents/get", name="n2")["capacity"]["cpu"] / 1000

@@ -31,7 +31,7 @@ const PAGES = {
   flows: { title: "Flows", view: Flows },
   triggers: { title: "Triggers", view: Triggers, domains: ["triggers", "definitions"] },
   sessions: { title: "Sessions", view: Sessions, domains: ["sessions"] },
-  files: { title: "Files", view: Files, key: "f", main: true, section: "Store", domains: ["files"] },
+  files: { title: "Files", view: Files, key: "f", main: true, section: "Store", domains: ["files", "inodes", "chunks"] },
   keys: { title: "Keys", view: Keys, key: "k", domains: ["kv"] },
   secrets: { title: "Secrets", view: Secrets, domains: ["secrets"] },
   chat: { title: "Chat", view: Chat, key: "c", domains: ["chat"] },

@@ -21,6 +21,7 @@ export const me = signal(localStorage.getItem(TOKEN) ? undefined : null); // und
 export const status = signal(null);
 export const trouble = signal(null); // why nothing new arrives
 export const streaming = signal(false);
+export const outbox = signal([]); // chat posts that are not yet acknowledged
 export const feed = signal([]);
 export const history = signal({ step_ms: POLL_MS, times: [], commit_index: [], nodes: {} });
 const member = signal(null); // the name of the member that serves this page, whatever its address
@@ -44,6 +45,12 @@ let offsetMs = 0;
 export const clusterWallMs = () => Date.now() - skew.value;
 /** The wall-clock time of a recent moment in cluster time, which stands still while all members are stopped. */
 export const wallOf = (clusterMs) => clusterMs + offsetMs;
+
+/** A version 7 UUID in cluster time. A command that is repeated with it is applied once. */
+export function newRequestId() {
+  const time = Math.round(clusterWallMs() - offsetMs).toString(16).padStart(12, "0");
+  return `${time.slice(0, 8)}-${time.slice(8)}-7xxx-8xxx-xxxxxxxxxxxx`.replaceAll("x", () => (crypto.getRandomValues(new Uint8Array(1))[0] % 16).toString(16));
+}
 
 export const credential = () => ({ Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` });
 
@@ -259,7 +266,7 @@ addEventListener("input", ({ target }) => {
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
 function mayLeave() {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (![...editedFields].some(isUnsaved)) return true;
+  if (!outbox.value.length && ![...editedFields].some(isUnsaved)) return true;
   staysForInput ||= !confirm(`${via.value} is not responding. Continue on another member and discard your unsaved input?`);
   if (staysForInput) trouble.value = `${via.value} is not responding. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;

@@ -88,7 +88,7 @@ function flowProblem(run, tasks, drivers) {
       id,
       subject,
       cause: html`step ${link(step.name, "tasks", step.id)} ${cause}`,
-      next: "open the flow to retry it",
+      next: run.driver ? "open the flow to retry it" : "open the flow for the command that retries it",
     };
   }
   const driver = drivers.find(({ name }) => name === `flow-${run.id}`);
@@ -165,7 +165,7 @@ export function Attention({ isHeadingOk }) {
   const isReported = ({ alarm }) =>
     (!isHeadingOk && IN_HEADING.includes(alarm)) || work.some(({ kind }) => kind && kind === UNNAMED[alarm]);
   const alarms = alarmsOf(status.value).filter((alarm) => !isReported(alarm));
-  const problems = [...alarms.map(alarmProblem), ...work];
+  const problems = [...[...alarms, ...(status.value.warnings ?? [])].map(alarmProblem), ...work];
   if (!problems.length) return null;
   return html`
     <section class="card attention" aria-label="Needs attention">

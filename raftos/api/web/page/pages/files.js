@@ -110,7 +110,7 @@ function File({ path, stat }) {
     </section>
     <section class="card"><header><h2>Versions</h2>${may("user") && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
       <ul class="rows">${(log?.items ?? []).map((each) => html`
-        <li key=${each.version} class="kept"><span><b>${each.version}</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
+        <li key=${each.version} class="kept"><span><b>Version ${each.version}:</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
           ${!each.deleted && html`<button class="quiet" onClick=${fetchIt(each.version)}>Download</button>`}
           ${!each.deleted && may("user") && each.version !== stat.version && html`<button class="quiet" onClick=${act("restore", { version: each.version })}>Restore</button>`}</li>`)}</ul>
     </section>`;

@@ -94,5 +94,7 @@ function Graph({ run, cursor, found = [] }) {
           <text x="10" y="37">${summary(box)}</text></a>`)}
     </svg></div>
     ${verb !== "show" && drivers[0]?.state === "failed" && drivers[0].node && html`<p class="problem">${drivers[0].reason}</p>`}
-    <footer><${FlowActions} run=${run} steps=${boxes} isRunning=${isRunning} /><span class="grow"></span><${Command}>${shell(`raftos flow ${verb}`, run.id ?? "")}<//></footer>`;
+    ${boxes.filter((box) => box.state === "failed").map((box) => html`<p class="problem">Step ${box.name} failed: ${box.row.reason ?? "open it to read its output"}</p>`)}
+    ${verb === "retry" && !run.driver && html`<p class="hint">This run has no driver task, so only the command line can retry it.</p>`}
+    <footer class=${verb === "show" ? "" : "next"}><${FlowActions} run=${run} steps=${boxes} isRunning=${isRunning} /><span class="grow"></span><${Command}>${shell(`raftos flow ${verb}`, run.id ?? "")}<//></footer>`;
 }

@@ -7,7 +7,8 @@ import { Node } from "./node.js";
 
 const { compare } = new Intl.Collator("en", { numeric: true });
 /** The labels that every node sets itself. The node's page shows them. */
-const BUILT_IN = /^(launcher(_v2)?|uv|cli|arch|tmux|enforces|memory_limit|disk_encrypted|private_uids|volume_root)$/;
+const BUILT_IN =
+  /^(launcher(_v\d+)?|uv|cli|arch|tmux|enforces|memory_limit|disk_encrypted|private_uids|volume_root)$/;
 
 export const Nodes = ({ rest }) => (rest[0] ? html`<${Node} rest=${rest} />` : html`<${List} />`);
 

@@ -4,18 +4,23 @@ import { Select } from "../form.js";
 import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, ownCommand, shell, signal, since, to, typed, useEffect, useFilter, useRef, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 import { Log } from "../log.js";
+import { Table } from "../table.js";
 import { Resubmit, Submit } from "./submit.js";
 
 const STATES = ["running", "pending", "assigned", "failed", "succeeded", "cancelled"];
 const KINDS = ["task", "job", "step", "service", "trigger", "session"];
 const OPEN = new Set(["pending", "assigned", "running"]);
-const PAGE = 100, MOST = 500, MAX_FILES = 100, TYPING_MS = 150;
+const PAGE = 100, MOST = 500, MAX_FILES = 100, TYPING_MS = 150, PHONE_WIDTH = 760;
 
 const stateFilter = signal("");
 
-function Row({ task, chosen }) {
+function detailOf(task) {
   const counts = task.states && Object.entries(task.states).map(([state, count]) => `${number(count)} ${state}`).join(", ");
-  const detail = [counts, task.waits_for ? `waits for ${task.waits_for}` : task.reason].filter(Boolean).join("; ");
+  return [counts, task.waits_for ? `waits for ${task.waits_for}` : task.reason].filter(Boolean).join("; ");
+}
+
+function Row({ task, chosen }) {
+  const detail = detailOf(task);
   return html`
     <li><a href=${to("tasks", task.id)} aria-current=${chosen === task.id}>
       <${State} state=${task.state} /><span><b>${task.item ?? task.name}</b> <small>${task.kind} ${task.id}</small>
@@ -23,13 +28,25 @@ function Row({ task, chosen }) {
       <small>${task.node ?? ""} ${ago(task.since_ms)}</small></a></li>`;
 }
 
-/** Tasks as a list of links. A service's instances are grouped under its name. */
-export function Rows({ items, chosen }) {
+/** Each row is a task, or the instances of a service. */
+const COLUMNS = {
+  Name: ([task]) => html`<a href=${to("tasks", task.id)}><b>${task.name}</b></a>`,
+  Task: ([task, ...others]) => (others.length ? `service, ${others.length + 1} instances` : `${task.kind} ${task.id}`),
+  State: ([task]) => html`<span class="count"><i class=${`state ${task.state}`}></i>${task.state}</span> <small>${detailOf(task)}</small>`,
+  Command: ([task]) => html`<code>${ownCommand(task.command)}</code>`,
+  Owner: ([task]) => task.owner,
+  Node: (tasks) => [...new Set(tasks.map((task) => task.node))].filter(Boolean).join(", ") || null,
+  Since: ([task]) => html`<time>${ago(task.since_ms)}</time>`,
+};
+
+/** Tasks as a list of links, or as a table. A service's instances are grouped under its name. */
+export function Rows({ items, chosen, isTable }) {
   const groups = new Map();
   for (const task of items) {
     const key = task.kind === "service" ? `service ${task.name}` : task.id;
     groups.set(key, [...groups.get(key) ?? [], task]);
   }
+  if (isTable) return html`<${Table} columns=${COLUMNS} items=${[...groups.values()]} />`;
   const rows = (tasks) => tasks.map((task) => html`<${Row} key=${task.id} task=${task} chosen=${chosen} />`);
   return html`
     <ul class="rows tasks">${[...groups].map(([key, tasks]) => (tasks[0].kind !== "service" ? rows(tasks) : html`
@@ -76,11 +93,11 @@ export function Tasks({ rest: [chosen, action] }) {
       ${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`
         <${Empty} title=${search ? `No match for “${search}”${answer.cursor || cursors.length ? " on this page" : ""}` : state ? `No ${state} tasks` : "No tasks yet"}>${!state && !search && html`Submit a task: <${Command}>raftos task submit -- python3 train.py<//>`}<//>`
-        : html`<${Rows} items=${answer?.items ?? []} chosen=${chosen} />`}
+        : html`<${Rows} items=${answer?.items ?? []} chosen=${chosen} isTable=${chosen === undefined && innerWidth > PHONE_WIDTH} />`}
       ${cursors.length > 0 && html`<button class="quiet wide" onClick=${() => setCursors(cursors.slice(0, -1))}>Newer tasks</button>`}
       ${answer?.cursor && html`<button class="quiet wide" onClick=${() => setCursors([...cursors, answer.cursor])}>Older tasks</button>`}
     </section>`;
-  const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a task">or run a command on the cluster.<//></section>`
+  const pane = chosen === undefined ? null
     : chosen === "" ? html`<${Submit} />` : action === "copy" ? html`<${Resubmit} key=${chosen} id=${chosen} />` : html`<${Task} key=${chosen} id=${chosen} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }

@@ -1,6 +1,6 @@
-// Triggers with their next and last runs. Their times are wall-clock times, shown in the browser's zone.
+// Triggers with their next and last runs. Their times are wall-clock times, shown in the trigger's zone.
 
-import { Command, date, html, number, ownCommand, shell, to, typed, useState } from "../lib.js";
+import { Command, html, number, ownCommand, shell, to, typed, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
 import { LogOfTasks } from "../log.js";
 import { ResultTable, Table } from "../table.js";
@@ -8,18 +8,23 @@ import { ResultTable, Table } from "../table.js";
 const TOPICS = ["triggers.", "tasks.started", "tasks.ended", "poll"];
 
 const when = ({ cron, zone = "UTC", event, prefix = "", alarm }) => (cron ? `${cron} (${zone})` : alarm ? `alarm ${alarm}` : `event ${event} ${prefix}`);
+function date(ms, timeZone = "UTC") {
+  try {
+    return ms == null ? "–" : new Date(ms).toLocaleString("sv-SE", { timeZone, dateStyle: "short", timeStyle: "long" });
+  } catch { return date(ms); } // The browser does not know this zone.
+}
 const Result = ({ run }) => html`<a class="count" href=${to("tasks", run.task)} title=${run.reason}><i class=${`state ${run.state}`}></i>${run.state}</a>`;
 const COLUMNS = {
   Name: (each) => html`<a href=${to("triggers", each.name)}><b>${each.name}</b></a>`,
   State: (each) => `${each.state}${each.failing && each.state === "active" ? ", failing" : ""}`,
   When: (each) => html`<code>${when(each.source)}</code>`,
-  "Next run": (each) => date(each.next_ms),
-  "Last run": (each) => date(each.last?.time_ms),
+  "Next run": (each) => date(each.next_ms, each.source.zone),
+  "Last run": (each) => date(each.last?.time_ms, each.source.zone),
   Result: (each) => each.last && html`<${Result} run=${each.last} />`,
 };
 const RUN_COLUMNS = {
   Task: (run) => run.task,
-  Due: (run) => date(run.time_ms),
+  Due: (run) => date(run.time_ms, run.zone),
   Cause: (run) => run.cause,
   Result: (run) => html`<${Result} run=${run} />`,
   Reason: (run) => run.reason || null,
@@ -38,7 +43,7 @@ function Trigger({ name }) {
   const button = (verb, label) => html`
     <button class="button" onClick=${() => command(`triggers/${verb}`, { name }).then(() => setRefusal(), (error) => setRefusal(error.message))}>${label}</button>`;
   const facts = trigger && {
-    State: trigger.state, When: when(trigger.source), "Next run": date(trigger.next_ms), Owner: trigger.owner, Overlap: trigger.overlap,
+    State: trigger.state, When: when(trigger.source), "Next run": date(trigger.next_ms, trigger.source.zone), Owner: trigger.owner, Overlap: trigger.overlap,
     Runs: `${number(trigger.fired)} submitted, ${trigger.queued} queued, ${number(trigger.skipped)} skipped`, Command: html`<code>${ownCommand(typed(trigger.spec.argv))}</code>`,
   };
   return html`
@@ -48,7 +53,7 @@ function Trigger({ name }) {
       ${[problem, refusal, trigger?.warning].filter(Boolean).map((text) => html`<p class="problem">${text}</p>`)}
       ${trigger && html`
         <dl class="facts">${Object.entries(facts).map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
-        ${trigger.runs.length > 0 && html`<${Table} caption="Runs" columns=${RUN_COLUMNS} items=${trigger.runs} />`}
+        ${trigger.runs.length > 0 && html`<${Table} caption="Runs" columns=${RUN_COLUMNS} items=${trigger.runs.map((run) => ({ ...run, zone: trigger.source.zone }))} />`}
         <${LogOfTasks} label="Run" tasks=${new Map(trigger.runs.map((run) => [run.task, `Output of run ${run.task}, ${run.state}`]))} />`}
       <footer><${Command}>${shell("raftos trigger show", name)}<//></footer>
     </section>`;

@@ -8,6 +8,7 @@ import { Pager, ResultTable } from "../table.js";
 const DAY_MS = 86_400_000;
 const PAGE = 200;
 const hours = (value) => value.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: 2 });
+const owner = ({ principal }) => (principal === "cluster" ? "admin (cluster)" : principal);
 const link = (name) => html`<a href=${to("accounts", name)}>${name}</a>`;
 
 export function Usage() {
@@ -33,7 +34,7 @@ export function Usage() {
       <header><h2>Budgets</h2><a class="quiet" href=${to("accounts")}>Accounts</a></header>
       ${prices && html`<p class="hint">Per hour: ${number(prices.cpu)} a core, ${number(prices.memory)} a GiB, ${number(prices.gpu)} a GPU.</p>`}
       <${ResultTable} found=${budgets} empty="Nothing is charged" hint="raftos budget --help" columns=${{
-        Principal: (budget) => budget.principal,
+        Principal: owner,
         Account: (budget) => link(budget.account),
         Left: (budget) => `${number(budget.available)} ${budget.unit}`,
         State: (budget) => (budget.exhausted ? html`<b>exhausted</b>` : "ok"),
@@ -68,7 +69,7 @@ function List() {
         Held: (each) => number(each.held),
         Available: (each) => number(each.available),
         Unit: (each) => each.unit,
-        Owner: (each) => each.principal,
+        Owner: owner,
         Kind: (each) => (each.contract ? "contract" : each.key ? "wallet" : "plain"),
       }} /></section>`;
 }
