@@ -38,6 +38,7 @@ never falls.
 |       |         | usage survives a cluster time that is ahead                                       |
 |       |         | the number of each principal's queued tasks                                       |
 |       |         | volumes keep their path, encrypted moves, transfers on a drained node             |
+|       |         | late claims of a mount's small files                                              |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -301,6 +302,9 @@ QUEUE_COUNTS_SINCE = 7
 
 VOLUME_PATHS_SINCE = 7
 """A volume keeps its path, its move is encrypted, and a drained node allows its export and import."""
+
+INODE_CLAIMS_SINCE = 7
+"""A mount's small file is claimed and committed in one log entry."""
 
 
 def unknown(level: int) -> str:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+
 from raftos.chunks.content import name_of
 from raftos.client.files.bundler import Chunk
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups, checked
 from raftos.files.upload import Uploads, is_short
 from raftos.member.member import Member
+from raftos.member.requests.proposer import Write
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import check_contents, check_hashes, check_room
 from raftos.rpc.inodes import WriteInode
@@ -16,6 +20,14 @@ from raftos.state.domains import files, inodes
 from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.queries import claimed_sizes
 from raftos.state.limits import check_number
+
+
+def _whole_small_file(request: WriteInode) -> Chunk | None:
+    size_bytes, sizes = request.save.size_bytes, list(map(len, request.contents))
+    if request.segment or request.sent or sizes != [size_bytes] or not is_short(size_bytes):
+        return None
+    chunk = Chunk(name_of(request.contents[0]), memoryview(request.contents[0]))
+    return chunk if request.hashes == [chunk.name] else None
 
 
 class InodeWrites:
@@ -31,18 +43,36 @@ class InodeWrites:
             raise InvalidInput(f"a request id has {REQUEST_ID_BYTES} bytes")
         if not request.request_id:
             check_room(await self._groups.ask(files.Policy(save.path)), save.size_bytes)
-        try:
             await self._stage(request, who, deadline)
-        except NotFound:
-            # The base version is gone. The commit then conflicts, or returns an earlier attempt's result.
-            if not request.request_id:
-                raise
-        if not request.request_id:
             return inodes.InodeResult()
+        request_id = request.request_id
+        if chunk := _whole_small_file(request):
+            group = await self._uploads.group_for(save.path)
+            claim = checked(files.ClaimMany(save.upload, group, (chunk.name,), (save.size_bytes,)))
+            claims = await self._uploads.store_new([chunk], claim, is_file=True)
+            with suppress(NotFound):  # The claim was rejected, in this attempt or an earlier one.
+                return await self._commit(request, who, deadline, request_id, claims)
+            # That id keeps its rejection, so every retry derives the same second one.
+            request_id = request_id[:9] + name_of(request_id)[:7]
+        return await self._commit(request, who, deadline, request_id)
+
+    async def _commit(
+        self,
+        request: WriteInode,
+        who: Identity,
+        deadline: float,
+        request_id: bytes,
+        claims: Sequence[Write] = (),
+    ) -> inodes.InodeResult:
+        save = request.save
+        if not claims:
+            # If the base version is gone, the commit conflicts, or returns an earlier attempt's result.
+            with suppress(NotFound):
+                await self._stage(request, who, deadline)
         try:
-            return await self._uploads.submit(who, save, inodes.InodeResult, request.request_id)
+            return await self._uploads.submit(who, save, inodes.InodeResult, request_id, claims)
         except RaftosError as error:
-            if save.upload and not isinstance(error, Unavailable):
+            if save.upload and not isinstance(error, Unavailable | NotFound):
                 await self._member.consensus.read_barrier(deadline)
                 # The id of a multipart upload is no secret, so it may be another user's.
                 if not self._member.read_now(lambda db: begun(db, save.upload)):

@@ -34,6 +34,7 @@ from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.replication import QuorumWriter
 from raftos.files.spool import Fill, Receiver
 from raftos.files.store import Store
+from raftos.levels import INODE_CLAIMS_SINCE
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
 from raftos.rpc.base import MEMBER, Identity
@@ -173,28 +174,26 @@ class Uploads:
             self._chosen[policy.copies] = (time.monotonic() + SAME_GROUP_S, group)
         return group
 
-    async def commit_new(
-        self, who: Identity, chunks: Sequence[Chunk], claim: files.ClaimMany, commit: files.CommitMany
-    ) -> files.WrittenMany | None:
-        """Store new chunks, then claim and commit them in one log entry. None if they need a claim first."""
-        member = self._member
-        if member.machine.level < files.ClaimStored.since or not member.read_now(
-            lambda db: are_new(db, claim.hashes)
-        ):
-            return None
+    async def store_new(
+        self, chunks: Sequence[Chunk], claim: files.ClaimMany, *, is_file: bool = False
+    ) -> list[Write]:
+        """Store new chunks, and return the `claims` for their commit. Empty if they need a claim first."""
+        member, level = self._member, INODE_CLAIMS_SINCE if is_file else files.ClaimStored.since
+        if member.machine.level < level or not member.read_now(lambda db: are_new(db, claim.hashes)):
+            return []
         # No event would release the chunks of a rejected claim.
         if member.machine.tallies[STATE_BYTES] >= member.machine.limits[STATE_BYTES] or member.not_ready():
-            return None
+            return []
         fences, holders = member.machine.tallies[files.FENCES], await self._groups.of(claim.group)
         try:
             await self._quorum_writer.keep_small_on(holders, chunks)
         except RaftosError:
-            return None
-        late = files.ClaimStored(**msgspec.structs.asdict(claim), fences=fences, placement=holders.revision)
-        claims = [(new_request_id(member.consensus.cluster_time_ms()), late)]
-        with suppress(NotFound):  # The claim was rejected.
-            return await self.submit(who, commit, files.WrittenMany, claims=claims)
-        return None
+            return []
+        late = files.ClaimStored(
+            **msgspec.structs.asdict(claim), fences=fences, placement=holders.revision,
+            is_file=is_file or msgspec.UNSET,
+        )  # fmt: skip
+        return [(new_request_id(member.consensus.cluster_time_ms()), late)]
 
     async def spread(self, chunks: Sequence[Chunk], claimed: files.ClaimedMany) -> list[int]:
         """Store the chunks that a quorum of replica nodes lacks, and return the bytes sent for each."""
@@ -351,10 +350,12 @@ class _MemberBundler(Bundler):
     async def _store_and_commit(
         self, who: Identity, chunks: Sequence[Chunk], claim: files.ClaimMany, commit: files.CommitMany
     ) -> tuple[files.WrittenMany, Sequence[int]]:
-        if (written := await self._transport.commit_new(who, chunks, claim, commit)) is None:
-            return await super()._store_and_commit(who, chunks, claim, commit)
-        unsent = dict(zip(claim.hashes, claim.sizes, strict=True))
-        return written, [unsent.pop(name, 0) for name in claim.hashes]
+        if claims := await self._transport.store_new(chunks, claim):
+            with suppress(NotFound):  # The claim was rejected.
+                written = await self._transport.submit(who, commit, files.WrittenMany, claims=claims)
+                unsent = dict(zip(claim.hashes, claim.sizes, strict=True))
+                return written, [unsent.pop(name, 0) for name in claim.hashes]
+        return await super()._store_and_commit(who, chunks, claim, commit)
 
 
 def _check_declared(request: UploadRequest, size_bytes: int, sha256: str) -> None:

@@ -57,7 +57,7 @@ MAY_IMPORT = {
     "api.http": {"config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors"},
     "files": {
         "common.timers", "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys",
-        "common.durable", "errors",
+        "common.durable", "levels", "errors",
     },
     "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.fast_path": {"scheduler", "member", "state"},

@@ -7,8 +7,9 @@ from blake3 import blake3
 
 from raftos.client.mount.store import Store
 from raftos.errors import Conflict, NotFound
+from raftos.files.upload import Uploads
 from raftos.rpc.inodes import WRITE, WriteInode
-from raftos.state.domains.files import Begin, Begun
+from raftos.state.domains.files import Begin, Begun, Claim, Fence
 from raftos.state.domains.inodes import SaveInode
 from tests.unit.api.restricted import client_of, run
 from tests.unit.api.test_personal_files import personal
@@ -48,6 +49,28 @@ def test_repeated_write_is_applied_once(tmp_path):
         request = await write_of(store, b"text", [b"text"])
         assert await store.core.ask(WRITE, request) == await store.core.ask(WRITE, request)
         assert len(await admin.files.log(OWN)) == 1
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("meanwhile", [None, Fence, Claim])
+def test_small_file_is_claimed_with_its_commit(tmp_path, monkeypatch, meanwhile):
+    async def scenario(api, admin):
+        async def recording(uploads, who, command, answer, request_id=b"", claims=()):
+            proposed.append(type(command))
+            if claims and meanwhile:
+                rival = Claim(command.upload, 0, claims[0][1].group, tuple(request.hashes), 4)
+                await api.member.writes.submit_own(Fence() if meanwhile is Fence else rival, 1e9)
+            return await submit(uploads, who, command, answer, request_id, claims)
+
+        submit, proposed = Uploads.submit, []
+        monkeypatch.setattr(Uploads, "submit", recording)
+        request = await write_of(Store(admin._core), b"text", [b"text"])
+        result = await admin._core.ask(WRITE, request)
+        assert proposed == ([SaveInode, Claim, SaveInode] if meanwhile else [SaveInode])
+        assert await admin._core.ask(WRITE, request) == result
+        assert (await admin.files.cat(OWN), len(await admin.files.log(OWN))) == (b"text", 1)
+        api.member.machine.check()
 
     run(tmp_path, scenario)
 

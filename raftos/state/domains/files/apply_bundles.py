@@ -52,6 +52,7 @@ from raftos.state.domains.files.tree import (
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
+_PLAIN = "SELECT content FROM file_uploads WHERE upload = ? AND segments > 0"
 _NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, ?, ?)"
 _NEW_CONTENT = "INSERT INTO file_contents VALUES (?, ?, ?, ?, ?, ?)"
 _NEW_SEGMENT = "INSERT INTO file_segments VALUES (?, ?, ?)"
@@ -63,13 +64,15 @@ WHERE upload = ?
 _LEFT_OVER = "UPDATE file_segments SET hashes = ? WHERE id = ?"
 
 
-def apply_claim_many(db: sqlite3.Connection, command: ClaimMany, context: Context) -> Result:
+def apply_claim_many(
+    db: sqlite3.Connection, command: ClaimMany, context: Context, segments: int = BUNDLE
+) -> Result:
     if db.execute(_TAKEN, (command.upload,)).fetchone():
         return Rejected(
             "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
         )
     content, size_bytes, hashes = context.revision << ID_BITS, sum(command.sizes), b"".join(command.hashes)
-    db.execute(_NEW_UPLOAD, (content, command.upload, BUNDLE, context.time_ms + UPLOAD_MS))
+    db.execute(_NEW_UPLOAD, (content, command.upload, segments, context.time_ms + UPLOAD_MS))
     db.execute(_NEW_CONTENT, (content, 0, size_bytes, len(command.hashes), b"", command.group))
     db.execute(_NEW_SEGMENT, (content << SEGMENT_BITS, size_bytes, hashes))
     context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(hashes)
@@ -85,6 +88,10 @@ def are_new(db: sqlite3.Connection, hashes: Iterable[bytes]) -> bool:
 
 
 def apply_claim_stored(db: sqlite3.Connection, command: ClaimStored, context: Context) -> Result:
+    if command.is_file is True and (earlier := db.execute(_PLAIN, (command.upload,)).fetchone()):
+        # Another attempt's claim, whose chunk may not be stored yet. The commit that follows must not use it.
+        abort_upload(db, earlier[0], context)
+        return Ok(ClaimedMany([], []))
     placement = db.execute("SELECT revision FROM file_groups WHERE number = ?", (command.group,)).fetchone()
     if (
         command.fences != context.counts[FENCES]
@@ -94,7 +101,7 @@ def apply_claim_stored(db: sqlite3.Connection, command: ClaimStored, context: Co
         return Rejected(
             "conflict", "the stored chunks may be gone or misplaced; claim them, and store them again"
         )
-    return apply_claim_many(db, command, context)
+    return apply_claim_many(db, command, context, 1 if command.is_file is True else BUNDLE)
 
 
 def apply_fence(_db: sqlite3.Connection, _command: Fence, context: Context) -> Result:

@@ -14,7 +14,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import FILES_SINCE, LATE_CLAIMS_SINCE
+from raftos.levels import FILES_SINCE, INODE_CLAIMS_SINCE, LATE_CLAIMS_SINCE
 from raftos.state.command import Answers, Command, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.files.chunk_types import Group, Upload, check_upload
@@ -33,6 +33,7 @@ from raftos.state.domains.files.spec import (
     check_sha256,
     path_level,
 )
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_number
 
 MAX_BUNDLED = 100
@@ -105,6 +106,9 @@ class ClaimStored(ClaimMany, frozen=True, tag="files.claim_stored"):
 
     fences: Annotated[int, described("The number of fences before the chunks were stored.")]
     placement: Annotated[int, described("The revision of the group's replica nodes at that time.")]
+    is_file: Annotated[
+        bool | msgspec.UnsetType, described("Start a plain upload of one chunk."), since(INODE_CLAIMS_SINCE)
+    ] = msgspec.UNSET
 
 
 class Fence(Command, frozen=True, tag="files.fence"):
