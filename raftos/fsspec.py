@@ -7,15 +7,20 @@ and its callers would take for a missing file.
 from __future__ import annotations
 
 import errno
+import gc
 import io
+import logging
+import os
 import posixpath
 import re
+import weakref
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cached_property, partial
 from glob import has_magic
-from typing import Any
+from typing import Any, Self
+from zipfile import ZipFile
 
 from fsspec.compression import compr
 from fsspec.core import get_compression
@@ -26,9 +31,15 @@ from raftos.client.core import DEFAULT_TIMEOUT_S
 from raftos.client.files import BlockingFiles
 from raftos.client.files.objects import FileProxy
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
-from raftos.state.domains.files import Entry, Status
+from raftos.state.domains.files import MAX_TARGET_BYTES, Entry, Status, is_link
+
+MAX_LINKS = 40
+INNER_FILES = ("buffer", "raw", "fileobj", "fp", "_fp", "_zipfile")
+"""The attributes in which the standard library's wrappers keep the file that they write to."""
 
 Info = dict[str, Any]
+
+_log = logging.getLogger(__name__)
 
 
 @contextmanager
@@ -49,6 +60,22 @@ def _info(path: str, found: Entry | Status) -> Info:
         "mtime": found.modified_ms / 1000,
         "version": found.version,
     }
+
+
+def _follow(files: BlockingFiles, path: str) -> Any:
+    """Open a file for reading, through symbolic links."""
+    for _ in range(MAX_LINKS):
+        file: Any = files.open(path)
+        if not is_link(file.raw.opened.headers, file.raw.opened.size_bytes):
+            return file
+        with file:
+            target = os.fsdecode(file.read())
+        if target.startswith("/"):
+            raise OSError(
+                errno.EXDEV, f"the link points to the local path {target!r}; make it relative", path
+            )
+        path = posixpath.normpath(posixpath.join(posixpath.dirname(path), target))
+    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
 
 
 class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -92,11 +119,17 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def info(self, path: str, **_: Any) -> Info:
         with _os_errors(path := self._strip_protocol(path)):
-            return _info(path, self.files.status(path))
+            status = self.files.status(path)
+        if status.kind == "file" and status.size_bytes <= MAX_TARGET_BYTES:
+            # A link that leads to no file is reported as it is stored.
+            with suppress(OSError), _os_errors(path), _follow(self.files, path) as file:
+                if (target := file.raw.opened.path) != path:
+                    status = self.files.status(target)
+        return _info(path, status)
 
     def _type(self, path: str) -> str | None:
-        with suppress(FileNotFoundError):
-            return str(self.info(path)["type"])
+        with suppress(FileNotFoundError), _os_errors(path := self._strip_protocol(path)):
+            return str(_info(path, self.files.status(path))["type"])
         return None
 
     def exists(self, path: str, **_: Any) -> bool:
@@ -216,15 +249,35 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
     """Adapts a binary file of the SDK, which reads one version and does its own read-ahead."""
 
     loc: int
+    is_in_block = _is_collected = False
+    _at_exit: weakref.finalize[..., RaftosFile] | None = None
 
     def __init__(self, fs: RaftosFileSystem, path: str, mode: str, **options: Any) -> None:
         if mode not in {"rb", "wb", "ab", "xb"}:
             raise NotImplementedError(f"fsspec has no mode {mode!r}; use `client.files.open`")
         with _os_errors(path, errno.EEXIST if mode == "xb" else errno.EISDIR):
-            self._file = fs.files.open(path, mode)  # type: ignore[call-overload]
+            if mode == "ab" and fs.exists(path):
+                path = _follow(fs.files, path).raw.opened.path
+            self._file = _follow(fs.files, path) if mode == "rb" else fs.files.open(path, mode)  # type: ignore[call-overload]
         options["size"] = self._file.raw.opened.size_bytes if mode == "rb" else None
         super().__init__(fs, path, mode, **{"cache_type": "none"} | options)
         self.loc = self._file.tell()
+        if mode != "rb":
+            self._register()
+
+    def _register(self) -> None:
+        """The newest finalizer runs first: before the client stops, or warns about an unclosed file."""
+        if self._at_exit:
+            self._at_exit.detach()
+        self._at_exit = weakref.finalize(self, _close_at_exit, weakref.ref(self), os.getpid())
+
+    def _dealloc_warn(self, _wrapper: object) -> None:
+        """`io` calls this before it closes a garbage-collected wrapper, whose errors it may ignore."""
+        self._is_collected = True
+
+    def close(self) -> None:
+        with _reported(self.path) if self._is_collected else nullcontext():
+            super().close()
 
     def seekable(self) -> bool:
         return True  # Otherwise `TextIOWrapper` misplaces the byte order mark of a file that it writes.
@@ -243,7 +296,9 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
     def _upload_chunk(self, final: bool = False) -> None:
         with _os_errors(self.path, errno.EIO):
             self._file.write(self.buffer.getvalue())
-        if final and self.autocommit:
+        if not final:
+            self._register()
+        elif self.autocommit:
             self.commit()
 
     def commit(self) -> None:
@@ -256,10 +311,43 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
         self.closed = True
         self._file.discard()
 
+    def __enter__(self) -> Self:
+        self.is_in_block = True
+        return self
+
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is not None and self.mode != "rb":
             self.discard()
         self.close()
+
+
+@contextmanager
+def _reported(path: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
+        _log.error("%r was never closed, and could not be stored: %s", path, error)
+
+
+def _close_at_exit(reference: weakref.ref[RaftosFile], pid: int) -> None:
+    if (file := reference()) is not None and not file.closed and pid == os.getpid():
+        file.autocommit &= not file.is_in_block  # A daemon thread has not finished it.
+        gc.unfreeze()
+        with _reported(file.path), file:
+            _close_wrappers(
+                file, [each for each in gc.get_objects() if issubclass(type(each), (io.IOBase, ZipFile))]
+            )
+
+
+def _close_wrappers(file: object, candidates: list[Any]) -> None:
+    """Text and compression hold back the end of a file, and `fsspec.open` adds them without notice."""
+    for each in candidates:
+        is_wrapper = False
+        with suppress(Exception):  # Such as a detached file.
+            is_wrapper = any(getattr(each, name, None) is file for name in INNER_FILES)
+        if is_wrapper:
+            _close_wrappers(each, [other for other in candidates if other is not each])
+            each.close()
 
 
 class _Layers(FileProxy):
@@ -273,6 +361,10 @@ class _Layers(FileProxy):
     def close(self) -> None:
         with self._inner:
             self._file.close()
+
+    def __enter__(self) -> Self:
+        self._inner.is_in_block = True
+        return super().__enter__()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:

@@ -18,7 +18,7 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -144,8 +144,19 @@ class _Worker:
                 self._thread.join()
 
 
+class _Executor(ThreadPoolExecutor):
+    """Runs work inline once Python is exiting and rejects it, so that open files can still be stored."""
+
+    def submit(self, work: Callable[..., Value], /, *args: Any, **kwargs: Any) -> Future[Value]:
+        if threading.main_thread().is_alive():
+            return super().submit(work, *args, **kwargs)
+        (future := Future[Value]()).set_result(work(*args, **kwargs))
+        return future
+
+
 def _serve(loop: asyncio.AbstractEventLoop, farewell: Callable[[], Work[None]]) -> None:
     asyncio.set_event_loop(loop)
+    loop.set_default_executor(_Executor())
     try:
         loop.run_forever()
         loop.run_until_complete(_shut_down(farewell))

@@ -28,7 +28,7 @@ from raftos.client.files.download import read_range
 from raftos.client.files.modes import FileExists, FileNotFound
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload, Uploaded
-from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened, check_expected, check_file
 
 _log = logging.getLogger(__name__)
@@ -68,14 +68,21 @@ class AsyncReading:
     async def read(self, size_bytes: int = -1) -> bytes:
         """Read the next bytes, by default all that remain. Returns empty bytes at the end of the file.
 
-        Raises Unavailable, and NotFound or Conflict once another file is at its path.
+        Raises Unavailable, and NotFound or Conflict once the version is no longer retained.
         """
         opened = await self.opened()
         left = max(0, opened.size_bytes - self._at)
         count = left if size_bytes < 0 else min(size_bytes, left)
         if not count:
             return b""
-        content = await read_range(self._core, opened, self._at, count)
+        try:
+            content = await read_range(self._core, opened, self._at, count)
+        except (Conflict, NotFound) as error:
+            try:  # The file has left its path. From level 6, its contents can be read by id.
+                by_id = msgspec.structs.replace(opened, version=0)
+                content = await read_range(self._core, by_id, self._at, count)
+            except (InvalidInput, NotEnabled, NotFound):
+                raise error from None
         self._at += len(content)
         return content
 

@@ -147,7 +147,7 @@ def test_file_is_not_committed_after_a_failed_write(memory_cluster: MemoryCluste
         assert client.files.version("/a") == 0
 
 
-def test_open_reader_fails_if_another_file_takes_its_path() -> None:
+def test_open_reader_keeps_its_version_if_another_file_takes_its_path() -> None:
     """The new file at that path is also at version 1, so the version alone cannot detect it."""
     with Client() as client:
         client.files.put("/a", b"old" * CHUNK_BYTES)
@@ -155,6 +155,10 @@ def test_open_reader_fails_if_another_file_takes_its_path() -> None:
             assert file.read(3) == b"old"
             client.files.mv("/a", "/old")
             client.files.put("/a", b"NEW" * CHUNK_BYTES)
+            assert file.read() == b"old" * (CHUNK_BYTES - 1)
+            client.files.rm("/old")
+            client.files.purge("/old")
+            file.seek(0)
             with pytest.raises(Conflict, match="read it again"):
                 file.read()
 

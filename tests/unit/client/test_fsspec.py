@@ -1,6 +1,7 @@
 """What fsspec's own tests, in `tests/libraries`, do not cover."""
 
 import pickle
+import random
 
 import fsspec
 import pytest
@@ -55,6 +56,30 @@ def test_appended_text_has_one_byte_order_mark(fs):
         with fs.open("/a", mode, encoding="utf-16") as file:
             file.write(mode)
     assert fs.cat("/a") == "wa".encode("utf-16")
+
+
+def test_links_to_files_are_followed(fs, tmp_path):
+    (tree := tmp_path / "tree").mkdir()
+    for name, target in {"one": "../d/a", "two": "one", "loop": "loop", "local": "/d/a", "none": "x"}.items():
+        (tree / name).symlink_to(target)
+    fs.files.sync(tree, "/links", links=True)
+    with fs.open("/links/two", "a") as file:
+        file.write("3")
+    assert (fs.cat("/links/two"), fs.size("/links/two"), fs.size("/d/a")) == (b"one\ntwo\n3", 9, 9)
+    for name in ("loop", "local", "none"):
+        with pytest.raises(OSError, match=name):
+            fs.cat(f"/links/{name}")
+    fs.rm("/links/*")
+    assert fs.find("/") == ["/d/a", "/d/e/a"]
+
+
+def test_reader_continues_after_its_file_was_moved_or_replaced(fs):
+    fs.pipe("/f", content := random.Random(1).randbytes(900_000))
+    with fs.files.open("/f") as file:
+        for at, move in ((600_000, ("/f", "/g")), (10, ("/d/a", "/f"))):
+            fs.mv(*move)
+            file.seek(at)
+            assert file.read(9) == content[at : at + 9]
 
 
 def test_move_and_delete(fs):
