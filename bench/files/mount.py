@@ -1,6 +1,6 @@
 """`fs mount` against rclone's mount, and `fs sync` of an unchanged tree against `rsync -a`.
 
-    python -m bench.files.mount [--megabytes 1000] [--copy-gigabytes 10] [--tree-gigabytes 10]
+    python -m bench.files.mount [--quick] [--megabytes 1000] [--copy-gigabytes 10] [--tree-gigabytes 10]
 
 rclone runs with the options that `fs mount` gave it in 0.3.0, and its write cache for git, which needs one.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -26,9 +27,10 @@ from bench.files.sync import client_requests
 from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos.client import Client
+from tests.compat.releases import build
 
 ROUNDS = 3
-FILES, SMALL_FILES = 5_000, 400
+FILES, SMALL_FILES, COMMITS = 5_000, 400, 40
 CACHES_EXPIRE_S = 2.5
 RAFTOS = str(Path(sys.executable).with_name("raftos"))
 GIT = ("git", "-c", "user.name=bench", "-c", "user.email=bench@example.com", "-c", "core.fileMode=false")
@@ -91,9 +93,9 @@ def transfers(client: Client, folder: Path, size_bytes: int) -> Iterator[Row]:
         yield Row(f"sequential {verb}", median(rates[verb, "ours"]), "MB/s", median(rates[verb, "peer"]), 1.0)
 
 
-def git_status(client: Client, folder: Path) -> Row:
-    for number in range(FILES):
-        (file := folder / f"repo/{number % 250}/{number}.txt").parent.mkdir(parents=True, exist_ok=True)
+def git_status(client: Client, folder: Path, files: int) -> Row:
+    for number in range(files):
+        (file := folder / f"repo/{number // 20}/{number}.txt").parent.mkdir(parents=True, exist_ok=True)
         file.write_text(str(number))
     for arguments in (("init", "-q"), ("add", "."), ("commit", "-qm", "first"), ("gc", "-q")):
         run(*GIT, "-C", folder / "repo", *arguments)
@@ -104,7 +106,7 @@ def git_status(client: Client, folder: Path) -> Row:
         status = partial(run, *GIT, "-C", folder / name / f"repo-{name}", "status")
         status()  # Refresh the index.
         rates[name] = median([1 / (time.sleep(CACHES_EXPIRE_S) or seconds(status)) for _ in range(ROUNDS)])
-    return Row(f"git status of {FILES:,} files", rates["ours"], "per s", rates["cached"], 1.0)
+    return Row(f"git status of {files:,} files", rates["ours"], "per s", rates["cached"], 1.0)
 
 
 def requests(endpoints: list[str], token: str, folder: Path, name: str) -> Iterator[Row]:
@@ -123,14 +125,22 @@ def requests(endpoints: list[str], token: str, folder: Path, name: str) -> Itera
         yield Row(f"requests per small file, {name}: {what}", count, "", wanted=wanted, at_most=True)
 
 
-def venv(folder: Path, name: str) -> Row:
-    def create(parent: Path, number: int) -> float:
-        return seconds(partial(run, sys.executable, "-m", "venv", parent / f"venv-{name}-{number}"))
+def sqlite_commits(folder: Path) -> Row:
+    """Against the mount of 0.5.0, on the same cluster."""
 
-    ours, local = zip(*[(create(folder / name, n), create(folder, n)) for n in range(ROUNDS)], strict=True)
-    return Row(
-        f"python -m venv against a local disk, {name}", median(ours), "s", median(local), 4.0, at_most=True
-    )
+    def rate(directory: Path) -> float:
+        directory.mkdir()
+        with closing(sqlite3.connect(directory / "db", isolation_level=None)) as db:
+            db.execute("CREATE TABLE rows (filler)")
+            return COMMITS / seconds(
+                partial(db.executescript, "INSERT INTO rows VALUES (randomblob(100));" * COMMITS)
+            )
+
+    (folder / "release").mkdir()
+    released = build("719f4e1", folder / "release").bin / "raftos"
+    with mounted(folder / "old", str(released), "fs", "mount", "/data"):
+        rates = [rate(folder / name / f"{name}-{n}") for n in range(ROUNDS) for name in ("ours", "old")]
+    return Row("SQLite commits against 0.5.0's mount", median(rates[::2]), "per s", median(rates[1::2]), 0.8)
 
 
 def appended(client: Client, folder: Path) -> Row:
@@ -189,6 +199,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=1000, help="the size of the transferred file")
     parser.add_argument("--copy-gigabytes", type=int, default=10)
     parser.add_argument("--tree-gigabytes", type=int, default=10)
+    parser.add_argument("--quick", action="store_true", help="measure only SQLite and a smaller git status")
     sizes = parse_when_idle(parser)
     if missing := [each for each in ("git", "rclone", "rsync") if not shutil.which(each)]:
         sys.exit(f"missing: {', '.join(missing)}")
@@ -205,13 +216,15 @@ def main() -> None:
             rclone(client, folder / "cached", "writes"),
         ):
             print(HEAD)
+            print(line(sqlite_commits(folder)), flush=True)
+            print(line(git_status(client, folder, 2_000 if sizes.quick else FILES)), flush=True)
+            if sizes.quick:
+                return
             token = client.access.create_token("viewer").token
             count = partial(requests, [each.endpoint for each in cluster.nodes()], token, folder)
             for measure in (
                 lambda: [appended(client, folder), *count("ours"), *count("cache-missing")],
-                lambda: [venv(folder, "ours"), venv(folder, "cache-missing")],
                 lambda: transfers(client, folder, sizes.megabytes * 10**6),
-                lambda: [git_status(client, folder)],
                 lambda: [peak_memory(folder, pid, sizes.copy_gigabytes)],
                 lambda: unchanged_sync(client, folder, sizes.tree_gigabytes),
             ):

@@ -30,7 +30,7 @@ from raftos.client.mount.kernel import Call, Stat, failure
 from raftos.client.mount.locks import FLOCK, LAST_BYTE, Held, Locks, without
 from raftos.client.mount.metadata import is_under
 from raftos.client.mount.open_file import Mount, OpenFile
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
 from raftos.state.domains import inodes
 from raftos.state.domains.files import MAX_MTIME_NS, MAX_PART_BYTES, MODE_BITS, Policy, check_path
 from raftos.state.domains.files import Stat as FolderStat
@@ -93,9 +93,10 @@ class FileSystem:
         links = int(not (node.is_deleted or node.is_gone))
         return Stat(node.shown_number, inode.size_bytes, inode.mtime_ns, _mode_of(inode), links, uid, gid)
 
-    def _entry(self, node: Node) -> bytes:
+    def _entry(self, node: Node, alias: int = 0) -> bytes:
         node.lookups += 1
-        return self._stat(node).as_entry(node.id)
+        node.named, node.named_s = node.place, time.monotonic()
+        return self._mount.session.entry(alias or node.alias, self._stat(node))
 
     def _child(self, folder_id: int, name: str) -> tuple[Node, str]:
         folder = self._nodes[folder_id]
@@ -129,6 +130,7 @@ class FileSystem:
             raise failure(errno.ENAMETOOLONG if is_long else errno.ENOENT) from None
         if unstored := self._nodes.unstored.get((folder.id, name)):
             return self._entry(unstored)
+        asked_s = time.monotonic()
         found = await self._metadata.find(path, folder.expected)
         if folder.expected not in {0, found.parent}:
             await self._relocate(folder)
@@ -136,7 +138,12 @@ class FileSystem:
         if found.inode is None:
             self._retries.pop((call.pid, name), None)
             raise failure(errno.ENOENT)
-        return self._entry(self._nodes.found(folder, path, found.inode))
+        if (known := self._nodes.matching(found.inode)) and known.path != path:
+            self._metadata.doubt(known.path)
+        node = self._nodes.found(folder, path, found.inode)
+        if node.named not in {None, (folder.id, name)}:
+            self._nodes.change_alias(node, asked_s)
+        return self._entry(node, node.open_alias if node.file and (call.pid, name) in self._retries else 0)
 
     async def _refresh_owner(self, node: Node) -> None:
         """Give the node of an older version the present mode and owner, which the kernel enforces."""
@@ -161,12 +168,20 @@ class FileSystem:
                     async with file.locked():
                         if not file.is_dirty:
                             await file.refresh(only_if_grown=True)
-        return self._stat(node).as_attributes()
+        return self._mount.session.attributes(self._stat(node))
 
     async def access(self, call: Call, wanted: int) -> None:
         inode = self._nodes[call.node].inode
         if wanted & os.X_OK and inode.kind != "folder" and not _mode_of(inode) & 0o111:
             raise failure(errno.EACCES)
+        if wanted & os.W_OK and not await self._may_write(self._nodes[call.node]):
+            raise failure(errno.EACCES)
+
+    async def _may_write(self, node: Node) -> bool:
+        with suppress(Denied):
+            await self._store.require_writable(node.path)
+            return True
+        return False
 
     async def setattr(self, call: Call, valid: int, size_bytes: int, *values: int) -> bytes:
         """Unless the mount is shared, owners are ignored, so that `tar` and `cp -a` succeed."""
@@ -185,6 +200,8 @@ class FileSystem:
                 raise failure(errno.EPERM)
         if valid & kernel.SET_SIZE:
             self._locks.require_held()
+            if not (node.file and node.file.writers):
+                await self._store.require_writable(node.path)
             by_path = not valid & kernel.SET_HANDLE
             file = self._file_of(await self._newest(call) if by_path else node)
             async with file.locked():
@@ -197,7 +214,7 @@ class FileSystem:
                 await file.set_attributes(given)
         elif given:
             await self._change(node, given)
-        return self._stat(node).as_attributes()
+        return self._mount.session.attributes(self._stat(node))
 
     async def _change(self, node: Node, given: dict[str, int]) -> None:
         command = inodes.ChangeInode(
@@ -389,6 +406,7 @@ class FileSystem:
         """A new file; without a mode, a link."""
         self._locks.require_held()
         folder, path = entry = self._child(call.node, name)
+        await self._store.require_writable(path)
         inode = Inode(
             random.SystemRandom().choice(inodes.NEW_NUMBERS), "link" if mode is None else "file",
             time.time_ns(), mode, *self._owner(call), sha256=inodes.EMPTY_SHA256,
@@ -414,9 +432,11 @@ class FileSystem:
         node, now_s = self._nodes[call.node], time.monotonic()
         key = (call.pid, basename(node.path))
         if self._retries.pop(key, -RETRY_S) > now_s - RETRY_S or self._nodes.unstored.get(node.place) is node:
+            node.open_alias = node.open_alias if node.file else call.node
             return node
         inode = (await self._metadata.refresh(node.path)).inode
-        if inode and self._nodes.matching(inode) is node and node.moved_s < now_s - 2 * kernel.CACHE_S:
+        node.open_alias = node.open_alias if node.file else node.alias
+        if inode and self._nodes.matching(inode) is node and call.node == node.open_alias == node.alias:
             if (file := node.file) and file.base.content != inode.content:
                 async with file.locked():
                     await file.catch_up()
@@ -428,9 +448,13 @@ class FileSystem:
         raise failure(errno.ESTALE)
 
     async def open(self, call: Call, flags: int) -> bytes:
+        """Without a write grant, O_RDWR still lets a program read and lock, and only its writes fail."""
+        if flags & (os.O_WRONLY | os.O_TRUNC):
+            await self._store.require_writable(self._nodes[call.node].path)
+        is_writable = flags & os.O_ACCMODE != os.O_RDONLY and await self._may_write(self._nodes[call.node])
         file = self._file_of(await self._newest(call))
         if not flags & os.O_TRUNC:
-            return self._describe(file, flags, is_writable=flags & os.O_ACCMODE != os.O_RDONLY)
+            return self._describe(file, flags, is_writable=is_writable)
         async with file.locked():
             self._locks.require_held()
             await file.truncate(0)
@@ -450,7 +474,10 @@ class FileSystem:
     async def write(
         self, _call: Call, handle: int, at: int, origin: int, flags: int, data: memoryview
     ) -> bytes:
-        async with (file := self._descriptors[handle].file).locked():
+        file, is_writable = self._descriptors[handle]
+        if not is_writable:
+            raise failure(errno.EACCES)
+        async with file.locked():
             self._locks.require_held()
             is_append = flags & os.O_APPEND and not origin & WRITE_CACHE
             return kernel.written(await file.write(data, None if is_append else at))

@@ -6,10 +6,12 @@ import asyncio
 import errno
 import os
 import sys
+import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from stat import S_ISDIR
 from struct import Struct, iter_unpack, pack, unpack_from
 from typing import NamedTuple
 
@@ -19,15 +21,18 @@ from raftos.state.domains.inodes import LOCKS_LOST
 assert sys.platform == "linux"
 
 ROOT = 1
-CACHE_S = 1
-"""How long the kernel uses a name or its attributes without a request."""
+FILE_CACHE_S = 1
+"""How long the kernel uses an open file's attributes. It looks a file's name up on every use."""
+FOLDER_CACHE_S = 0.025
+"""How long it uses a folder's name and attributes, which spares a scan the lookups of each file's path."""
+UNCACHED_S = 1.0
 MAX_WRITE_BYTES = 1 << 20
 WAIT_S = 30.0
 DIRECT_IO, KEEP_CACHE = 1, 2
 SET_MODE, SET_UID, SET_GID, SET_SIZE, _, SET_MTIME, SET_HANDLE, _, SET_MTIME_NOW = (1 << n for n in range(9))
 
 _FORGET, _WRITE, _INIT, _INTERRUPT, _BATCH_FORGET = 2, 16, 26, 36, 42
-_NOTIFY_INVAL_INODE, _NOTIFY_INVAL_ENTRY = 2, 3
+_NOTIFY_INVAL_INODE = 2
 _FEATURES = 1 << 0 | 1 << 3 | 1 << 5 | 1 << 12 | 1 << 18 | 1 << 22
 """ASYNC_READ, ATOMIC_O_TRUNC, BIG_WRITES, AUTO_INVAL_DATA, PARALLEL_DIROPS and MAX_PAGES."""
 _LOCK_FEATURES = 1 << 1 | 1 << 10
@@ -81,16 +86,10 @@ class Stat(NamedTuple):
     uid: int
     gid: int
 
-    def _encoded(self) -> bytes:
+    def encoded(self) -> bytes:
         seconds, nanoseconds = divmod(self.mtime_ns, 10**9)
         blocks = (self.size_bytes + 511) // 512
         return _ATTRIBUTES.pack(*self[:2], blocks, *[seconds] * 3, *[nanoseconds] * 3, *self[3:])
-
-    def as_attributes(self) -> bytes:
-        return pack("=Q8x", CACHE_S) + self._encoded()
-
-    def as_entry(self, node: int) -> bytes:
-        return pack("=Q8xQQ8x", node, CACHE_S, CACHE_S) + self._encoded()
 
 
 def directory_entry(name: str, number: int, mode: int, next_offset: int) -> bytes:
@@ -116,6 +115,7 @@ class Session:
         self._buffer = memoryview(bytearray(MAX_WRITE_BYTES + 4096))
         self._calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
         self._on_mounted, self._on_unmounted, self.is_mounted = on_mounted, on_unmounted, True
+        self._cached_until_s = self._uncached_until_s = 0.0
 
     def start(self, operations: object, forget: Callable[[int, int], None], *, has_locks: bool) -> None:
         """Without `has_locks`, the kernel locks files locally."""
@@ -137,13 +137,31 @@ class Session:
                 late.cancel()
             await asyncio.wait(tasks)
 
-    async def invalidate(self, node: int, place: tuple[int, str] | None = None) -> None:
-        """Drop a node's attributes and pages, and its name in a folder. That waits for requests on them."""
+    def _validity(self, stat: Stat) -> tuple[int, int]:
+        """How long the kernel may cache attributes, in seconds and nanoseconds."""
+        if not S_ISDIR(stat.mode):
+            return FILE_CACHE_S, 0
+        if (now_s := time.monotonic()) < self._uncached_until_s:
+            return 0, 0
+        self._cached_until_s = now_s + 3 * FOLDER_CACHE_S  # The kernel starts later, and rounds up to ticks.
+        return 0, int(FOLDER_CACHE_S * 1e9)
+
+    def attributes(self, stat: Stat) -> bytes:
+        return pack("=QI4x", *self._validity(stat)) + stat.encoded()
+
+    def entry(self, node: int, stat: Stat) -> bytes:
+        seconds, nanoseconds = self._validity(stat)
+        return pack("=Q16xQII", node, seconds, nanoseconds, nanoseconds) + stat.encoded()
+
+    async def expire_folders(self) -> None:
+        """Wait until the kernel caches no folder. It caches none for UNCACHED_S, so the next call is free."""
+        self._uncached_until_s = time.monotonic() + UNCACHED_S
+        await asyncio.sleep(self._cached_until_s - time.monotonic())
+
+    async def invalidate(self, node: int) -> None:
+        """Drop a node's attributes and pages. That waits for requests on them."""
         async with asyncio.timeout(WAIT_S):
             await asyncio.to_thread(self._send, 0, _NOTIFY_INVAL_INODE, pack("=Q16x", node))
-            if place:
-                entry = pack("=QI4x", place[0], len(name := place[1].encode())) + name + b"\0"
-                await asyncio.to_thread(self._send, 0, _NOTIFY_INVAL_ENTRY, entry)
 
     def _send(self, unique: int, status: int, body: bytes = b"") -> None:
         with suppress(OSError):  # The request, the node or the mount is gone.

@@ -1,7 +1,8 @@
 """`flock` and `fcntl` locks. The mount arbitrates between local programs, and the cluster between mounts.
 
-The cluster has the union of the local ranges in each file. Taking a lock refreshes the file, and releasing
-one commits it. Once another mount has taken an expired lock, all writes fail until every lock is released.
+The cluster has the union of the local ranges in each file. Taking a lock refreshes the file and all names,
+and releasing one commits the file. Once another mount has taken an expired lock, all writes fail until every
+lock is released.
 """
 
 from __future__ import annotations
@@ -110,6 +111,9 @@ class Locks:
             raise Denied(LOCKS_LOST)
 
     def _lose(self) -> None:
+        holders = {f"{each.path!r} (pid {lock.pid})" for each in self._files.values() for lock in each.held}
+        if holders and not self._are_lost:
+            self._mount.warn(f"writes fail until these lost locks are released: {', '.join(sorted(holders))}")
         self._are_lost = True
         for file in self._mount.nodes.open:
             file.fence()
@@ -170,7 +174,7 @@ class Locks:
         for node in [each.node for each in self._mount.nodes.files_of(entry.number)]:
             node.is_gone = is_gone
             self._mount.metadata.doubt(node.path)
-            await self._mount.session.invalidate(node.id, node.place)
+            await self._mount.session.invalidate(node.open_alias)
 
     async def _send(self, entry: _File, locks: list[Held]) -> InodeLock | None:
         """Give the cluster the ranges of these locks, unless it has them."""
@@ -230,8 +234,8 @@ class Locks:
         files = self._mount.nodes.files_of(entry.number)
         if (database := entry.path.removesuffix(SHARED_MEMORY)) != entry.path:
             files += [each for each in self._mount.nodes.open if each.path in {database, f"{database}-wal"}]
-        if self._mount.metadata.caches_missing:
-            self._mount.metadata.forget("/")
+        self._mount.metadata.expire()
+        await self._mount.session.expire_folders()
         for file in files:
             if not (result.inode and result.inode.content == file.base.content):
                 async with file.locked():

@@ -25,6 +25,8 @@ TTL_S, WATCHED_TTL_S = 1.0, 60.0
 MAX_SILENCE_MS = 2_500
 EVENT_BATCH_S = 0.02
 MAX_ENTRIES, MAX_DOUBTFUL = 50_000, 100
+MAX_SINGLE_LOOKUPS = 16
+"""After a lock, this many names are looked up before whole folders are listed again."""
 
 
 def is_under(path: str, folder: str) -> bool:
@@ -38,6 +40,8 @@ class _Listing:
     entries: dict[str, Inode | None] = field(default_factory=dict)
     doubtful: set[str] = field(default_factory=set)
     """The names that may have changed."""
+    is_listed: bool = True
+    """Otherwise it has only names that were looked up."""
     loaded_s: float = field(default_factory=time.monotonic)
 
 
@@ -47,7 +51,7 @@ class Metadata:
     def __init__(self, store: Store, root: str, *, caches_missing: bool) -> None:
         self._store, self._root, self.caches_missing = store, root, caches_missing
         self._listings: dict[str, _Listing] = {}
-        self._entries = 0
+        self._entries = self._single_lookups = 0
         self._lookups: dict[object, str] = {}
         """The path of each lookup in flight. A change of that path removes it."""
         self._own_revisions: deque[int] = deque(maxlen=256)
@@ -96,12 +100,14 @@ class Metadata:
     async def find(self, path: str, parent: int = 0) -> LocatedInode:
         """The cached inode at a path whose folder should have the number `parent`."""
         folder, name = self._split(path)
-        if self._cached(folder) is None:
-            if folder:
+        listing = self._cached(folder)
+        if not (listing and (listing.is_listed or name in listing.entries)):
+            if folder and self._single_lookups <= 0:
                 with suppress(NotFound):
                     await self.page(folder)
             else:
-                self._listings[folder] = _Listing()
+                self._single_lookups -= 1
+                self._listings[folder] = listing or _Listing(is_listed=False)
         listing = self._listings.get(folder)
         if listing and parent in {0, listing.number} and name not in listing.doubtful:
             inode = listing.entries.get(name)
@@ -123,6 +129,7 @@ class Metadata:
             if (listing := self._listings.get(folder)) and listing.number not in {None, found.parent}:
                 del self._listings[folder]
             elif listing and (found.inode or name in listing.entries or name in listing.doubtful):
+                listing.number = found.parent
                 self._set(listing, name, found.inode)
                 listing.doubtful.discard(name)
             break
@@ -169,6 +176,11 @@ class Metadata:
             self._listings = {
                 path: each for path, each in self._listings.items() if not is_under(path, folder)
             }
+
+    def expire(self) -> None:
+        """Drop everything, so that later calls see all that the cluster has acknowledged."""
+        self.forget("/")
+        self._lookups, self._single_lookups = {}, MAX_SINGLE_LOOKUPS
 
     async def watch(self) -> None:
         await asyncio.gather(*map(self._watch, self._sources))

@@ -2,12 +2,14 @@
 
 The kernel keeps one size and one page cache per node. So a version that another client wrote gets a new node
 with the same inode number, and descriptors of the older version keep theirs.
+
+Linux reports success for a rename whose two names have one node id, without a request. So a node that another
+client has renamed gets a new id, an **alias**, and the cluster decides every rename.
 """
 
 from __future__ import annotations
 
 import errno
-import time
 from dataclasses import dataclass
 from itertools import count, islice
 from posixpath import basename
@@ -18,6 +20,10 @@ from raftos.client.mount.metadata import is_under
 from raftos.state.domains.inodes import Inode
 
 MAX_CLOSED_FILES = 40_000
+ALIAS_STEP = 1 << 40
+"""A node's aliases differ from its id by multiples of this."""
+RENAME_S = 2.0
+"""How long after its lookup a folder's name may be the source of a rename."""
 
 
 class _Open(Protocol):
@@ -41,8 +47,12 @@ class Node(Generic[File]):
     """The number that programs see. It differs if another mount created the file first."""
     parent: Node[File] | None = None
     lookups: int = 0
-    moved_s: float = 0.0
-    """When it was last found under another name. The kernel may still have the former one."""
+    named: tuple[int, str] | None = None
+    """The place at which the kernel last got it, at `named_s`."""
+    named_s: float = 0.0
+    renames: int = 0
+    open_alias: int = 0
+    """The alias that all its descriptors have, so that they share one page cache."""
     file: File | None = None
     is_deleted: bool = False
     is_gone: bool = False
@@ -52,6 +62,10 @@ class Node(Generic[File]):
     def place(self) -> tuple[int, str]:
         """Its folder's node and its name. After another client's rename, two nodes can have one path."""
         return self.parent.id if self.parent else 0, basename(self.path)
+
+    @property
+    def alias(self) -> int:
+        return (self.id + self.renames * ALIAS_STEP) % 2**64
 
     @property
     def expected(self) -> int:
@@ -69,8 +83,8 @@ class Nodes(Generic[File]):
         self.unstored: dict[tuple[int, str], Node[File]] = {}
         """The new files that only this mount knows, by place."""
 
-    def __getitem__(self, node_id: int) -> Node[File]:
-        if node_id not in self._nodes:
+    def __getitem__(self, alias: int) -> Node[File]:
+        if (node_id := alias % ALIAS_STEP) not in self._nodes:
             raise failure(errno.ESTALE)  # It was evicted, and the kernel looks its name up again.
         return self._nodes[node_id]
 
@@ -93,16 +107,24 @@ class Nodes(Generic[File]):
             node = Node(
                 next(self._ids), path, inode, inode.number, others[0].shown_number if others else inode.number
             )
+            node.open_alias = node.id
             others.append(node)
         elif not (node.file and node.file.is_dirty):
             node.inode = inode
         if node.path != path:
-            node.moved_s = time.monotonic()
             self.moved(node, path)
         node.parent = parent
         self._nodes.pop(node.id, None)
         self._nodes[node.id] = node
         return node
+
+    def change_alias(self, node: Node[File], asked_s: float) -> None:
+        """Call it when a lookup that began at `asked_s` finds a node at a new place."""
+        if node.inode.kind != "folder":
+            node.renames += 1
+        elif node.named_s > asked_s - RENAME_S:  # Otherwise it keeps its alias, so that `getcwd` follows it.
+            for each in self._nodes.values():  # In the kernel, a folder has only one parent.
+                each.renames += each.inode.kind == "folder" and is_under(each.path, node.path)
 
     def moved(self, node: Node[File], to: str) -> None:
         path = node.path
@@ -118,6 +140,7 @@ class Nodes(Generic[File]):
         for node in self._by_number.get(number, ()):
             self.moved(node, to)
             node.parent = parent
+            node.named = node.place
 
     def update(self, node: Node[File], inode: Inode) -> None:
         """Give a node the inode that the cluster has, which can have another number."""
@@ -135,8 +158,8 @@ class Nodes(Generic[File]):
         if others := [each for each in self._by_number.pop(node.number, ()) if each is not node]:
             self._by_number[node.number] = others
 
-    def forget(self, node_id: int, lookups: int) -> None:
-        if node_id != ROOT and (node := self._nodes.get(node_id)):
+    def forget(self, alias: int, lookups: int) -> None:
+        if (node_id := alias % ALIAS_STEP) != ROOT and (node := self._nodes.get(node_id)):
             node.lookups -= lookups
             if node.lookups <= 0 and node.file is None:
                 self.retire(self._nodes.pop(node_id))

@@ -23,6 +23,7 @@ from raftos.client.files.chunker import MAX_STREAM_BYTES
 from raftos.client.mount.blocks import Blocks
 from raftos.client.mount.buffers import Buffer, BufferDirectory
 from raftos.client.mount.kernel import Session, failure
+from raftos.client.mount.layout import cut
 from raftos.client.mount.metadata import Metadata
 from raftos.client.mount.nodes import Node, Nodes
 from raftos.client.mount.store import Staged, Store
@@ -80,6 +81,7 @@ class OpenFile:
         """Whether the base is an empty version that only reserves the name."""
         self.conflict: str | None = None
         """The path of the file that another client changed. `path` is then that of a copy."""
+        self._conflict_cause = "another client has changed"
         self.has_failed = False
         """Whether a program was told that the current contents could not be stored."""
         self.users = self.writers = 0
@@ -98,7 +100,7 @@ class OpenFile:
             self.release()
             if self._has_stale_pages:  # Not inside the lock, for which a write may wait with a locked page.
                 self._has_stale_pages = False
-                await self._mount.session.invalidate(self.node.id)
+                await self._mount.session.invalidate(self.node.open_alias)
 
     def release(self) -> None:
         self.users -= 1
@@ -272,6 +274,7 @@ class OpenFile:
         deadline, failures = time.monotonic() + CONTENTION_S, 0
         while self.is_dirty:
             if self._is_fenced and self.conflict is None:
+                self._conflict_cause = "this mount lost its locks while you were writing"
                 self.divert()
             before = (self.path, self.base)
             try:
@@ -284,7 +287,7 @@ class OpenFile:
                     self.divert()
                 failures += before == (self.path, self.base)
         if self.conflict is not None:
-            self._mount.warn(f"another client has changed {self.conflict!r}; your version is {self.path!r}")
+            self._mount.warn(f"{self._conflict_cause} {self.conflict!r}; your version is {self.path!r}")
             raise failure(errno.ESTALE)
         self.has_failed = False
 
@@ -368,9 +371,15 @@ class OpenFile:
             except OSError as error:
                 if error.errno != errno.ESTALE:  # Otherwise that version has already expired.
                     raise
+        elif not base.version and newest.sha256 == await self._sha256():
+            self._rebase(newest)  # Both have created it with the same contents.
         else:
             return False
         return True
+
+    async def _sha256(self) -> str:
+        file = (await self.copy_locally()).file
+        return (await asyncio.to_thread(cut, file.fileno(), self.node.inode.size_bytes, ()))[1]
 
     async def _may_have_appended(self, newest: Inode) -> bool:
         """Whether a commit that failed may have been applied nevertheless."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, partial
@@ -20,17 +21,21 @@ from raftos.client.files.download import read_range
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import INLINE_BYTES, Source, file_source, stage
 from raftos.client.mount.layout import Block, cut
-from raftos.errors import Denied
+from raftos.errors import Denied, InvalidInput, NotFound
+from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.rpc.inodes import WRITE, WriteInode
+from raftos.rpc.users import GRANTS, GetGrants
 from raftos.state.command import Query
 from raftos.state.domains import files, inodes
+from raftos.state.domains.access.grants import DEFAULT_GRANTS, Grants, compile_grants
 from raftos.state.domains.inodes import Inode, InodeResult, SaveInode
 
 assert sys.platform == "linux"
 
 MIN_WAITING_BYTES = 32 << 20
 """A smaller file never waits for the commit of a larger one."""
+GRANTS_TTL_S = 1.0
 
 
 @cache
@@ -61,6 +66,19 @@ class Store:
         self.token = 0
         """The fencing token of the mount's locks, which every write carries."""
         self.on_locks_lost: Callable[[], None] = lambda: None
+        self._grants, self._role, self._grants_until_s = DEFAULT_GRANTS, "", 0.0
+
+    async def require_writable(self, path: str) -> None:
+        """Raises Denied if the cluster would reject a commit, by grants that are up to GRANTS_TTL_S old."""
+        if time.monotonic() > self._grants_until_s:
+            with suppress(Denied, InvalidInput, NotFound):  # Members before 0.4 do not report grants.
+                self._role = (await self.core.ask(WHOAMI, WhoAmI())).role
+                own = await self.core.ask(GRANTS, GetGrants())
+                self._grants = Grants(own.restricted, write=compile_grants(own.write, None))
+            self._grants_until_s = time.monotonic() + GRANTS_TTL_S
+        if self._role == "viewer":
+            raise Denied(f"writing {path!r} requires the role user; ask an admin for another token")
+        self._grants.require("write", "files", path)
 
     async def ask(self, query: Query, *, stale: bool = False) -> Any:
         return await self.core.query(query, _decoder(type(query)), stale=stale)

@@ -290,8 +290,25 @@ def test_restricted_user_works_in_a_home(cluster, tmp_path):
         )
         with fails_with(errno.EACCES):
             (home / "other").write_text("denied")
-    for left in cluster.directory.glob("home/mount-*"):
-        shutil.rmtree(left)
+
+
+@pytest.mark.parametrize("role", ["viewer", "user"])
+def test_forbidden_write_fails_before_close(cluster, files, tmp_path, role):
+    for name in ("file", "own"):
+        files.put(f"{ROOT}/{name}", b"old")
+    with cluster.client() as admin:
+        admin.access.set_policy("reader", read=[f"files:{ROOT}"], write=[f"files:{ROOT}/own"])
+        token = admin.access.create_token(role, policies=["reader"]).token
+    with mounted(cluster, ROOT, mount := tmp_path / "mount", RAFTOS_TOKEN=token):
+        for name, mode in (("new", "w"), ("file", "w"), ("file", "a"), ("file", "w+")):
+            with fails_with(errno.EACCES):
+                (mount / name).open(mode)
+        assert [os.access(mount / each, os.W_OK) for each in ("", "file", "own")] == [0, 0, role == "user"]
+        with (mount / "file").open("r+b", buffering=0) as file:
+            for change in (lambda: file.write(b"new"), file.truncate):
+                with fails_with(errno.EACCES):
+                    change()
+            assert file.read() == b"old"
 
 
 def test_only_an_existing_folder_is_mounted(cluster, files, tmp_path):

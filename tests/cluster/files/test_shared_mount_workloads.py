@@ -4,6 +4,7 @@ import gzip
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 
 import pytest
 
@@ -54,6 +55,26 @@ def test_both_push_to_one_repository(cluster, mounts, tmp_path):
         list(pool.map(push, mounts))
     for mount in mounts:
         assert shell("git fsck --strict --no-dangling; git rev-list --count HEAD", mount / "repo") == "25\n"
+
+
+def test_four_workers_claim_each_file_once(cluster, mounts, tmp_path):
+    def work(mount):
+        claimed = []
+        while waiting := sorted((mount / "new").iterdir()):
+            for file in waiting:
+                with suppress(FileNotFoundError):
+                    claimed.append(file.rename(mount / "cur" / file.name))
+        return [int(each.read_text()) for each in claimed]
+
+    shell("mkdir new cur", mounts[0])
+    with cluster.client() as client:
+        client.files.put_many((f"/{tmp_path.name}/new/{n}", b"%d" % n) for n in range(1000))
+    for mount in mounts:
+        assert shell("flock lock ls new | wc -l", mount) == "1000\n"
+    with killing_members(cluster), ThreadPoolExecutor(4) as pool:
+        claims = list(pool.map(work, mounts * 2))
+    assert sorted(number for each in claims for number in each) == list(range(1000))
+    assert all(claims[at] + claims[at + 2] for at in (0, 1))
 
 
 def test_both_insert_into_one_database(cluster, mounts):

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -145,6 +145,67 @@ def test_mkdir_has_one_winner(a, b):
         assert on_both(wins, a / name, b / name).count(True) == 1
 
 
+@pytest.mark.parametrize("to", ["cur/m", "new/m.taken"])
+@pytest.mark.parametrize("kind", ["file", "open file", "folder"])
+def test_rename_has_one_winner(a, b, kind, to):
+    shell("mkdir new cur", a)
+    for _ in range(4):  # Later rounds replace a target that the kernel knows.
+        (a / "new/m").mkdir() if kind == "folder" else (a / "new/m").write_text("mail")
+        number = (b / "new/m").stat().st_ino
+        with (b / "new/m").open() if kind == "open file" else nullcontext():
+            (a / "new/m").rename(a / to)
+            with fails_with(errno.ENOENT):
+                (b / "new/m").rename(b / to)
+        wait_until("it has moved", lambda number=number: (b / to).stat().st_ino == number)
+
+
+def test_descriptors_from_before_and_after_a_rename_share_their_writes(a, b):
+    (a / "f").write_text("000")
+    with (b / "f").open("r+b", buffering=0) as before:
+        before.write(b"1")
+        (a / "f").rename(a / "g")
+        with (b / "g").open("r+b", buffering=0) as after, mmap.mmap(after.fileno(), 0) as mapped:
+            mapped[2:] = b"3"
+            before.write(b"2")
+            assert (mapped[:], before.read()) == (b"123", b"3")
+    assert shell("cat *", b) == "123"
+
+
+def test_lock_refreshes_a_file_that_was_opened_under_a_new_name(a, b):
+    (b / "f").write_text("old")
+    (a / "f").rename(a / "g")
+    with (b / "g").open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
+        assert mapped[:] == b"old"
+        (a / "g").write_text("new")
+        fcntl.flock(file, fcntl.LOCK_SH)
+        assert mapped[:] == b"new"
+
+
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+def test_next_holder_of_a_lock_sees_names_and_sizes(a, b, lock):
+    shell("touch lock log flag0; mkdir out0", a)
+    with (a / "lock").open("r+") as first, (b / "lock").open("r+") as second:
+        for turn, (here, other, file) in enumerate([(a, b, first), (b, a, second)] * 8):
+            lock(file, fcntl.LOCK_EX)
+            assert not any((here / f"{name}{turn - 1}").exists() for name in ("out", "flag"))
+            assert (here / "log").stat().st_size == turn
+            assert {each.name for each in here.iterdir()} == {"lock", "log", f"flag{turn}", f"out{turn}"}
+            shell(f"echo >> log; touch flag{turn + 1}; mkdir out{turn + 1}; rm flag{turn}", here)
+            assert (other / f"out{turn}").exists()
+            (here / f"out{turn}").rmdir()
+            lock(file, fcntl.LOCK_UN)
+
+
+@pytest.mark.parametrize(("mode", "text", "stored"), [("w", "x", "x"), ("a", "x", "xx"), ("w", "y", "xy")])
+def test_file_that_both_create_conflicts_only_if_it_differs(a, b, mode, text, stored):
+    with (b / "f").open(mode) as late:
+        late.write(text)
+        (a / "f").write_text("x")
+        with fails_with(errno.ESTALE) if text == "y" else nullcontext():
+            late.close()
+    assert shell("cat *", b) == stored
+
+
 def test_append_lands_after_its_version_was_purged_or_replaced(admin, root, a, b):
     admin.files.put(f"{root}/log", b"0\n")
     with (a / "log").open("ab", buffering=0) as log:
@@ -239,6 +300,8 @@ def test_paused_mount_loses_its_lock_and_overwrites_nothing(cluster, root, b, tm
             fcntl.flock(lock, fcntl.LOCK_UN)
             with fails_with(errno.ESTALE):
                 data.close()
+        assert f"'{root}/lock' (pid {os.getpid()})" in process.log.read_text()
+        assert "another client has changed" not in process.log.read_text()
         assert (b / "data").read_text() == "first"
         assert shell("flock lock sh -c 'echo again > data'; cat data data.*", paused) == f"again\n{kept}"
 
