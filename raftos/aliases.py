@@ -19,6 +19,7 @@ MODULES: dict[str, str] = {
     "raftos.client.downloading": "raftos.client.files.download",
     "raftos.client.forking": "raftos.client.at_fork",
     "raftos.client.holder": "raftos.client.secret_auth",
+    "raftos.client.mount": "raftos.mount",
     "raftos.client.nouns": "raftos.client.namespaces",
     "raftos.client.opened": "raftos.client.files.handles",
     "raftos.client.replacing": "raftos.client.atomic_file",

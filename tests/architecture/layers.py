@@ -11,7 +11,7 @@ VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"
 MAY_IMPORT = {
     "cli": {
         "host", "dev", "agent.accounts", "agent.supervisor", "agent.teardown", "launcher.layout", "ledger",
-        "bundled.catalog",
+        "bundled.catalog", "mount",
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
@@ -19,6 +19,7 @@ MAY_IMPORT = {
         "state", "rpc", "package", "backup", "host", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
+    "mount": {"client", "rpc", "errors", *VOCABULARY},
     "fsspec": {"client", "state.domains", "errors"},
     "testing": {"dev", "client", "errors"},
     "dev": {"host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION},

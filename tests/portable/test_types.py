@@ -14,7 +14,7 @@ def test_client_type_checks(platform, tmp_path, monkeypatch):
     assert "Success" in output(
         sys.executable, "-m", "mypy", "--platform", platform, "--cache-dir", tmp_path,
         "--follow-imports=silent", "--no-warn-unreachable",
-        "--exclude", "raftos_cli/(dev/|gateway/|fs/fuse)|client/mount/",  # Only for Linux.
+        "--exclude", "raftos_cli/(dev/|gateway/|fs/fuse)|raftos/mount/",  # Only for Linux.
         "cli/raftos_cli", "raftos/client", "raftos/backup", "raftos/security",
         "raftos/common/durable.py", "raftos/common/portable.py", "raftos/common/textinput.py",
     )  # fmt: skip

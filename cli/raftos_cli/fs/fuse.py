@@ -18,16 +18,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftos.client.core import Core
-from raftos.client.mount.blocks import Blocks, DiskCache
-from raftos.client.mount.buffers import BufferDirectory
-from raftos.client.mount.filesystem import FileSystem
-from raftos.client.mount.kernel import Session
-from raftos.client.mount.metadata import Metadata
-from raftos.client.mount.nodes import Nodes
-from raftos.client.mount.open_file import Mount, OpenFile
-from raftos.client.mount.path_store import PathStore
-from raftos.client.mount.store import Store
 from raftos.errors import InvalidInput, NotEnabled, NotFound, RaftosError
+from raftos.mount.blocks import Blocks, DiskCache
+from raftos.mount.buffers import BufferDirectory
+from raftos.mount.filesystem import FileSystem
+from raftos.mount.kernel import Session
+from raftos.mount.metadata import Metadata
+from raftos.mount.nodes import Nodes
+from raftos.mount.open_file import Mount, OpenFile
+from raftos.mount.path_store import PathStore
+from raftos.mount.store import Store
 
 assert sys.platform == "linux"
 

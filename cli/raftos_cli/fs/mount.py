@@ -48,8 +48,8 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
 
         from raftos.client import contexts
         from raftos.client.core import Core
-        from raftos.client.mount.buffers import BufferDirectory, left_unsent
         from raftos.common.home import home
+        from raftos.mount.buffers import BufferDirectory, left_unsent
         from raftos_cli.fs import fuse
 
         def warn(message: str) -> None:

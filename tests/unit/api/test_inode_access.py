@@ -5,9 +5,9 @@ from hashlib import sha256
 import pytest
 from blake3 import blake3
 
-from raftos.client.mount.store import Store
 from raftos.errors import Conflict, NotFound
 from raftos.files.upload import Uploads
+from raftos.mount.store import Store
 from raftos.rpc.inodes import WRITE, WriteInode
 from raftos.state.domains.files import Begin, Begun, Claim, Fence
 from raftos.state.domains.inodes import SaveInode

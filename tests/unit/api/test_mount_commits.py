@@ -5,13 +5,13 @@ from contextlib import closing, suppress
 import pytest
 
 from raftos.client.core import Core
-from raftos.client.mount.blocks import Blocks, DiskCache
-from raftos.client.mount.buffers import BufferDirectory
-from raftos.client.mount.metadata import Metadata
-from raftos.client.mount.nodes import Nodes
-from raftos.client.mount.open_file import Mount, OpenFile
-from raftos.client.mount.store import Store
 from raftos.errors import NoSpace, OutcomeUnknown
+from raftos.mount.blocks import Blocks, DiskCache
+from raftos.mount.buffers import BufferDirectory
+from raftos.mount.metadata import Metadata
+from raftos.mount.nodes import Nodes
+from raftos.mount.open_file import Mount, OpenFile
+from raftos.mount.store import Store
 from tests.unit.api.restricted import run
 
 

@@ -7,9 +7,9 @@ from hashlib import sha256
 import pytest
 from blake3 import blake3
 
-from raftos.client.mount.blocks import DiskCache
-from raftos.client.mount.layout import cut
-from raftos.client.mount.locks import Held, union, without
+from raftos.mount.blocks import DiskCache
+from raftos.mount.layout import cut
+from raftos.mount.locks import Held, union, without
 from raftos.state.domains.inodes import LockedRange, LockInode
 
 

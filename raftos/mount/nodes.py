@@ -15,8 +15,8 @@ from itertools import count, islice
 from posixpath import basename
 from typing import Generic, Protocol, TypeVar
 
-from raftos.client.mount.kernel import ROOT, failure
-from raftos.client.mount.metadata import is_under
+from raftos.mount.kernel import ROOT, failure
+from raftos.mount.metadata import is_under
 from raftos.state.domains.inodes import Inode
 
 MAX_CLOSED_FILES = 40_000

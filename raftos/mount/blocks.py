@@ -15,10 +15,10 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from raftos.client.mount.buffers import CACHED
-from raftos.client.mount.layout import Block, split
-from raftos.client.mount.store import Store
 from raftos.errors import RaftosError
+from raftos.mount.buffers import CACHED
+from raftos.mount.layout import Block, split
+from raftos.mount.store import Store
 from raftos.state.domains.inodes import Inode
 
 assert sys.platform == "linux"

@@ -20,14 +20,14 @@ from posixpath import join, split
 from msgspec.structs import replace
 
 from raftos.client.files.chunker import MAX_STREAM_BYTES
-from raftos.client.mount.blocks import Blocks
-from raftos.client.mount.buffers import Buffer, BufferDirectory
-from raftos.client.mount.kernel import Session, failure
-from raftos.client.mount.layout import cut
-from raftos.client.mount.metadata import Metadata
-from raftos.client.mount.nodes import Node, Nodes
-from raftos.client.mount.store import Staged, Store
 from raftos.errors import Conflict, NotFound, RaftosError, Unavailable
+from raftos.mount.blocks import Blocks
+from raftos.mount.buffers import Buffer, BufferDirectory
+from raftos.mount.kernel import Session, failure
+from raftos.mount.layout import cut
+from raftos.mount.metadata import Metadata
+from raftos.mount.nodes import Node, Nodes
+from raftos.mount.store import Staged, Store
 from raftos.state.domains.inodes import ChangeInode, Inode, InodeAttributes, InodeResult, SaveInode
 
 assert sys.platform == "linux"

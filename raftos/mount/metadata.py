@@ -16,8 +16,8 @@ from posixpath import split
 from msgspec.structs import replace
 
 from raftos.client.events import Event, EventSource, Wanted
-from raftos.client.mount.store import Store
 from raftos.errors import NotFound, RaftosError
+from raftos.mount.store import Store
 from raftos.state.domains.inodes import Inode, InodeResult, Inodes, LocatedInode
 
 TTL_S, WATCHED_TTL_S = 1.0, 60.0

@@ -20,8 +20,8 @@ from raftos.client.core import Core
 from raftos.client.files.download import read_range
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import INLINE_BYTES, Source, file_source, stage
-from raftos.client.mount.layout import Block, cut
 from raftos.errors import Denied, InvalidInput, NotFound
+from raftos.mount.layout import Block, cut
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.rpc.inodes import WRITE, WriteInode

@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftos.client.mount.kernel import Call, failure
-from raftos.client.mount.open_file import ATTEMPTS, Mount, OpenFile
 from raftos.errors import Denied, RaftosError
+from raftos.mount.kernel import Call, failure
+from raftos.mount.open_file import ATTEMPTS, Mount, OpenFile
 from raftos.state.domains.inodes import LOCK_TTL_MS, LOCKS_LOST, InodeLock, LockedRange, LockInode
 
 FLOCK, LAST_BYTE = -1, 2**63 - 1

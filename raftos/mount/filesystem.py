@@ -25,12 +25,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftos.client.mount import kernel, nodes
-from raftos.client.mount.kernel import Call, Stat, failure
-from raftos.client.mount.locks import FLOCK, LAST_BYTE, Held, Locks, without
-from raftos.client.mount.metadata import is_under
-from raftos.client.mount.open_file import Mount, OpenFile
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
+from raftos.mount import kernel, nodes
+from raftos.mount.kernel import Call, Stat, failure
+from raftos.mount.locks import FLOCK, LAST_BYTE, Held, Locks, without
+from raftos.mount.metadata import is_under
+from raftos.mount.open_file import Mount, OpenFile
 from raftos.state.domains import inodes
 from raftos.state.domains.files import MAX_MTIME_NS, MAX_PART_BYTES, MODE_BITS, Policy, check_path
 from raftos.state.domains.files import Stat as FolderStat

@@ -19,9 +19,9 @@ from raftos.client.core import Core
 from raftos.client.files.download import read_range
 from raftos.client.files.links import LinkAttributes
 from raftos.client.files.upload import upload
-from raftos.client.mount.layout import Block
-from raftos.client.mount.store import Staged, Store, source_of
 from raftos.errors import Conflict, Denied, NotFound, OutcomeUnknown
+from raftos.mount.layout import Block
+from raftos.mount.store import Staged, Store, source_of
 from raftos.state.command import Command
 from raftos.state.domains import files, inodes
 from raftos.state.domains.inodes import Inode, InodeResult
