@@ -291,6 +291,9 @@ COUNTER_TTL_SINCE = 7
 ENDED_HOLDS_SINCE = 7
 """The receipt of a repeated ledger hold says whether the hold has ended."""
 
+FAILING_JOBS_SINCE = 7
+"""Heartbeats name the background jobs that keep failing."""
+
 USAGE_DATES_SINCE = 7
 """Usage expires only once it is old by both cluster time and the wall clock."""
 

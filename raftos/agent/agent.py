@@ -27,7 +27,7 @@ from raftos.agent.cleanup import remove_finished, remove_leftovers
 from raftos.agent.environment import environment
 from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.gpu_sampler import GpuSampler
-from raftos.agent.heartbeats import RETRY_S, Cluster, Heartbeats, first_of, spawn
+from raftos.agent.heartbeats import Cluster, Heartbeats, first_of
 from raftos.agent.instances import InstanceMonitor
 from raftos.agent.orders import OrderBuilder, is_job
 from raftos.agent.outcomes import ended_of
@@ -36,12 +36,13 @@ from raftos.agent.output_store import OutputStore
 from raftos.agent.ports import PortReservations, pick_ports
 from raftos.agent.preparations import Preparations
 from raftos.agent.session import tmux
-from raftos.agent.session.monitor import SessionMonitor
+from raftos.agent.session.monitor import CHECK_S, SessionMonitor
 from raftos.agent.settings import Settings
 from raftos.agent.supervisor.directory_locks import DirectoryLocks
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import Ended, Running, SupervisorClient
 from raftos.agent.volumes import VolumeStore
+from raftos.common.background import Jobs
 from raftos.launcher.layout import START_MARKER
 from raftos.rpc.agents import Assigned, Load
 from raftos.rpc.services import SIGN_INSTANCE
@@ -83,7 +84,7 @@ class Agent:
         )
         self._due = asyncio.Event()
         """Set when the next heartbeat is due, because its interval has passed or there are updates."""
-        self._background: set[asyncio.Task[None]] = set()
+        self._jobs = Jobs()
         """Background asyncio tasks, which are cancelled when the agent stops."""
         self._to_clean: list[Ended] = []
         self._certificates = InstanceCertificates(
@@ -145,31 +146,21 @@ class Agent:
 
     async def run(self) -> None:
         """Run the agent until cancelled. Commands then keep running until their leases expire."""
-        while True:
-            try:
-                await self._serve()
-            except Exception:  # noqa: BLE001 - otherwise the node would silently stop running tasks
-                _log.exception("the agent failed unexpectedly; restarting it")
-                await asyncio.sleep(RETRY_S)
-
-    async def _serve(self) -> None:
         supervisor = asyncio.create_task(self.supervisor.run(), name="keeping")
         try:
             self.locks.acquire()
             # Adopt or end the attempts of the previous daemon before sending the first heartbeat.
             await first_of(supervisor, self.supervisor.caught_up.wait())
-            spawn(self.heartbeats.follow_address(), self._background)
-            spawn(
-                self.heartbeats.renew_overdue_leases(), self._background
-            )  # These must not wait for the disk.
+            self._jobs.start("task address", self.heartbeats.follow_address)
+            self._jobs.start("lease renewal", self.heartbeats.renew_overdue_leases)  # Before any disk access.
             await asyncio.to_thread(
                 self.output_store.scan, lambda name: self._attempts.is_running(run_in(name))
             )
-            spawn(self.output_names.keep_saving(), self._background)
-            spawn(self._gpus.run(), self._background)
-            spawn(self.sessions.run(), self._background)
-            spawn(self._instances.sample_cpu(), self._background)
-            spawn(self._certificates.keep_renewing(), self._background)
+            self._jobs.start("output names", self.output_names.keep_saving)
+            self._jobs.start("GPU sampling", self._gpus.run)
+            self._jobs.every(CHECK_S, "session checks", self.sessions.check)
+            self._jobs.start("instance sampling", self._instances.sample_cpu)
+            self._jobs.start("instance certificates", self._certificates.keep_renewing)
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._take_over())
                 await self.heartbeats.run(supervisor)
@@ -181,9 +172,11 @@ class Agent:
             # The agent's next start removes the files of the tasks that were not cleaned up.
             self._to_clean.clear()
             self._ports.retain(())
-            tasks = (supervisor, *self.heartbeats.in_flight, *self._background)
+            tasks = (supervisor, *self.heartbeats.in_flight)
             for task in tasks:
                 task.cancel()
+            await self._jobs.stop()
+            self.sessions.close()
             await asyncio.gather(*tasks, return_exceptions=True)
             with suppress(OSError):  # The directory is not empty if a task is still running.
                 if self.heartbeats.registered.is_set():
@@ -194,7 +187,9 @@ class Agent:
         await self.heartbeats.registered.wait()
         await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
         if self._settings.containers:
-            spawn(self._settings.containers.sweep(self._attempts.is_running), self._background)
+            self._jobs.start(
+                "container cleanup", partial(self._settings.containers.sweep, self._attempts.is_running)
+            )
         self.heartbeats.accepts_work = True
         self._due.set()
 
@@ -263,7 +258,7 @@ class Agent:
         self._attempts.start_ready(boot_s())
         self._due.set()
         if not self._to_clean:
-            spawn(self._clean_up_soon(), self._background)
+            self._jobs.start("task cleanup", self._clean_up_soon)
         self._to_clean.append(event)
 
     async def _clean_up_soon(self) -> None:

@@ -29,12 +29,14 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import SupervisorClient
 from raftos.agent.volumes import VolumeStore
+from raftos.common.background import failing
 from raftos.common.timers import coalesced
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
 from raftos.launcher.layout import V3_LABEL
 from raftos.levels import (
     AGENT_HOLDERS_SINCE,
     AGENT_LEVELS_SINCE,
+    FAILING_JOBS_SINCE,
     GPU_LOAD_SINCE,
     GROUPS_SINCE,
     SERVICES_SINCE,
@@ -178,12 +180,11 @@ class Heartbeats:
         ):
             await asyncio.sleep(DRAIN_POLL_S)
 
-    async def follow_address(self) -> None:
-        while True:
-            found = await asyncio.to_thread(find_address, self._settings.advertised, self.endpoints)
-            self.address = found or self.address
-            self._looked_up.set()
-            await asyncio.sleep(ADDRESS_REFRESH_S if found else REFUSED_S)
+    async def follow_address(self) -> float:
+        found = await asyncio.to_thread(find_address, self._settings.advertised, self.endpoints)
+        self.address = found or self.address
+        self._looked_up.set()
+        return ADDRESS_REFRESH_S if found else REFUSED_S
 
     async def renew_overdue_leases(self) -> None:
         async with asyncio.TaskGroup() as urgent:
@@ -301,7 +302,8 @@ class Heartbeats:
 
     def _current_load(self) -> Load:
         gpus = self._gpus.latest if self._cluster_level >= GPU_LOAD_SINCE else ()
-        return msgspec.structs.replace(self._load(), gpus=gpus)
+        jobs = failing() if self._cluster_level >= FAILING_JOBS_SINCE else ()
+        return msgspec.structs.replace(self._load(), gpus=gpus, failing_jobs=jobs)
 
     def _about(self) -> About:
         """Describe this node for registration. The `memory_limit` label is known once a supervisor ran."""

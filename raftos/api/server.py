@@ -18,6 +18,7 @@ from typing import Protocol
 
 from raftos.api.http.connection import Connection, Request, Shortcut, render
 from raftos.api.http.responses import Response, error_response
+from raftos.common.background import Jobs
 from raftos.common.fair_queue import FairQueue
 from raftos.config import is_loopback, split_address
 from raftos.errors import InvalidInput, LimitReached, StartupError
@@ -148,7 +149,7 @@ class Server:
         protocol = protocol or (lambda connections: Connection(app.answer, connections, app.repeated))
         self._app = app
         self._connections = ConnectionSet(app.refusals)
-        self._monitor_task: asyncio.Task[None]
+        self._jobs = Jobs()
         self._acceptor = Acceptor(
             listener,
             partial(self._new_connection, protocol),
@@ -166,16 +167,14 @@ class Server:
 
     def start(self) -> None:
         self._acceptor.start()
-        self._monitor_task = asyncio.create_task(self._monitor(), name="look")
+        self._jobs.every(CHECK_INTERVAL_S, "connection timeouts", self._monitor)
 
-    async def _monitor(self) -> None:
-        """Periodically enforce the connection timeouts and the memory limit for request bodies."""
-        while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
-            now_s = time.monotonic()
-            for connection in list(self._connections):
-                connection.check_timeouts(now_s)
-            self._enforce_memory_limit()
+    def _monitor(self) -> None:
+        """Enforce the connection timeouts and the memory limit for request bodies."""
+        now_s = time.monotonic()
+        for connection in list(self._connections):
+            connection.check_timeouts(now_s)
+        self._enforce_memory_limit()
 
     def _enforce_memory_limit(self) -> None:
         """If buffered request bodies exceed the memory limit, abort the longest-stalled connections."""
@@ -197,7 +196,7 @@ class Server:
 
     async def close(self) -> None:
         """Stop accepting, give requests in flight a second to finish, and then close every connection."""
-        self._monitor_task.cancel()
+        self._jobs.cancel()
         await self._acceptor.close()
         self._app.close()
         open_connections = list(self._connections)

@@ -31,12 +31,12 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
-from itertools import islice
+from itertools import cycle, islice
 from pathlib import Path
 
 import msgspec
-import structlog
 
+from raftos.common.background import Jobs
 from raftos.common.durable import write_json
 from raftos.errors import UNDECODABLE, RaftosError
 from raftos.files.groups import Groups
@@ -49,8 +49,6 @@ BATCH_CHUNKS = files.MAX_CHUNKS
 RETRY_S = 2.0
 SCAN_INTERVAL_S = 3600.0
 PARTS = 256
-
-_log = structlog.get_logger(__name__)
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -89,7 +87,8 @@ class GarbageCollector:
         self._former: set[int] = set()
         self._fenced_writes = -1
         self._change = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._parts = cycle(range(PARTS))
+        self._jobs = Jobs()
 
     @property
     def former(self) -> list[int]:
@@ -97,29 +96,21 @@ class GarbageCollector:
         return sorted(self._former)
 
     def start(self) -> None:
-        self._tasks = [
-            asyncio.create_task(self._work(), name="sweep files"),
-            asyncio.create_task(self._scan_disk(), name="list files"),
-        ]
+        self._jobs.start("garbage collection", self._work, wake=self._change, retry_s=RETRY_S)
+        self._jobs.every(SCAN_INTERVAL_S / PARTS, "unreferenced chunks", self._scan_disk)
         self.resume_purges()
 
     def resume_purges(self) -> None:
         """Delete purged chunks whose events this member missed through a crash or a snapshot install."""
 
         async def resume() -> None:
-            try:
-                async for event in self._groups.past_events("files.purged"):
-                    self.purge(event["hashes"])
-            except RaftosError as error:
-                _log.warning("cannot look for interrupted purges", reason=error.message)
+            async for event in self._groups.past_events("files.purged"):
+                self.purge(event["hashes"])
 
-        self._tasks = [task for task in self._tasks if not task.done()]
-        self._tasks.append(asyncio.create_task(resume(), name="resume purges"))
+        self._jobs.start("interrupted purges", resume)
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._jobs.stop()
 
     def release(self, names: Iterable[bytes]) -> None:
         """Queue the hashes of newly unreferenced chunks. `collect` checks again before deleting them."""
@@ -141,33 +132,25 @@ class GarbageCollector:
         self._former.difference_update(groups)
 
     async def _work(self) -> None:
-        while True:
-            if not (self._released or self._purged or self._former):
-                self._change.clear()
-                await self._change.wait()
-            if time.time() < self._spared_until_s:
-                self._released.clear()  # The hourly disk scan will queue these unreferenced chunks again.
-                self._former.clear()
-            try:
-                # Dequeue purged chunks only once deleted: in the grace period after a restore, the disk scan
-                # would not requeue them.
-                while self._purged:
-                    names = list(islice(self._purged, BATCH_CHUNKS))
-                    await self.collect(names)
-                    self._purged.difference_update(names)
-                # Chunks that are released meanwhile wait for the next round, and share its fence.
-                for _ in range(0, len(self._released), BATCH_CHUNKS):
-                    if time.time() >= self._spared_until_s:
-                        await self._collect_released()
-                for group in list(self._former) if time.time() >= self._spared_until_s else ():
-                    if await self._vacate(group):
-                        self._former.discard(group)
-            except RaftosError as error:
-                _log.info("garbage collection failed; retrying later", reason=error.message)
-            except Exception:  # noqa: BLE001 - the hourly disk scan finds the chunks again
-                _log.exception("garbage collection failed unexpectedly")
-            if self._former or self._purged or self._released:
-                await asyncio.sleep(RETRY_S)
+        if time.time() < self._spared_until_s:
+            self._released.clear()  # The hourly disk scan will queue these unreferenced chunks again.
+            self._former.clear()
+        # Dequeue purged chunks only once deleted: in the grace period after a restore, the disk scan
+        # would not requeue them.
+        while self._purged:
+            names = list(islice(self._purged, BATCH_CHUNKS))
+            await self.collect(names)
+            self._purged.difference_update(names)
+        # Chunks that are released meanwhile wait for the next round, and share its fence.
+        for _ in range(0, len(self._released), BATCH_CHUNKS):
+            if time.time() >= self._spared_until_s:
+                await self._collect_released()
+        for group in list(self._former) if time.time() >= self._spared_until_s else ():
+            if await self._vacate(group):
+                self._former.discard(group)
+        if self._former or self._purged or self._released:
+            await asyncio.sleep(RETRY_S)
+            self._change.set()
 
     async def _collect_released(self) -> None:
         names = [self._released.pop() for _ in range(min(BATCH_CHUNKS, len(self._released)))]
@@ -239,16 +222,8 @@ class GarbageCollector:
         return confirmed
 
     async def _scan_disk(self) -> None:
-        """Scan the whole disk once an hour, and queue the chunks that this member does not need."""
-        while True:
-            for part in range(PARTS):
-                await asyncio.sleep(SCAN_INTERVAL_S / PARTS)
-                try:
-                    await self._release_unneeded(await self._store.names(part))
-                except RaftosError as error:
-                    _log.info("the scan for unreferenced chunks failed; retrying later", reason=error.message)
-                except Exception:  # noqa: BLE001 - an error in one part must not stop the scan
-                    _log.exception("the scan for unreferenced chunks failed unexpectedly")
+        """Queue the unneeded chunks of the next part of the disk. A whole scan takes an hour."""
+        await self._release_unneeded(await self._store.names(next(self._parts)))
 
     async def _release_unneeded(self, names: list[bytes]) -> None:
         table = await self._groups.table()

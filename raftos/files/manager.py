@@ -28,6 +28,7 @@ import structlog
 from raftos.chunks.cold import ColdTier, Protect
 from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.client.contexts import Target
+from raftos.common.background import Jobs
 from raftos.common.durable import make_folder, write_file
 from raftos.errors import RaftosError
 from raftos.files.download import Downloads
@@ -40,7 +41,7 @@ from raftos.files.peers import Peers
 from raftos.files.put_many import put_many
 from raftos.files.repair import RepairWorker
 from raftos.files.replication import PreCommitRepair, QuorumWriter
-from raftos.files.salvage import SalvageWorker
+from raftos.files.salvage import POLL_S, SalvageWorker
 from raftos.files.store import Store
 from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
@@ -100,7 +101,8 @@ class Files:
         """Why this member reports that it is not ready, or None."""
         self._revision = 0
         self._placed = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._has_enrolled = False
+        self._jobs = Jobs()
         fsck = Fsck(self.store, self.groups, self.peers, self.repair)
         self._salvage = SalvageWorker(self.store, self.repair, fsck)
         self.served = (
@@ -133,24 +135,21 @@ class Files:
         if self._tiers:
             self.store.on_client_read = self._tiers.note_read
             self._tiers.start(self._recheck)
-        self._placed.set()
-        self._tasks = [
-            asyncio.create_task(self._stay_enrolled(), name="enroll store"),
-            asyncio.create_task(self._follow_placement(), name="follow groups"),
-            asyncio.create_task(self._salvage.run(), name="salvage small chunks"),
-        ]
+        self._jobs.every(ENROLL_CHECK_S, "store enrollment", self._stay_enrolled, first_s=0)
+        self._jobs.start(
+            "placement groups", self._follow_placement, wake=self._placed, retry_s=FOLLOW_RETRY_S
+        )
+        self._jobs.every(POLL_S, "chunk salvage", self._salvage.run)
         for name in self.store.disk.damaged():
             self._on_damage(name)
         if self._unfilled.exists():
             self.not_ready = "this member is still fetching its file replicas"
-            self._tasks.append(asyncio.create_task(self._wait_for_replicas(), name="fill disk"))
+            self._jobs.start("new disk", self._wait_for_replicas, retry_s=FOLLOW_RETRY_S)
 
     async def stop(self) -> None:
         if self._tiers:
             await self._tiers.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._jobs.stop()
         await self.repair.stop()
         await self.gc.stop()
         await self.uploads.close()
@@ -188,9 +187,7 @@ class Files:
 
     def _on_damage(self, name: bytes) -> None:
         """Start repairing a chunk whose replica was found damaged."""
-        task = asyncio.get_running_loop().create_task(self._repair_damaged(name))
-        self._tasks.append(task)
-        task.add_done_callback(self._tasks.remove)
+        self._jobs.start("damaged chunks", partial(self._repair_damaged, name))
 
     async def _repair_damaged(self, name: bytes) -> None:
         _log.error("a chunk on this disk is damaged", chunk=name.hex())
@@ -217,13 +214,13 @@ class Files:
     async def _stay_enrolled(self) -> None:
         """Enroll, and again if the planner withdrew the store because its member had not registered yet."""
         own_id = self.peers.own_id
-        await self._enroll()
-        while True:
-            await asyncio.sleep(ENROLL_CHECK_S)
-            with suppress(RaftosError):
-                stores = self._member.read_now(lambda db: list_stores(db, files.Stores())).items
-                if all(each.member != own_id for each in stores) and own_id in self._member.roster.records():
-                    await self._enroll()
+        if not self._has_enrolled:
+            await self._enroll()
+            self._has_enrolled = True
+        with suppress(RaftosError):
+            stores = self._member.read_now(lambda db: list_stores(db, files.Stores())).items
+            if all(each.member != own_id for each in stores) and own_id in self._member.roster.records():
+                await self._enroll()
 
     async def _enroll(self) -> None:
         """Register this member's chunk store with the cluster, unless its record is up to date."""
@@ -255,14 +252,10 @@ class Files:
         A rolling replacement waits for each member to be ready, so at least one replica always remains.
         """
         while self.not_ready is not None:
-            try:
-                table: files.AllGroups = await self.groups.ask(files.Groups(), fresh=True)
-                stores: files.Keepers = await self.groups.ask(files.Stores())
-                member_ids = await self.peers.everyone()
-                used = await self.groups.in_use()
-            except RaftosError:
-                await asyncio.sleep(FOLLOW_RETRY_S)
-                continue
+            table: files.AllGroups = await self.groups.ask(files.Groups(), fresh=True)
+            stores: files.Keepers = await self.groups.ask(files.Stores())
+            member_ids = await self.peers.everyone()
+            used = await self.groups.in_use()
             # The current members with a registered chunk store that is not being drained. After a host is
             # replaced, placement groups may still list the old member, and the new one may not have
             # registered yet.
@@ -281,23 +274,13 @@ class Files:
 
     async def _follow_placement(self) -> None:
         """Watch placement groups: fetch the chunks of those this member gains, delete those it loses."""
-        while True:
-            await self._placed.wait()
-            self._placed.clear()
-            try:
-                table = (await self.groups.table()).values()
-            except RaftosError:
-                self._placed.set()
-                await asyncio.sleep(FOLLOW_RETRY_S)
-                continue
-            own_id = self.peers.own_id
-            held = [each.group for each in table if own_id in each.holders]
-            self.repair.hold(held)
-            self.gc.stay(held)
-            self.gc.leave(
-                [each.group for each in table if own_id in each.former and own_id not in each.holders]
-            )
-            self._revision = max((each.revision for each in table), default=0)
+        table = (await self.groups.table()).values()
+        own_id = self.peers.own_id
+        held = [each.group for each in table if own_id in each.holders]
+        self.repair.hold(held)
+        self.gc.stay(held)
+        self.gc.leave([each.group for each in table if own_id in each.former and own_id not in each.holders])
+        self._revision = max((each.revision for each in table), default=0)
 
     def _report(self) -> StoreReport:
         disk = self.store.disk

@@ -26,6 +26,7 @@ from typing import NamedTuple
 import structlog
 
 from raftos.chunks.disk import SMALL_BYTES
+from raftos.common.background import Jobs
 from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.groups import Groups
@@ -98,7 +99,8 @@ class RepairWorker:
         self.misses_small_chunks = False
         """Whether this disk seems to have lost a small chunk. The SQLite salvage worker resets it."""
         self._lacking_since: float | None = None
-        self._tasks: list[asyncio.Task[None]] = []
+        self._scrubbed = random.randrange(PARTS)  # noqa: S311 - covers the whole disk despite restarts
+        self._jobs = Jobs()
 
     def lacking_ms(self) -> int:
         """How long this member has been continuously missing chunks; 0 if it is missing none."""
@@ -110,14 +112,13 @@ class RepairWorker:
         return int((now - self._lacking_since) * 1000)
 
     def start(self) -> None:
-        self._tasks = [asyncio.create_task(self._work(), name="keep files") for _ in range(WORKERS)]
-        self._tasks.append(asyncio.create_task(self._compare(), name="compare files"))
-        self._tasks.append(asyncio.create_task(self._scrub(), name="scrub files"))
+        for _ in range(WORKERS):
+            self._jobs.every(0, "chunk repair", self._work)
+        self._jobs.every(COMPARE_S, "replica check", lambda: self.check_all(self.held))
+        self._jobs.every(SCRUB_S / PARTS, "scrub", self._scrub)
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._jobs.stop()
 
     @property
     def held(self) -> list[int]:
@@ -157,40 +158,25 @@ class RepairWorker:
                 self._due[group] = 0.0
         self._change.set()
 
-    async def _compare(self) -> None:
-        while True:
-            await asyncio.sleep(COMPARE_S)
-            self.check_all(self.held)
-
     async def _scrub(self) -> None:
-        """Read and verify every chunk periodically, to detect silent corruption."""
-        part = random.randrange(PARTS)  # noqa: S311 - a random start covers the whole disk despite restarts
-        while True:
-            await asyncio.sleep(SCRUB_S / PARTS)
-            part = (part + 1) % PARTS
-            try:
-                for name in await self._store.names(part):
-                    await self._store.scrub(name)
-                    await asyncio.sleep(SCRUB_REST_S)
-            except Exception:  # noqa: BLE001 - an error in one part must not stop the scrub
-                _log.exception("scrubbing files failed")
+        """Read and verify the chunks of the next part of the disk, to detect silent corruption."""
+        self._scrubbed = (self._scrubbed + 1) % PARTS
+        for name in await self._store.names(self._scrubbed):
+            await self._store.scrub(name)
+            await asyncio.sleep(SCRUB_REST_S)
 
     async def _work(self) -> None:
-        while True:
-            group = await self._next()
-            self._busy.add(group)
-            try:
-                await self._catch_up(group)
-            except RaftosError as error:
-                _log.info(
-                    "repair of a placement group failed; retrying later", group=group, reason=error.message
-                )
-                self._retry_later(group)
-            except Exception:  # noqa: BLE001 - an error in one group must not stop the repair of the others
-                _log.exception("repair of a placement group failed unexpectedly", group=group)
-                self._retry_later(group)
-            finally:
-                asyncio.get_running_loop().call_later(REST_S, self._release, group)
+        group = await self._next()
+        self._busy.add(group)
+        try:
+            await self._catch_up(group)
+        except Exception as error:
+            self._retry_later(group)
+            if not isinstance(error, RaftosError):
+                raise
+            _log.info("repair of a placement group failed; retrying later", group=group, reason=error.message)
+        finally:
+            asyncio.get_running_loop().call_later(REST_S, self._release, group)
 
     def _release(self, group: int) -> None:
         self._busy.discard(group)

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import structlog
-
-from raftos.common.timers import coalesced
 from raftos.errors import RaftosError
 from raftos.files.fsck import Fsck
 from raftos.files.peers import INSPECT_S
@@ -24,8 +20,6 @@ POLL_S = 1.0
 CHECK_REST = 10
 """A check is not repeated until this many times its duration has passed."""
 
-_log = structlog.get_logger(__name__)
-
 
 class SalvageWorker:
     def __init__(self, store: Store, repair: RepairWorker, fsck: Fsck) -> None:
@@ -37,12 +31,10 @@ class SalvageWorker:
         self._due_s: dict[str, float] = {}
 
     async def run(self) -> None:
-        while True:
-            await asyncio.sleep(coalesced(POLL_S))
-            try:
-                await self.step()
-            except (RaftosError, OSError, sqlite3.Error) as error:
-                _log.info("small chunks are salvaged later", reason=str(error))
+        try:
+            await self.step()
+        except (OSError, sqlite3.Error) as error:
+            raise RaftosError(f"cannot salvage small chunks: {error}") from error
 
     async def step(self) -> None:
         if self._small.damaged_files != self._known:

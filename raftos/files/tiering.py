@@ -17,6 +17,7 @@ import structlog
 
 from raftos.chunks.content import Damaged, Full
 from raftos.chunks.tiered import DEMOTE_ABOVE, TieredDisk
+from raftos.common.background import Jobs
 from raftos.errors import RaftosError
 from raftos.rpc.cluster import Tiers
 
@@ -42,20 +43,16 @@ class TierWorker:
         self._threads = ThreadPoolExecutor(3, "tiers")
         self._reads: asyncio.Queue[bytes] = asyncio.Queue(MAX_PENDING_READS)
         self._failure = ""
-        self._tasks: list[asyncio.Task[None]] = []
+        self._jobs = Jobs()
 
     def start(self, on_change: Callable[[], None]) -> None:
         """`on_change` is called when the cold disk goes offline or comes back."""
-        self._tasks = [
-            asyncio.create_task(self._watch(on_change), name="watch cold disk"),
-            asyncio.create_task(self._balance(), name="demote chunks"),
-            asyncio.create_task(self._promote(), name="promote chunks"),
-        ]
+        self._jobs.start("cold disk check", lambda: self._watch(on_change))
+        self._jobs.start("chunk demotion", self._balance)
+        self._jobs.every(0, "chunk promotion", self._promote)
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._jobs.stop()
         await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
 
     def report(self) -> Tiers | None:
@@ -79,11 +76,10 @@ class TierWorker:
 
     async def _promote(self) -> None:
         precision_s = min(DAY_S, self._cold_after_s / 10)
-        while True:
-            try:
-                await self._move(self._disk.warm, await self._reads.get(), precision_s)
-            except (Full, OSError) as error:
-                _log.debug("a chunk stays in the cold tier", reason=str(error))
+        try:
+            await self._move(self._disk.warm, await self._reads.get(), precision_s)
+        except (Full, OSError) as error:
+            _log.debug("a chunk stays in the cold tier", reason=str(error))
 
     async def _watch(self, on_change: Callable[[], None]) -> None:
         logged = ""

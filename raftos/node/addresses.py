@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import structlog
 
+from raftos.common.background import Step
 from raftos.config import Config, is_loopback, split_address
 from raftos.host.address import can_connect, follow_host, host_of
 from raftos.host.home import Home
@@ -31,10 +31,12 @@ class OwnAddress:
         self.has_changed = asyncio.Event()
         """Set when the daemon must restart, to advertise another address."""
 
-    def checks(self, member: Member, authority: str) -> list[Callable[[], Awaitable[None]]]:
+    def checks(self, member: Member, authority: str) -> dict[str, Step]:
         """The periodic jobs; none in a cluster on one host."""
         is_local = is_loopback(self.config.api_address)
-        return [] if is_local else [self._check, EndpointCheck(member, authority).check]
+        return (
+            {} if is_local else {"address": self._check, "endpoints": EndpointCheck(member, authority).check}
+        )
 
     async def _check(self) -> None:
         current = host_of(self.config)

@@ -20,13 +20,14 @@ import structlog
 
 from raftos.agent.agent import Agent
 from raftos.agent.calls import CallHandler
-from raftos.agent.heartbeats import first_of
+from raftos.agent.heartbeats import RETRY_S, first_of
 from raftos.agent.lease_renewer import save_endpoints
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
 from raftos.agent.shutdown import is_container_command, stop_remaining_tasks, stop_slow_tasks
 from raftos.client.contexts import Target
 from raftos.client.core import Core
+from raftos.common.background import Jobs
 from raftos.common.durable import make_folder
 from raftos.config import AgentConfig, save
 from raftos.config.env import apply_overrides
@@ -62,25 +63,22 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     calls = CallHandler(router.served, access)
     agent.heartbeats.on_calls = calls.take
     probe.count_tasks = lambda: agent.running
-    work = [
-        asyncio.create_task(agent.run(), name="agent"),
-        asyncio.create_task(_follow_members(core, config, file), name="members"),
-        asyncio.create_task(_sample(probe), name="sample"),
-    ]
+    jobs = Jobs()
+    jobs.start("agent", agent.run, retry_s=RETRY_S)
+    jobs.start("member list", lambda: _follow_members(core, config, file))
+    jobs.every(SAMPLE_INTERVAL_S, "load sampling", probe.sample)
     _log.info("serving tasks", cluster=config.cluster)
     try:
         await _wait_for_stop(agent, stop, effective.ready_file)
         if is_container := is_container_command():
-            work.append(asyncio.create_task(stop_slow_tasks(agent, effective.drain_timeout_s), name="stop"))
+            jobs.start("shutdown", lambda: stop_slow_tasks(agent, effective.drain_timeout_s))
         if effective.drain_timeout_s:
             stop.clear()
             await _drain(agent, stop, effective.drain_timeout_s)
         if is_container:
             await stop_remaining_tasks(agent)
     finally:
-        for task in work:
-            task.cancel()
-        await asyncio.gather(*work, return_exceptions=True)
+        await jobs.stop()
         await calls.close()
         await router.close()
         await core.close()
@@ -139,12 +137,6 @@ def _lock(folder: Path) -> int:
             f"another agent uses {folder}; stop it first, or choose another directory"
         ) from error
     return lock
-
-
-async def _sample(probe: LoadSampler) -> None:
-    while True:
-        await asyncio.sleep(SAMPLE_INTERVAL_S)
-        probe.sample()
 
 
 async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:

@@ -1,34 +1,13 @@
-"""A member's background jobs, each at its own interval.
+"""Starts a member's background jobs and the leader's loops.
 
-    register      register this member's name, address and feature level, until that succeeds
-    sample        sample the host's load
-    checkpoint    checkpoint SQLite's write-ahead log (`checkpoints.py`)
-    beat          send peers the beacons that they are missing, and expire old ones
-    history       record the load of every node, for the dashboard
-    hear          on the leader: poll every member for liveness, and compare state hashes
-    verdict       retry writing the verdict on this member's state, if the disk rejected it
-    audit         record operators' actions, and once a minute the number of rejected clients
-    renew         renew the TLS certificate once a day, and after the clock was set
-    wrap          while there are two cluster secrets: wrap the secret store's key under both
-    scan          check the state for damage (`scan.py`)
-    repair        request the repair of damage, and remove a replaced voter (`repair/watcher.py`)
-    address       follow the host's address, and check the peers' endpoints (`addresses.py`)
-    space         measure the disk, and notify the peers when only its reserve is left
-    admission     measure the event loop's lag, and adapt the limit on writes in flight
-    jobs          on the leader: delete the expired files of jobs
-    control       on the leader: the planners (raftos/control)
-    scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
-
-Liveness counts responses, not connections, because a hung member can keep its connection open. A job that
-fails is logged and retried; no job may crash the member.
+Liveness counts responses, not connections, because a hung member can keep its connection open.
 """
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -36,7 +15,7 @@ import msgspec
 import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
-from raftos.common.timers import coalesced
+from raftos.common.background import Jobs, Step, failing
 from raftos.consensus.base import Role
 from raftos.control import job_expiry, lifecycle, upgrade
 from raftos.control.loop import ControlLoop
@@ -46,9 +25,10 @@ from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.auth.audit import Audit
 from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
+from raftos.member.health.alarms import job_warnings
 from raftos.member.member import Member
 from raftos.node.checkpoints import checkpoint
-from raftos.node.scan import Scanner
+from raftos.node.scan import FIRST_SCAN_S, Scanner
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
@@ -96,50 +76,42 @@ class Background:
         self._scheduler = Scheduler(member, self._control.wake)
         self._checkpointed_index = member.machine.applied_index
         self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
-        self._tasks: list[asyncio.Task[None]] = []
+        self._jobs = Jobs()
+        member.warning_sources.append(lambda: job_warnings(member.config.name, failing()))
         member.consensus.on_role(self._follow_role)
 
-    def start(
-        self,
-        repair: Callable[[], Awaitable[None]] | None = None,
-        addresses: Sequence[Callable[[], Awaitable[None]]] = (),
-    ) -> None:
-        hear_interval_s = self._member.config.down_after_ms / 1000 / REPORTS_PER_LEASE
+    def start(self, repair: Step | None = None, addresses: Mapping[str, Step] | None = None) -> None:
+        member, jobs = self._member, self._jobs
         self._control.start()
         self._scheduler.start()
-        self._tasks = [
-            asyncio.create_task(self._register(), name="register"),
-            asyncio.create_task(_every(SAMPLE_INTERVAL_S, self._sample), name="sample"),
-            asyncio.create_task(_every(WAL_CHECK_S, self._checkpoint), name="checkpoint"),
-            asyncio.create_task(self._member.disk_guard.run(), name="space"),
-            asyncio.create_task(self._member.admission.run(), name="admission"),
-            asyncio.create_task(_every(beacons.BEAT_S, self._member.beacons.beat), name="beat"),
-            asyncio.create_task(_every(hear_interval_s, self._hear), name="hear"),
-            asyncio.create_task(_every(STEP_MS / 1000, self._member.load_history.note), name="history"),
-            asyncio.create_task(_every(VERDICT_RETRY_S, self._keep_verdict), name="verdict"),
-            asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
-            asyncio.create_task(_every(lifecycle.INTERVAL_S, self.expire_objects), name="lifecycle"),
-        ]
-        self._tasks += [asyncio.create_task(_every(ADDRESS_S, each), name="address") for each in addresses]
+        jobs.start("registration", self._register, retry_s=REFUSED_RETRY_S)
+        jobs.start("disk guard", member.disk_guard.run)
+        jobs.start("admission control", member.admission.run)
+        jobs.start("audit log", self._audit.flush, wake=self._audit.has_entries)
+        jobs.every(AUDIT_SUMMARY_S, "audit summary", self._audit.record_rejections)
+        jobs.every(SAMPLE_INTERVAL_S, "load sampling", self._probe.sample)
+        jobs.every(STEP_MS / 1000, "load history", member.load_history.note)
+        jobs.every(WAL_CHECK_S, "checkpoint", self._checkpoint)
+        jobs.every(beacons.BEAT_S, "beacons", member.beacons.beat)
+        jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._hear)
+        jobs.every(VERDICT_RETRY_S, "quarantine record", member.trust.persist)
+        jobs.every(job_expiry.INTERVAL_S, "job file expiry", self.expire_job_files)
+        jobs.every(lifecycle.INTERVAL_S, "object expiry", self.expire_objects)
+        for name, check in (addresses or {}).items():
+            jobs.every(ADDRESS_S, name, check)
         if repair is not None:
-            self._tasks.append(asyncio.create_task(_every(REPAIR_S, repair), name="repair"))
-        self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
-        self._tasks.append(
-            asyncio.create_task(_every(AUDIT_SUMMARY_S, self._audit.record_rejections), name="refusals")
-        )
+            jobs.every(REPAIR_S, "member repair", repair)
         if self._renew is not None:
-            self._tasks.append(asyncio.create_task(_every(RENEW_S, self._renew_certificate), name="renew"))
-        if len(self._member.credentials.secrets) > 1:
-            self._tasks.append(asyncio.create_task(_every(WRAP_S, self._wrap_store_keys), name="wrap"))
-        if self._member.config.scan_interval_ms:
-            self._tasks.append(asyncio.create_task(self._scanner.run(), name="scan"))
+            jobs.every(RENEW_S, "certificate renewal", self._renew)
+        if len(member.credentials.secrets) > 1:
+            jobs.every(WRAP_S, "secret rotation", self._wrap_store_keys)
+        if scan_s := member.config.scan_interval_ms / 1000:
+            jobs.every(scan_s, "state scan", self._scanner.run, first_s=min(scan_s, FIRST_SCAN_S))
 
     async def stop(self) -> None:
         await self._scheduler.stop()
         await self._control.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._jobs.stop()
 
     def _follow_role(self, role: Role, _term: int) -> None:
         self._heard.forget()
@@ -147,25 +119,13 @@ class Background:
         self._member.monitor.lag_tracker.forget()
         self._control.on_role(leading=role == Role.LEADER)
 
-    async def _register(self) -> None:
-        while True:
-            try:
-                await self._member.register()
-            except (Unavailable, Expired):
-                delay_s = REGISTER_RETRY_S
-            except RaftosError as error:
-                _log.error("this member could not register itself; retrying", reason=error.message)
-                delay_s = REFUSED_RETRY_S
-            # Keep retrying: cluster upgrades wait until this member registers its feature level
-            except Exception:  # noqa: BLE001
-                _log.exception("background work failed", job="register")
-                delay_s = REFUSED_RETRY_S
-            else:
-                return
-            await asyncio.sleep(delay_s)
-
-    async def _sample(self) -> None:
-        self._probe.sample()
+    async def _register(self) -> float | None:
+        """Upgrades wait until this member has registered its feature level."""
+        try:
+            await self._member.register()
+        except (Unavailable, Expired):
+            return REGISTER_RETRY_S
+        return None
 
     async def _checkpoint(self) -> None:
         machine = self._member.machine
@@ -181,37 +141,28 @@ class Background:
             self._checkpointed_index = index
         self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
 
-    async def _renew_certificate(self) -> None:
-        assert self._renew is not None
-        self._renew()
-
     async def _wrap_store_keys(self) -> None:
         # On failure, an alarm stays raised until a later run of this job succeeds.
         with suppress(Unavailable, Conflict):
             await SecretService(self._member).wrap_for_both_secrets(self._deadline())
 
-    async def _keep_verdict(self) -> None:
-        self._member.trust.persist()
-
     async def expire_job_files(self) -> None:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
-            with suppress(Unavailable):  # If the cluster is unavailable, the next run of this job retries.
-                await consensus.read_barrier(time.monotonic() + self._member.config.request_timeout_ms / 1000)
-                _, in_use = await self._member.read_at_once(job_expiry.pinned_in_use)
-                async for batch in job_expiry.plan(
-                    self._query, consensus.cluster_time_ms() + machine.ahead_ms, in_use
-                ):
-                    await self._submit(batch)
+            await consensus.read_barrier(self._deadline())
+            _, in_use = await self._member.read_at_once(job_expiry.pinned_in_use)
+            async for batch in job_expiry.plan(
+                self._query, consensus.cluster_time_ms() + machine.ahead_ms, in_use
+            ):
+                await self._submit(batch)
 
     async def expire_objects(self) -> None:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER:
-            with suppress(Unavailable):  # If the cluster is unavailable, the next run of this job retries.
-                now_ms = consensus.cluster_time_ms()
-                async for batch in lifecycle.plan(self._member.read_at_once, now_ms, machine.ahead_ms):
-                    if batch:
-                        await self._submit(batch)
+            now_ms = consensus.cluster_time_ms()
+            async for batch in lifecycle.plan(self._member.read_at_once, now_ms, machine.ahead_ms):
+                if batch:
+                    await self._submit(batch)
 
     async def _hear(self) -> None:
         if self._member.consensus.status().role == Role.LEADER:
@@ -258,12 +209,3 @@ class Background:
 
     def _deadline(self) -> float:
         return time.monotonic() + self._member.config.request_timeout_ms / 1000
-
-
-async def _every(interval_s: float, job: Callable[[], Awaitable[None]]) -> None:
-    while True:
-        await asyncio.sleep(coalesced(interval_s))
-        try:
-            await job()
-        except Exception:  # noqa: BLE001 - a failed job is logged, and runs again at its next interval
-            _log.exception("background work failed", job=getattr(job, "__name__", str(job)))

@@ -8,7 +8,6 @@ to twice as long.
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import time
 from collections import deque
@@ -17,12 +16,10 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-import structlog
-
 from raftos.api.server import Server, listen
+from raftos.common.background import Jobs
 from raftos.config import Config
 from raftos.consensus.base import Role
-from raftos.errors import RaftosError
 from raftos.member.auth.access import AccessService
 from raftos.member.member import Member
 from raftos.security.keys import PLAIN, pin_of
@@ -34,8 +31,6 @@ if TYPE_CHECKING:
     from raftos.security.certificates import Certificates
 
 MAINTENANCE_S = 20.0
-
-_log = structlog.get_logger(__name__)
 
 
 def listener_of(config: Config) -> socket.socket | None:
@@ -69,33 +64,24 @@ async def served(
     grpc = GrpcGateway(gateway.service, gateway.locks)
     server = Server(gateway, listener, context, partial(DualConnection, gateway.answer, grpc))
     server.start()
-    chores = asyncio.create_task(_maintain(member, gateway.service), name="etcd")
+    jobs = _maintain(member, gateway.service)
     try:
         yield
     finally:
-        chores.cancel()
+        jobs.cancel()
         await server.close()
         await gateway.locks.close()
 
 
-async def _maintain(member: Member, service: EtcdService) -> None:
-    past: deque[tuple[float, int]] = deque()
-    """Samples of (time, revision), oldest first, used to find the revisions that are old enough to
-    compact.
-    """
-    while True:
-        try:
-            service.endpoints.announce()
-        except RaftosError as error:
-            _log.warning("cannot announce this member's etcd endpoint; retrying later", reason=error.message)
-        try:
-            await _compact(member, past)
-        except RaftosError as error:
-            _log.warning("cannot compact the etcd history; retrying later", reason=error.message)
-        await asyncio.sleep(MAINTENANCE_S)
+def _maintain(member: Member, service: EtcdService) -> Jobs:
+    jobs = Jobs()
+    jobs.every(MAINTENANCE_S, "etcd endpoint", service.endpoints.announce, first_s=0)
+    jobs.every(MAINTENANCE_S, "etcd compaction", partial(_compact, member, deque()), first_s=0)
+    return jobs
 
 
 async def _compact(member: Member, past: deque[tuple[float, int]]) -> None:
+    """`past` holds samples of (time, revision), the oldest first."""
     if member.consensus.status().role != Role.LEADER or not member.config.etcd_keep_history_s:
         past.clear()
         return

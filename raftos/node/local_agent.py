@@ -24,6 +24,7 @@ from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent
 from raftos.agent.containers import ContainerEngine
 from raftos.agent.gpus import detect_gpus
+from raftos.agent.heartbeats import RETRY_S
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import CallAgent, NodeRouter
@@ -32,6 +33,7 @@ from raftos.agent.shutdown import is_container_command, stop_remaining_tasks
 from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
+from raftos.common.background import Jobs
 from raftos.config import AgentConfig, Config, storage_id, task_directories
 from raftos.encryption import fscrypt
 from raftos.errors import StartupError
@@ -89,16 +91,16 @@ class LocalAgent:
     @asynccontextmanager
     async def running(self, repair_due: asyncio.Event | None = None) -> AsyncIterator[None]:
         """Run the agent during the block, unless the setting `tasks` is false. Tasks outlive a repair."""
-        agent = asyncio.create_task(self._agent.run(), name="agent") if self._takes_tasks else None
+        jobs = Jobs()
+        if self._takes_tasks:
+            jobs.start("agent", self._agent.run, retry_s=RETRY_S)
         self._agent.locks.acquire()  # Also without tasks, it may have homes and volumes.
         try:
             yield
             if is_container_command() and not (repair_due and repair_due.is_set()):
                 await stop_remaining_tasks(self._agent)
         finally:
-            if agent is not None:
-                agent.cancel()
-                await asyncio.wait([agent])
+            await jobs.stop()
             self._agent.locks.release()
             await self.router.close()
             await self._core.close()

@@ -311,7 +311,7 @@ async def running(
         stack.push_async_callback(files.stop)
         await stack.enter_async_context(etcd.served(member, foreign, refusals, certificates))
         await stack.enter_async_context(_dns(member))
-        checks = address.checks(member, authority) if address else ()
+        checks = address.checks(member, authority) if address else None
         background.start(RepairWatcher(member, record, opened.journal).step if record else None, checks)
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running(record.is_due if record else None))

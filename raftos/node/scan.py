@@ -13,8 +13,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-import structlog
-
 from raftos.consensus.base import Role
 from raftos.consensus.journal.scrub import find_damage, find_missing
 from raftos.consensus.replay import FAILURES, mismatch, replayed_digest, scratch_folder
@@ -30,8 +28,6 @@ SNAPSHOT_S = 600.0
 REST_SHARE = 9
 """The replay competes for the interpreter's lock, so it rests nine times as long as it works."""
 
-_log = structlog.get_logger(__name__)
-
 
 class Scanner:
     def __init__(
@@ -43,19 +39,15 @@ class Scanner:
         if opened is not None:
             shutil.rmtree(scratch_folder(opened), ignore_errors=True)  # Left by a kill.
 
-    async def run(self) -> None:
-        """Scan until cancelled. A scan that could not be completed is repeated sooner."""
-        interval_s = self._member.config.scan_interval_ms / 1000
-        delay_s = min(interval_s, FIRST_SCAN_S)
-        while True:
-            await asyncio.sleep(delay_s)
-            try:
-                is_complete = await self.scan()
-                self._on_scanned()
-            except Exception as error:  # noqa: BLE001 - damage can raise anything, and scans must go on
-                _log.error("the scan failed", reason=repr(error))
-                self._member.content_check.problem, is_complete = str(error), False
-            delay_s = interval_s if is_complete else min(interval_s, RETRY_S)
+    async def run(self) -> float | None:
+        """Scan once. A scan that could not be completed is repeated sooner."""
+        try:
+            is_complete = await self.scan()
+            self._on_scanned()
+        except Exception as error:  # Damage can raise anything.
+            self._member.content_check.problem = str(error)
+            raise RaftosError(f"the scan failed: {error!r}") from error
+        return None if is_complete else min(self._member.config.scan_interval_ms / 1000, RETRY_S)
 
     async def scan(self) -> bool:
         """Check the state once; returns whether that was possible. Damage stops the member from serving."""

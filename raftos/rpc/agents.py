@@ -43,7 +43,14 @@ import msgspec
 
 from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
-from raftos.levels import AGENT_HOLDERS_SINCE, GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE, VOLUMES_SINCE
+from raftos.levels import (
+    AGENT_HOLDERS_SINCE,
+    FAILING_JOBS_SINCE,
+    GPU_LOAD_SINCE,
+    SERVICES_SINCE,
+    TASKS_SINCE,
+    VOLUMES_SINCE,
+)
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Origin
@@ -84,12 +91,16 @@ class GpuLoad(msgspec.Struct, frozen=True, omit_defaults=True):
     power_watts: float | None = None
 
 
+JobName = Annotated[str, msgspec.Meta(max_length=64)]
+
+
 class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The total load of the host, including other programs."""
 
     cpu: Annotated[float, described("The share of all cores in use, 0 to 1.")] = 0.0
     memory: Annotated[float, described("The share of the memory in use, 0 to 1.")] = 0.0
     gpus: Annotated[tuple[GpuLoad, ...], msgspec.Meta(max_length=MAX_GPUS), since(GPU_LOAD_SINCE)] = ()
+    failing_jobs: Annotated[tuple[JobName, ...], msgspec.Meta(max_length=64), since(FAILING_JOBS_SINCE)] = ()
 
 
 class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=True):

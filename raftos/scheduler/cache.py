@@ -68,7 +68,7 @@ class SchedulerCache:
         self.reservations: dict[str, Reservation] = {}
         """Those of the last round of placement, by node."""
         self.first_slots: Callable[[int, int], FirstSlots] = lru_cache(4)(lambda _submission, _second: {})
-        self.placing: dict[asyncio.Task[bool], list[Assignment]] = {}
+        self.placing: dict[asyncio.Task[object], list[Assignment]] = {}
         """The placement rounds whose `tasks.Assign` command is in flight."""
         self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}
         """The tasks and nodes of the `tasks.AssignNew` commands in flight, by log index."""

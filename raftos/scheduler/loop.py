@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -26,16 +26,18 @@ import msgspec
 import structlog
 from prometheus_client import Metric
 
+from raftos.common.background import Jobs
 from raftos.common.timers import coalesced
 from raftos.consensus.base import Role
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
-from raftos.levels import LEVEL, VOLUMES_SINCE
+from raftos.levels import LEVEL
 from raftos.member.agents import agent_relay
+from raftos.member.health.alarms import job_warnings
 from raftos.member.health.reports import Machines
 from raftos.member.member import Member
 from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
-from raftos.scheduler import loading, metrics, placement, shares, stealing, waiting
+from raftos.scheduler import add_ons, loading, metrics, placement, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.commits import HeartbeatCommits
 from raftos.scheduler.environment import with_environment
@@ -43,9 +45,6 @@ from raftos.scheduler.fast_path import FastPath
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.queues import AGEING_MS
 from raftos.scheduler.search import Budget
-from raftos.scheduler.secrets import SecretGate
-from raftos.scheduler.services.controller import ServiceController
-from raftos.scheduler.triggers.controller import TriggerController
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import access, agents, tasks
@@ -55,7 +54,6 @@ from raftos.state.domains.tasks.queries import (
     is_ending,
     work_of,
 )
-from raftos.state.domains.volumes.domain import has_volumes
 from raftos.state.features import required_level
 from raftos.state.tally import CLOCK_AHEAD, SCHEDULING
 
@@ -97,9 +95,11 @@ class SchedulerTerm:
         self._agents: HeartbeatTracker | None = None
         self._commits: HeartbeatCommits | None = None
         self._fast_path: FastPath | None = None
-        self._secrets = SecretGate(member)
-        self._triggers: TriggerController | None = None
-        self._services: ServiceController | None = None
+        self._gates = [gate(member) for gate in add_ons.GATES]
+        self._controllers: list[add_ons.Controller] = []
+        self._error: BaseException | None = None
+        """Why an assignment in flight failed."""
+        self._steps = [self._begin, self._load_queue]
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
         self._periodic_s = self._ticked_s = self._explain_at_s = 0.0
@@ -107,25 +107,31 @@ class SchedulerTerm:
         self._explained: object = None
         """What the last explanation depended on, if it was final."""
 
-    async def run(self) -> None:
-        """Fence off earlier leaders, load the cache, then run planning rounds until cancelled."""
-        steps = [self._begin, self._load_queue]
-        while not self._member.machine.level:  # noqa: ASYNC110 - only until a new cluster's members register
-            await asyncio.sleep(RETRY_S)
-        try:
-            while True:
-                if not await self._try(steps[0] if steps else self._round):
-                    await asyncio.sleep(RETRY_S)
-                elif steps:
-                    del steps[0]
-                else:
-                    await self._wait_for_change()
-        finally:
-            for part in (self._services, self._triggers, self._commits):
-                if part is not None:
-                    part.close()
-            for task in self._cache.placing:
-                task.cancel()
+    async def step(self) -> float:
+        """Fence off earlier leaders, load the cache, and from then on run one planning round."""
+        if not self._member.machine.level:  # A new cluster's members have not registered yet.
+            return RETRY_S
+        if self._steps:
+            await self._steps[0]()
+            del self._steps[0]
+        else:
+            await self._round()
+            await self._wait_for_change()
+        if error := self._error:
+            self._error = None
+            raise error
+        return 0
+
+    def close(self) -> None:
+        for part in (*self._controllers, self._commits):
+            if part is not None:
+                part.close()
+        for task in self._cache.placing:
+            task.cancel()
+
+    @property
+    def may_place(self) -> bool:
+        return self._fast_path is not None and all(each.has_planned for each in self._controllers)
 
     async def _wait_for_change(self) -> None:
         with suppress(TimeoutError):
@@ -133,18 +139,6 @@ class SchedulerTerm:
                 await self._wakeup.wait()
         self._is_placement_due |= self._wakeup.is_set()
         self._wakeup.clear()
-
-    async def _try(self, step: Callable[[], Awaitable[object]]) -> bool:
-        """Run a step, log any error, and return whether it succeeded."""
-        try:
-            await step()
-        except RaftosError as error:
-            _log.warning("tasks: a scheduling round failed; retrying", code=error.code, reason=error.message)
-            return False
-        except Exception:  # noqa: BLE001 - a bug must not stop scheduling for the rest of the term
-            _log.error("tasks: a round failed unexpectedly", traceback=format_exc())
-            return False
-        return True
 
     async def _begin(self) -> None:
         member = self._member
@@ -181,8 +175,9 @@ class SchedulerTerm:
         for _ in loading.load_queue(cache, member.read_now, member.consensus.cluster_time_ms()):
             await asyncio.sleep(YIELD_S)
         self._fast_path = FastPath(member, cache, self._term)
-        self._triggers = TriggerController(member, self._term, self._submit)
-        self._services = ServiceController(member, self._agents, self._term, self._submit)
+        self._controllers = [
+            each(member, self._agents, self._term, self._submit) for each in add_ons.CONTROLLERS
+        ]
         _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
 
     def follow(self, batches: Sequence[events.EventBatch]) -> None:
@@ -201,8 +196,8 @@ class SchedulerTerm:
             self._notify_soon()
 
     def _follow_one(self, batch: events.EventBatch) -> None:
-        if self._services is not None:
-            self._services.follow(batch)
+        for controller in self._controllers:
+            controller.follow(batch)
         changes = self._cache.changes
         names = self._cache.follow(batch)
         for name in dict.fromkeys(names):
@@ -241,7 +236,7 @@ class SchedulerTerm:
             self._periodic_s, self._is_placement_due = now_s, True
             commands += self._forget_commands()
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        is_done = self._secrets.update(cache) and (
+        is_done = all(gate.update(cache) for gate in self._gates) and (
             cache.ready.refresh() if is_paused else self._place(now_ms)
         )
         if recalled := stealing.plan(cache, now_ms):
@@ -260,12 +255,12 @@ class SchedulerTerm:
         cache, budget = self._cache, Budget(placement.ROUND_STEPS)
         can_place = len(cache.placing) < MAX_ROUNDS_IN_FLIGHT and not cache.placing_new
         is_due = cache.ready and (self._is_placement_due or cache.ready.changed)
-        if not (can_place and is_due and self._services and self._services.has_planned):
+        if not (can_place and is_due and self.may_place):
             return True
         in_flight = chain.from_iterable(cache.placing.values())
         if assignments := placement.plan(cache, now_ms, under_way=in_flight, budget=budget):
             assign = tasks.Assign(self._term, tuple(assignments))
-            task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
+            task = asyncio.create_task(self._submit([assign]), name="assign")
             cache.placing[task] = assignments
             task.add_done_callback(self._on_placed)
         self._is_placement_due = bool(cache.holds)  # They are released without an event.
@@ -290,7 +285,7 @@ class SchedulerTerm:
 
     def extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
         try:
-            if self._fast_path and self._services and self._services.has_planned:
+            if self._fast_path and self.may_place:
                 return self._fast_path.extend(index, requests)
         except Exception:  # noqa: BLE001 - must not stop the member; a planning round places the tasks
             _log.error("tasks: placing new tasks failed", traceback=format_exc())
@@ -300,11 +295,13 @@ class SchedulerTerm:
         if self._fast_path and self._fast_path.applied(index) and self._cache.ready:
             self._wakeup.set()
 
-    def _on_placed(self, task: asyncio.Task[bool]) -> None:
+    def _on_placed(self, task: asyncio.Task[object]) -> None:
         del self._cache.placing[task]
-        # Plan again, after a delay if placement failed.
-        if not task.cancelled() and self._cache.ready:
-            asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)
+        if task.cancelled():
+            return
+        if (error := task.exception()) or self._cache.ready:
+            self._error = error or self._error
+            self._wakeup.set()
 
     def _forget_commands(self) -> list[Command]:
         """The commands that delete the agents of removed members and of deleted hosts, once they are idle."""
@@ -324,8 +321,11 @@ class SchedulerTerm:
             agent.labels.get(agents.SHUTTING_DOWN) == "yes"
             and not agent.draining
             and wall_ms - agent.since_ms >= LEFT_AFTER_MS
-            and self._member.machine.level >= VOLUMES_SINCE
-            and not self._member.read_now(partial(has_volumes, node=agent.name))
+            and all(
+                self._member.machine.level >= since
+                and not self._member.read_now(partial(has_data, node=agent.name))
+                for since, has_data in add_ons.NODE_DATA
+            )
         )
 
     async def _submit(self, commands: Sequence[Command]) -> list[RaftosError | None]:
@@ -364,19 +364,21 @@ class SchedulerTerm:
         failing = self._cache.failing(self._member.consensus.cluster_time_ms())
         alive = (node for node in self._cache.nodes.values() if node.alive)
         forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
-        alarms = tuple(alarm for each in (self._services, self._triggers) if each for alarm in each.alarms())
+        alarms = tuple(alarm for each in self._controllers for alarm in each.alarms())
         copies = (tracker.holders.warnings(node.agent) for node in self._cache.nodes.values() if node.agent)
-        return Machines(tracker.loads(), failing, alarms, forecasts, tuple(chain.from_iterable(copies)))
+        loads = tracker.reported_loads(with_members=False).items()
+        jobs = (job_warnings(name, load.failing_jobs) for name, load in loads)
+        return Machines(tracker.loads(), failing, alarms, forecasts, tuple(chain(*copies, *jobs)))
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         # The scheduler cache is still loading, and reporting zero demand would mislead an autoscaler.
-        if self._agents is None or self._services is None:
+        if self._agents is None or self._fast_path is None:
             yield from metrics.load_metrics(own_load)
             return
         yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
         yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
-        yield from self._services.metrics()
-        yield from self._triggers.metrics() if self._triggers else ()
+        for controller in self._controllers:
+            yield from controller.metrics()
         yield from metrics.node_metrics(self._cache)
         yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 
@@ -444,7 +446,7 @@ class Scheduler:
         self._started = False
         self._term: int | None = None
         self._current: SchedulerTerm | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._jobs = Jobs()
         member.consensus.on_role(self._follow_role)
         member.consensus.on_entry(self._extend_entry)
         member.consensus.on_applied(self._applied)
@@ -459,10 +461,8 @@ class Scheduler:
 
     async def stop(self) -> None:
         self._started = False
-        task = self._task
         self._end()
-        if task is not None:
-            await asyncio.wait([task])
+        await self._jobs.stop()
 
     def _follow_role(self, role: Role, term: int) -> None:
         self._end()
@@ -472,12 +472,13 @@ class Scheduler:
     def _begin(self) -> None:
         if self._started and self._term is not None and self._current is None:
             self._current = SchedulerTerm(self._member, self._term, self._wake_upkeep)
-            self._task = asyncio.get_running_loop().create_task(self._current.run(), name="tasks")
+            self._jobs.start("scheduler", self._current.step, retry_s=RETRY_S)
 
     def _end(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-        self._current = self._task = None
+        self._jobs.cancel()
+        if self._current is not None:
+            self._current.close()
+        self._current = None
 
     def _follow(self, batches: Sequence[events.EventBatch]) -> None:
         if self._current is not None:

@@ -68,6 +68,7 @@ MAY_IMPORT = {
     },
     "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "levels", "errors"},
     "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
+    "scheduler.add_ons": {"scheduler", "member", "rpc", "state", "levels"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {
         "common.timers", "scheduler", "member", "consensus", "rpc", "state", "levels", "errors",
@@ -140,6 +141,7 @@ MAY_IMPORT = {
     "common.home": set(),
     "common.timers": set(),
     "common.limits": set(),  # Every part may import it.
+    "common.background": {"common.timers", "errors"},  # Every part may import it.
     "common.lookup": set(),
     "common.system": set(),
     "common.body_reader": set(),

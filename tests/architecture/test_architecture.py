@@ -143,7 +143,10 @@ def part_of_file(file: Path) -> str:
 
 def is_allowed(importer: str, module: str) -> bool:
     part = part_of(module)
-    if part in {None, importer, "common.limits"} or part.partition(".")[0] in MAY_IMPORT[importer]:
+    if (
+        part in {None, importer, "common.limits", "common.background"}
+        or part.partition(".")[0] in MAY_IMPORT[importer]
+    ):
         return True
     inner = ".".join(module.split(".")[1 : 4 if module.startswith("raftos.member.") else 3])
     return part in MAY_IMPORT[importer] or any(

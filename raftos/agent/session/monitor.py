@@ -44,18 +44,15 @@ class SessionMonitor:
                 return session
         raise Conflict(f"session {session_id} is not running")
 
-    async def run(self) -> None:
-        """Check sessions until cancelled."""
-        try:
-            while True:
-                await asyncio.sleep(CHECK_S)
-                if self.running:
-                    with suppress(TimeoutError):
-                        await self._sample()
-                        await asyncio.gather(*map(self._check, self.running.values()))
-        finally:
-            for run in list(self.running):
-                self.forget(run)
+    async def check(self) -> None:
+        if self.running:
+            with suppress(TimeoutError):
+                await self._sample()
+                await asyncio.gather(*map(self._check, self.running.values()))
+
+    def close(self) -> None:
+        for run in list(self.running):
+            self.forget(run)
 
     async def _sample(self) -> None:
         async with asyncio.timeout(CHECK_S):

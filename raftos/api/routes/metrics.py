@@ -21,6 +21,7 @@ from prometheus_client.registry import Collector
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.api.routes.watch import Streams
+from raftos.common.background import failures
 from raftos.common.histogram import Histogram
 from raftos.consensus.base import Role
 from raftos.files.store import Store
@@ -63,6 +64,7 @@ class Metrics(Collector):
         yield from self._consensus_metrics()
         yield from self._admission_metrics()
         yield from self._tally_metrics()
+        yield from self._warning_metrics()
         yield from self._transfer_metrics()
         yield from self._storage_metrics()
         yield from self._member.agent_relay.metrics()
@@ -157,6 +159,17 @@ class Metrics(Collector):
         for name in alarms.NAMES:
             family.add_metric([name], name in raised)
         return family
+
+    def _warning_metrics(self) -> Iterator[Metric]:
+        jobs = CounterMetricFamily("raftos_background_failures", "Failed runs of each job.", labels=["name"])
+        for name, each in failures().items():
+            jobs.add_metric([name], each.total)
+        warnings = GaugeMetricFamily("raftos_warning", "1 while it is active.", labels=["warning", "node"])
+        own = [each for source in self._member.warning_sources for each in source()]
+        found = (*own, *self._member.agent_relay.machines().warnings)
+        for labels in {(each.alarm, each.node or "") for each in found}:
+            warnings.add_metric(labels, 1)
+        yield from (jobs, warnings)
 
     def _tally_metrics(self) -> Iterator[Metric]:
         machine = self._member.machine

@@ -38,6 +38,7 @@ from raftos.api.http.connection import Request, chunk
 from raftos.api.http.requests import deadline
 from raftos.api.http.responses import Outlet, StreamResponse
 from raftos.api.routes.domains import consistency_of
+from raftos.common.background import Jobs
 from raftos.errors import Compacted, Denied, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
 from raftos.member.policy.events import audience_of, check_watch
@@ -117,7 +118,7 @@ class Streams:
         self._worked_s = 0.0
         self._paused_until = 0.0
         self._lost_at: float | None = None
-        self._ticker: asyncio.Task[None] | None = None
+        self._ticker: Jobs | None = None
         self._credentials_changed = False
         """Whether users or tokens have changed since the watchers were last authorized."""
         self.slow_disconnects = 0
@@ -186,7 +187,8 @@ class Streams:
         self._identities[watcher.identity] += 1
         self._member.consensus.watching(True)
         if self._ticker is None:
-            self._ticker = asyncio.get_running_loop().create_task(self._tick(), name="watchers")
+            self._ticker = Jobs()
+            self._ticker.every(TICK_S, "watchers", self._tick)
         try:
             if watcher.wish.gzip:
                 watcher.outlet.write(chunk(sse.GZIP_HEADER))
@@ -354,17 +356,15 @@ class Streams:
                 )
             )
 
-    async def _tick(self) -> None:
-        while True:
-            await asyncio.sleep(TICK_S)
-            now = time.monotonic()
-            self._check_leader(now)
-            self._check_access()
-            self._render()  # Send pending events before any progress event that covers them.
-            for (_, gzip), group in self._groups.items():
-                if group.last_sent_at <= now - IDLE_S:
-                    self._enqueue(group, self._bookmark(), gzip=gzip)
-            self._schedule()
+    def _tick(self) -> None:
+        now = time.monotonic()
+        self._check_leader(now)
+        self._check_access()
+        self._render()  # Send pending events before any progress event that covers them.
+        for (_, gzip), group in self._groups.items():
+            if group.last_sent_at <= now - IDLE_S:
+                self._enqueue(group, self._bookmark(), gzip=gzip)
+        self._schedule()
 
     def _check_leader(self, now: float) -> None:
         reason = self._member.not_ready()

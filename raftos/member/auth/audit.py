@@ -35,7 +35,7 @@ class Audit:
         self._refused = refused
         self._reported: Counter[str] = Counter()
         self._waiting: list[Noted] = []
-        self._wake = asyncio.Event()
+        self.has_entries = asyncio.Event()
         member.writes.on_done = self.note
 
     def note(self, who: str, address: str, action: str, subject: str, error: RaftosError | None) -> None:
@@ -43,17 +43,13 @@ class Audit:
         if len(self._waiting) < MAX_WAITING:
             texts = (who, address, action, subject, error.code if error else "ok")
             self._waiting.append(Noted(*map(_sanitize, texts)))
-            self._wake.set()
+            self.has_entries.set()
 
-    async def run(self) -> None:
-        """Commit queued entries until cancelled."""
-        while True:
-            await self._wake.wait()
-            entries = tuple(self._waiting[:MAX_NOTED])
+    async def flush(self) -> None:
+        """Commit the queued entries."""
+        while entries := tuple(self._waiting[:MAX_NOTED]):
             await self._commit(Note(entries))
             del self._waiting[: len(entries)]
-            if not self._waiting:
-                self._wake.clear()
 
     async def _commit(self, note: Note) -> None:
         """Submit the entries, retrying under one request id so that they are committed once."""

@@ -132,6 +132,11 @@ def raised(inputs: AlarmInputs) -> list[Alarm]:
     return [alarm for rule in RULES for alarm in rule(inputs)]
 
 
+def job_warnings(node: str, jobs: tuple[str, ...]) -> list[Alarm]:
+    text = "the background job {!r} keeps failing; the node's log has the error"
+    return [Alarm("JOB_FAILING", text.format(name), node) for name in jobs]
+
+
 def warnings(inputs: AlarmInputs) -> list[Alarm]:
     """Return the conditions that do not fail a health check. Equal ones from several members appear once."""
     found = [each for _, report in inputs.reports() for each in (*report.warnings, *report.machines.warnings)]

@@ -6,16 +6,13 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
-from traceback import format_exc
 
-import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
+from raftos.common.background import Jobs
 from raftos.common.timers import coalesced
-from raftos.errors import RaftosError
 from raftos.member.health.alarms import SERVICE_DOWN, SUSPENDED
 from raftos.member.member import Member
 from raftos.probes.health import HealthMonitor, Prober
@@ -44,7 +41,6 @@ PAUSE_S = 0.02
 COMMANDS_AT_ONCE = 500
 
 Submit = Callable[[Sequence[Command]], Awaitable[object]]
-_log = structlog.get_logger(__name__)
 
 
 class ServiceController:
@@ -69,10 +65,11 @@ class ServiceController:
         """Whether the first rounds have secured the room of stopped services, or one has failed."""
         self._woken = asyncio.Event()
         self.wake = tracker.on_health_change = self._woken.set
-        self._task = asyncio.create_task(self._run(), name="services")
+        self._jobs = Jobs()
+        self._jobs.start("services", self._run, wake=self._woken, retry_s=TICK_S)
 
     def close(self) -> None:
-        self._task.cancel()
+        self._jobs.cancel()
         for monitor in self._monitors.values():
             monitor.close()
 
@@ -81,24 +78,17 @@ class ServiceController:
         if b"services.changed" in batch.body:
             self.wake()
 
-    async def _run(self) -> None:
-        while True:
-            self._woken.clear()
-            has_failed = True
-            try:
-                await self._round()
-                has_failed = False
-            except RaftosError as error:
-                _log.warning("services: the next round tries again", code=error.code, reason=error.message)
-            except Exception:  # noqa: BLE001 - a bug in one round must not end the planning
-                _log.error("services: a round failed unexpectedly", traceback=format_exc())
-            self.has_planned |= has_failed or not self._unplanned
-            self._is_loaded &= not has_failed
-            await asyncio.sleep(PAUSE_S)
-            if not (self._agenda.due and self._is_loaded):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOCKED_TICK_S if self._is_transferring else coalesced(TICK_S)):
-                        await self._woken.wait()
+    async def _run(self) -> float:
+        try:
+            await self._round()
+        except Exception:
+            self.has_planned, self._is_loaded = True, False
+            raise
+        self.has_planned |= not self._unplanned
+        await asyncio.sleep(PAUSE_S)
+        if self._agenda.due and self._is_loaded:
+            return 0
+        return LOCKED_TICK_S if self._is_transferring else coalesced(TICK_S)
 
     async def _round(self) -> None:
         member, agenda = self._member, self._agenda

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from traceback import format_exc
 
 import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
+from raftos.common.background import Jobs
 from raftos.common.cron import time_text
 from raftos.errors import RaftosError
 from raftos.member.health.alarms import CLOCK_SKEW, TRIGGER_FAILED
@@ -30,25 +29,23 @@ _log = structlog.get_logger(__name__)
 
 
 class TriggerController:
-    def __init__(self, member: Member, term: int, submit: Submit) -> None:
+    has_planned = True
+
+    def __init__(self, member: Member, _tracker: object, term: int, submit: Submit) -> None:
         self._member, self._submit = member, submit
         self._planner = TriggerPlanner(term, member.config.name)
         self._began_s = time.monotonic()
-        self._task = asyncio.create_task(self._run(), name="triggers")
+        self._jobs = Jobs()
+        self._jobs.start("triggers", self._run)
 
     def close(self) -> None:
-        self._task.cancel()
+        self._jobs.cancel()
 
-    async def _run(self) -> None:
-        while True:
-            pause_s = 1.0
-            try:
-                pause_s = await self._round()
-            except RaftosError as error:
-                _log.warning("triggers: the next round tries again", code=error.code, reason=error.message)
-            except Exception:  # noqa: BLE001 - a bug in one round must not end the planning
-                _log.error("triggers: a round failed unexpectedly", traceback=format_exc())
-            await asyncio.sleep(min(pause_s, (1002 - wall_ms() % 1000) / 1000))
+    def follow(self, _batch: object) -> None:
+        """The planner reads the stored events instead."""
+
+    async def _run(self) -> float:
+        return min(await self._round(), (1002 - wall_ms() % 1000) / 1000)
 
     async def _round(self) -> float:
         """Returns the longest pause before the next round, in seconds."""

@@ -363,7 +363,6 @@ def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> Non
 
     async def scenario(api: Api) -> None:
         audit = Audit(api.member, Counter({"credential": 3}))
-        working = asyncio.create_task(audit.run())
         header = await token_of(api, "operator")
         await status_of(api, header, "/v1/kv/put", {"key": "a", "value": "1"})
         await status_of(api, header, "/v1/quota/set", {"name": "kv.keys", "most": 5})
@@ -374,8 +373,7 @@ def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> Non
         relayed = {"node": "n1", "session": "x", "relayed": True}
         await status_of(api, header, "/v1/exec/stop", relayed)
         await audit.record_rejections()
-        await asyncio.sleep(0.1)
-        working.cancel()
+        await audit.flush()
         items = (await api.get("/v1/audit/list")).json["items"]
         assert [(each["who"], each["action"], each["subject"], each["result"]) for each in items] == [
             ("somebody", "quota.set", "kv.keys", "ok"),

@@ -13,6 +13,7 @@ import pytest
 
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Outlet, StreamResponse
+from raftos.common.background import failures
 from raftos.gateways.etcd import watch as watching
 from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.auth.access import AccessService
@@ -137,9 +138,9 @@ def test_background_tasks_survive_a_full_beacon_table(tmp_path: Path) -> None:
         for number in range(MAX_BEACONS):
             api.member.beacons.announce(f"room {number % 100}", str(number), "", 60_000)
         gateway = gateway_of(api)
-        chores = asyncio.create_task(etcd._maintain(api.member, gateway.service))
+        chores = etcd._maintain(api.member, gateway.service)
         await asyncio.sleep(0.05)
-        assert not chores.done()
+        assert [failures()[f"etcd {job}"].total for job in ("endpoint", "compaction")] == [1, 0]
         assert (await call_ok(gateway, "/v3/cluster/member/list", {}))["members"][0]["name"] == "n1"
         chores.cancel()
 

@@ -68,3 +68,19 @@ def test_running_scan_does_not_delay_shutdown(tmp_path: Path, monkeypatch: pytes
             thread.join(5)
 
     run(tmp_path, scenario)
+
+
+def test_failing_job_shows_in_the_metrics(tmp_path, monkeypatch):
+    monkeypatch.setattr(background, "REFUSED_RETRY_S", 0.01)
+
+    async def scenario(api):
+        monkeypatch.setattr(api.member, "register", lambda: 1 / 0)
+        working = Background(api.member, LoadSampler())
+        working.start()
+        async with asyncio.timeout(10):
+            while b'{node="n1",warning="JOB_FAILING"} 1' not in (body := (await api.get("/metrics")).body):
+                pass
+        await working.stop()
+        assert float(body.split(b'raftos_background_failures_total{name="registration"}')[1].split()[0]) >= 3
+
+    run(tmp_path, scenario)

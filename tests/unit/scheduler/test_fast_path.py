@@ -50,7 +50,7 @@ async def leading(folder):
         scheduler, leader = Scheduler(api.member, lambda: None), Leader(api)
         scheduler.start()
         api.cluster.elect(api.cluster.leader_id)
-        await until(lambda: (services := scheduler._current._services) and services.has_planned)
+        await until(lambda: scheduler._current.may_place)
         term = api.consensus.status().term
         for name, labels in (("a", {}), ("b", {"isolated": "yes"})):
             leader.commit(

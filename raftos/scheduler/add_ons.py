@@ -1,0 +1,40 @@
+"""What add-ons contribute to a leader's term. The scheduler's loop reaches them only through these tables."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from prometheus_client import Metric
+
+from raftos.levels import VOLUMES_SINCE
+from raftos.member.member import Member
+from raftos.rpc.cluster import Alarm
+from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.secrets import SecretGate
+from raftos.scheduler.services.controller import ServiceController
+from raftos.scheduler.triggers.controller import Submit, TriggerController
+from raftos.state.domains.volumes.domain import has_volumes
+from raftos.state.events import EventBatch
+
+
+class Controller(Protocol):
+    """Plans in the background from its creation until `close`."""
+
+    has_planned: bool
+    """No task is placed before it is set."""
+
+    def follow(self, batch: EventBatch, /) -> None: ...
+    def alarms(self) -> Iterable[Alarm]: ...
+    def metrics(self) -> Iterable[Metric]: ...
+    def close(self) -> None: ...
+
+
+CONTROLLERS: tuple[Callable[[Member, HeartbeatTracker, int, Submit], Controller], ...] = (
+    ServiceController,
+    TriggerController,
+)
+GATES = (SecretGate,)
+"""Each can hold submissions back from placement."""
+NODE_DATA = ((VOLUMES_SINCE, has_volumes),)
+"""From that level, each tells whether a node has data, so that its agent must not be deleted."""
