@@ -127,8 +127,9 @@ def test_flow_is_cancelled_as_a_whole(ann, page):
     run = ann.flows.submit("long.toml")
     visit(page, f"flows/ann%2F{run.id}")
     page.get_by_role("button", name="Cancel").click()
-    states = ["a: cancelled", "b: cancelled", "c: unsubmitted"]
+    states = ["a: cancelled", "b: cancelled", "c: cancelled"]
     expect(page.locator(".flow title")).to_have_text(states, timeout=60_000)
+    assert ann.flows.show(run.id).steps[-1].state == "cancelled"
     assert [each.state for each in ann.tasks.submissions(name=f"flow-{run.id}")] == ["cancelled"]
 
 

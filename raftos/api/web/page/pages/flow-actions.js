@@ -3,9 +3,10 @@
 import { Said, html, useState } from "../lib.js";
 import { command, may, me, query } from "../live.js";
 
-// As in raftos/client/flows/drivers.py.
+// As in raftos/client/flows.
 const EMPTY_JOB = "0aa1171c522c8be2a201f975f0a77b69088795787acb40fbede29c4ecfdd2876";
 const DRIVE = ["sh", "-c", 'exec "$RAFTOS_JOB_CLI" flow drive "$@"', "sh"];
+const RECORD_TTL_MS = 30 * 86_400_000;
 
 export const isOpen = (task) => ["pending", "assigned", "running"].includes(task?.state);
 export const canRetry = (step) => ["failed", "cancelled", "expired"].includes(step.state);
@@ -28,6 +29,12 @@ async function cancel(run, steps) {
   }
   const shown = steps.map((step) => step.row).filter(isOpen);
   for (const task of [...(await openTasks(stepsOf(run))), ...shown.reverse()]) await stop(task);
+  if (steps.some((step) => step.state === "unsubmitted")) {
+    const key = `.flows/${run.path}`;
+    const stored = await query("kv/get", { key, consistency: null });
+    const record = { ...JSON.parse(stored.value), cancelled: true };
+    await command("kv/put", { key, value: JSON.stringify(record), ttl_ms: RECORD_TTL_MS });
+  }
 }
 
 /** Only a login can restart a task, which keeps its checkpoints. That task ignores its dependencies. */

@@ -9,10 +9,10 @@ const WIDTH = 150, HEIGHT = 46, COLUMN = 200, ROW = 64, LETTERS = 16;
 
 function recordOf(item) {
   try {
-    const { name, manifest, created_ms, steps, succeeded, driver } = JSON.parse(item.value), [, owner, id] = item.key.split("/");
+    const { name, manifest, created_ms, steps, succeeded, driver, cancelled } = JSON.parse(item.value), [, owner, id] = item.key.split("/");
     const valid = [name, manifest].every((text) => typeof text === "string")
       && steps.every((step, at) => typeof step.name === "string" && step.after.every((each) => steps[each] && each < at));
-    return valid ? { name, manifest, created_ms, steps, succeeded, driver, id, owner: decodeURIComponent(owner), path: item.key.slice(FLOW_PREFIX.length) } : null;
+    return valid ? { name, manifest, created_ms, steps: steps.map((step) => ({ ...step, cancelled })), succeeded, driver, id, owner: decodeURIComponent(owner), path: item.key.slice(FLOW_PREFIX.length) } : null;
   } catch { return null; }
 }
 
@@ -58,7 +58,7 @@ function layOut(steps, states) {
   const boxes = [], rows = [];
   for (const step of steps) {
     const after = step.after.map((at) => boxes[at]), column = Math.max(-1, ...after.map((each) => each.column)) + 1;
-    let state = step.task ? states.get(step.task)?.state ?? "expired" : step.reused ? "succeeded" : "unsubmitted";
+    let state = step.task ? states.get(step.task)?.state ?? "expired" : step.reused ? "succeeded" : step.cancelled ? "cancelled" : "unsubmitted";
     if (state === "failed" && after.some((each) => ["failed", "cancelled", "skipped"].includes(each.state))) state = "skipped";
     rows[column] = (rows[column] ?? -1) + 1;
     boxes.push({ ...step, row: states.get(step.task), after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });
