@@ -82,11 +82,7 @@ def test_room_shows_edits_replies_older_messages_and_archiving(team, page):
     eve = user("eve", team.endpoints)
     assert "ignored" in cli("chat send plans hi --as buildbot", eve).stderr
     assert not cli("chat send plans hi --as buildbot").stderr
-    with Terminal([*RAFTOS, "chat", "archive", "plans"], eve) as terminal:
-        terminal.wait_for("[y/N]")
-        terminal.type("n\r")
-        assert terminal.end() == 1
-    cli("chat archive plans", eve)
+    assert "chat reopen" in cli("chat archive plans", eve).stderr
     cli("chat reopen plans", eve, code=6)
     expect(page.locator("#say")).not_to_be_editable()
     page.get_by_role("button", name="Reopen").click()

@@ -34,7 +34,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.confirm import Retention, confirm, confirm_on_terminal, yes_option
+from raftos_cli.common.confirm import Retention, confirm
 from raftos_cli.common.follow import read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
@@ -191,17 +191,16 @@ def create(run: Invocation, room: str, keep_messages: int | None, keep_s: float 
     """,
 )
 @room_argument
-@yes_option
 @pass_invocation
-def archive(run: Invocation, room: str, yes: bool = False) -> None:
-    """Make ROOM read-only, until an operator reopens it. Asks first on a terminal.
+def archive(run: Invocation, room: str) -> None:
+    """Make ROOM read-only, until an operator reopens it.
 
     Exits 3 if there is no such room, 4 if it is already archived.
     """
-    confirm_on_terminal(f"Make {room} read-only for everyone? Only an operator can reopen it.", yes=yes)
     with run.client() as client:
         archived = client.chat.archive(room)
     run.output.data(archived, lambda: f"{room}: archived")
+    run.output.say("It is now read-only for everyone; an operator can undo that with `raftos chat reopen`.")
 
 
 @chat.command("reopen", examples="raftos chat reopen general")

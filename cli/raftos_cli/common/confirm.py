@@ -31,10 +31,6 @@ def confirm(question: str, *, yes: bool) -> None:
 def warn_and_confirm(run: Invocation, warning: str, question: str, *, yes: bool = False) -> None:
     """Print a warning, and ask for confirmation on a terminal. A script continues, with stdin unread."""
     run.warn_once(warning)
-    confirm_on_terminal(question, yes=yes)
-
-
-def confirm_on_terminal(question: str, *, yes: bool) -> None:
     if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
         confirm(question, yes=yes)
 
