@@ -16,11 +16,13 @@ import signal
 import socket
 import struct
 from contextlib import nullcontext
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
 from tests import virtual_time
+from tests.selection import NIGHTLY, ROOT, is_wholly_nightly
 
 virtual_time.install()
 
@@ -29,17 +31,6 @@ SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 REAL_TIME = ("tests/unit/agent/", "tests/unit/node/")
 """These tests share the host's clock with supervisors and daemons."""
-NIGHTLY = (
-    *(f"tests/cluster/{folder}/" for folder in ("backup", "cli", "compute", "data", "services")),
-    "tests/cluster/security/test_large_responses.py",
-    "tests/cluster/security/test_limits.py",
-    "tests/damage/",
-    *(f"tests/deploy/test_{name}.py" for name in ("chart", "manifests", "units")),
-    *(f"tests/unit/cli/test_{name}.py" for name in ("completion", "devmembers", "shell", "terminal")),
-    "tests/unit/node/test_main.py",
-    "tests/unit/node/test_offline.py",
-)
-"""Paths whose tests are all nightly, because they start many processes or need other programs."""
 
 settings.register_profile(
     "random",
@@ -57,6 +48,13 @@ settings.load_profile("fixed")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--no-skips", action="store_true", help="fail the run if a test is skipped")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare each worker of `tox` the import of files whose tests it would all deselect."""
+    if config.option.markexpr != "not nightly" or not collection_path.match("test_*.py"):
+        return None
+    return is_wholly_nightly(os.path.relpath(collection_path, ROOT)) or None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

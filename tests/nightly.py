@@ -3,7 +3,8 @@
     tox -e nightly                          run all parts, as a release must
     tox -e nightly -- --list                list the parts and their contents
     tox -e nightly -- faults networks       run these two parts
-    tox -e nightly -- --commits main..HEAD  run the parts that cover what these commits changed
+    tox -e nightly -- --commits main..HEAD  run the parts for what these commits changed
+    tox -e changed                          the same with uncommitted changes, after their gate tests
 
 A test marked `nightly` belongs to the part that lists its file, or else to `daemons`. A part is `green` only
 if each of its commands ran to its end, tested something and passed. Otherwise the exit status is 1.
@@ -15,18 +16,19 @@ from __future__ import annotations
 
 import argparse
 import math
+import re
 import signal
 import subprocess
 import sys
 import time
-import tomllib
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from pathlib import Path, PurePath
+from collections.abc import Collection, Mapping, Sequence
 
-ROOT = Path(__file__).parents[1]
-REST = "daemons"
+from tests import selection
+from tests.compat.releases import RELEASED
+from tests.selection import PARTS, PARTS_FILE, REST, ROOT, Part
+
+GATE = "gate"
+GATE_TESTS = ("pytest", "-m", "not nightly", "--no-skips", "-n", "2", "--dist", "loadfile")
 TESTS = ("pytest", "-m", "nightly", "--no-loadscope-reorder")
 GREEN, RED, INCOMPLETE = "green", "RED", "incomplete"
 NO_TEST_RAN = 5
@@ -34,105 +36,74 @@ NO_TEST_RAN = 5
 TEARDOWN_S = 60
 
 
-@dataclass(frozen=True)
-class Part:
-    about: str
-    duration_s: int
-    """An estimate for two cores. A part that takes much more than ten minutes should be split."""
-    covers: Sequence[str]
-    """The files and directories, besides its tests, whose changes call for this part."""
-    paths: Sequence[str] = ()
-    """Its test files and directories."""
-    modules: Sequence[Sequence[str]] = ()
-    """Further commands, as arguments for `python -m`."""
-    packages: Sequence[str] = ()
-    """The Debian packages that it needs."""
-    workers: int = 2
-    """Each worker has an isolated network (`conftest.py`), so parts that download anything use 0."""
-    distribution: str = "loadfile"
-    """How xdist spreads the tests: by file, or `load` for each test."""
-
-
-PARTS = {
-    name: Part(**keys) for name, keys in tomllib.loads((ROOT / "tests/nightly.toml").read_text()).items()
-}
-
-
 def main(argv: Sequence[str] | None = None) -> int:
     parser = _parser()
     arguments = parser.parse_args(argv)
-    if unknown := set(arguments.parts) - PARTS.keys():
+    if unknown := {*arguments.parts, *arguments.require} - PARTS.keys():
         parser.error(f"there is no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
-    names = arguments.parts or list(PARTS)
-    if arguments.commits is not None:
-        names = [name for name in rank_parts(changed_files(arguments.commits)) if name in names]
-    planned = fit(names, arguments.within)
+    parts, required = choose(arguments), {GATE, *arguments.require}
+    planned = fit(parts, arguments.within, required)
     if arguments.list:
-        for name in planned:
-            print(f"{name:<12}{PARTS[name].duration_s:>5} s  {PARTS[name].about}")
+        for name, part in planned.items():
+            print(f"{name:<13}{part.duration_s:>5} s  {part.about}")
         return 0
     if arguments.packages:
-        print(*sorted({package for name in planned for package in PARTS[name].packages}))
+        print(*sorted({package for part in planned.values() for package in part.packages}))
         return 0
     deadline, results = time.monotonic() + arguments.within, {}
-    for name in planned:
+    for name, part in planned.items():
         began = time.monotonic()
-        # Earlier parts may have exceeded their estimates.
-        if not results or began + PARTS[name].duration_s <= deadline:
-            results[name] = run_part(name, arguments.seconds), time.monotonic() - began
+        # Earlier parts may have taken longer than expected.
+        if not results or name in required or began + part.duration_s <= deadline:
+            verdict, took_s = results[name] = (
+                run_part(name, part, arguments.seconds),
+                time.monotonic() - began,
+            )
+            if arguments.record and verdict == GREEN and part is PARTS.get(name):
+                record_duration(name, took_s)
     print()
     for name, (verdict, took_s) in results.items():
-        print(f"{name}: {verdict} after {took_s:.0f} s (estimate: {PARTS[name].duration_s} s)")
-    if left_out := [name for name in names if name not in results]:
+        print(f"{name}: {verdict} after {took_s:.0f} s")
+    if left_out := [name for name in parts if name not in results]:
         print("not run, for lack of time:", *left_out)
-    elif not names:
+    elif not parts:
         print("no part covers these changes")
     return 0 if all(verdict == GREEN for verdict, _ in results.values()) else 1
 
 
-def changed_files(commits: str) -> set[str]:
-    """Return the paths that a range of commits touched, including both names of a renamed file."""
-    log = ["git", "log", "-z", "--format=", "--name-only", "--no-renames", commits, "--"]
-    done = subprocess.run(log, cwd=ROOT, check=False, capture_output=True, text=True)
-    if done.returncode:
-        sys.exit(f"cannot list the commits {commits!r}: {done.stderr.strip()}")
-    return set(done.stdout.split("\0")) - {""}
+def choose(arguments: argparse.Namespace) -> dict[str, Part]:
+    """Return the parts that the arguments select, in the order in which they run."""
+    first = {name: PARTS[name] for name in arguments.require}
+    parts = {name: PARTS[name] for name in arguments.parts or PARTS}
+    if arguments.commits is not None or arguments.changed:
+        files = selection.changed_files(arguments.commits or "main..HEAD")
+        if arguments.changed and (files := files | selection.uncommitted_files()):
+            command = [*GATE_TESTS, *selection.select_gate_tests(files)]
+            first = {GATE: Part("the tests of `tox` for these changes", 0, modules=[command])} | first
+        parts = {name: part for name, part in selection.select_parts(files).items() if name in parts}
+    return first | {name: part for name, part in parts.items() if name not in first}
 
 
-def parts_for(file: str) -> set[str]:
-    """Return the parts that cover a file, and the one that runs it if it is a test."""
-    is_in = PurePath(file).is_relative_to
-    names = {name for name, part in PARTS.items() if any(map(is_in, part.covers))}
-    if is_in("tests"):
-        owners = {path: name for name, part in PARTS.items() for path in part.paths if is_in(path)}
-        names.add(owners[max(owners, key=len)] if owners else REST)
-    return names
-
-
-def rank_parts(files: Iterable[str]) -> list[str]:
-    """Return the parts for changed files, most relevant first. Each file divides one vote among its parts."""
-    votes = defaultdict(float)
-    for file in sorted(files):
-        for name in (names := parts_for(file)):
-            votes[name] += 1 / len(names)
-    return sorted(votes, key=lambda name: (-votes[name], name))
-
-
-def fit(names: Iterable[str], left_s: float) -> list[str]:
-    """Return the parts whose estimates fit into the time, preferring earlier ones."""
-    chosen = []
-    for name in names:
-        if PARTS[name].duration_s <= left_s:
-            chosen.append(name)
-            left_s -= PARTS[name].duration_s
+def fit(parts: Mapping[str, Part], left_s: float, required: Collection[str]) -> dict[str, Part]:
+    """Return the required parts and those that fit into the time, preferring earlier ones."""
+    chosen = {}
+    for name, part in parts.items():
+        if name in required or part.duration_s <= left_s:
+            chosen[name] = part
+            left_s -= part.duration_s
     return chosen
 
 
-def run_part(name: str, timeout_s: float) -> str:
+def record_duration(name: str, took_s: float) -> None:
+    line = re.compile(rf"^(\[{name}\]\n(?:.*\n)*?duration_s = ).*", re.MULTILINE)
+    PARTS_FILE.write_text(line.sub(rf"\g<1>{math.ceil(took_s)}", PARTS_FILE.read_text()))
+
+
+def run_part(name: str, part: Part, timeout_s: float) -> str:
     """Run all commands of one part, even after a failure, and return the worst verdict."""
-    print(f"\n{name}: {PARTS[name].about}", flush=True)
+    print(f"\n{name}: {part.about}", flush=True)
     deadline = time.monotonic() + timeout_s
-    verdicts = [run_command(command, deadline - time.monotonic()) for command in commands(name)]
+    verdicts = [run_command(command, deadline - time.monotonic()) for command in commands(name, part)]
     return min(verdicts, key=(RED, INCOMPLETE, GREEN).index, default=INCOMPLETE)
 
 
@@ -152,14 +123,14 @@ def run_command(command: Sequence[str], timeout_s: float) -> str:
     return {0: GREEN, NO_TEST_RAN: INCOMPLETE}.get(status, RED)
 
 
-def commands(name: str) -> list[Sequence[str]]:
+def commands(name: str, part: Part) -> list[Sequence[str]]:
     """Return a part's commands as arguments for `python -m`, with pytest first."""
-    part = PARTS[name]
     paths = ("tests",) if name == REST else part.paths
     others = [path for other in PARTS.values() if other is not part for path in other.paths]
     ignored = [f"--ignore={path}" for path in others if any(path.startswith(f"{own}/") for own in paths)]
     tests = (*TESTS, "--dist", part.distribution, "-n", str(part.workers), *paths, *ignored)
-    return [*([tests] if paths else []), *part.modules]
+    modules = [[word.replace("NEWEST_RELEASE", RELEASED[-1]) for word in each] for each in part.modules]
+    return [*([tests] if paths else []), *modules]
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -167,6 +138,9 @@ def _parser() -> argparse.ArgumentParser:
     seconds = {"type": float, "default": math.inf, "metavar": "S"}
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; all if none is named")
     parser.add_argument("--commits", metavar="A..B", help="only the parts that cover these commits")
+    parser.add_argument("--changed", action="store_true", help="add uncommitted changes, and the gate tests")
+    parser.add_argument("--require", action="append", default=[], metavar="PART", help="run it in any case")
+    parser.add_argument("--record", action="store_true", help="save the durations of green parts")
     parser.add_argument("--within", **seconds, help="start only the parts that fit, and list the others")
     parser.add_argument("--seconds", **seconds, help="interrupt a part after this time, as incomplete")
     parser.add_argument("--list", action="store_true", help="list the parts and exit")

@@ -146,3 +146,45 @@ MAY_IMPORT = {
     "common.system": set(),
     "common.body_reader": set(),
 }  # fmt: skip
+
+# The core files of these packages import add-ons (`tests/features.toml`) only in the wiring tables.
+ENGINE_PACKAGES = tuple(
+    f"raftos/{name}/" for name in ("consensus", "state", "member", "scheduler", "control")
+)
+WIRING = {"raftos/state/domains/table.py", "raftos/member/policy/table.py", "raftos/scheduler/add_ons.py"}
+ADD_ON_EXCEPTIONS = {
+    ("control/expiry.py", "etcd"): "a new leader waits a whole TTL before it expires an etcd lease",
+    ("member/auth/access.py", "secrets"): "a JWT names the secrets that its tasks may read",
+    ("member/auth/credentials.py", "jobs"): "a job's token is limited to the job's directories",
+    **{
+        ("member/handlers/users.py", add_on): "removing a user lists everything that the user owns"
+        for add_on in ("ledger", "services", "triggers", "volumes")
+    },
+    ("member/member.py", "secrets"): "handlers, policies and the scheduler share the member's cipher",
+    ("member/policy/files.py", "mount"): "an inode is authorized by the rules for its file's path",
+    ("member/policy/tasks.py", "sessions"): "a session is a task, and is listed by the same rule",
+    ("scheduler/environment.py", "jobs"): "the launcher names the variable for a task's token",
+    ("scheduler/environment.py", "secrets"): "secrets are decrypted only when an assignment is sent",
+    ("scheduler/shares.py", "usage"): "a new leader derives fair shares from the recorded usage",
+}
+
+# The endless async loops of the daemons, besides the runner's in `raftos/common/background.py`.
+RESTARTED = "runs under `Jobs.start`, which reports its errors and starts it again"
+OWN_LOOPS = {
+    "agent/certificates.py:keep_renewing": RESTARTED,
+    "agent/containers.py:sweep": RESTARTED,
+    "agent/heartbeats.py:renew_overdue_leases": RESTARTED,
+    "agent/instances.py:sample_cpu": RESTARTED,
+    "agent/shutdown.py:stop_slow_tasks": RESTARTED,
+    "member/admission.py:run": RESTARTED,
+    "member/health/disk_guard.py:run": RESTARTED,
+    "node/agent.py:_follow_members": RESTARTED,
+    "agent/heartbeats.py:run": "leases set its timing, and its error restarts the agent's job",
+    "agent/supervisor_client.py:run": "its error ends the heartbeats, and so restarts the agent's job",
+    "consensus/links/transport.py:_keep_linked": "Raft's links have their own backoff for each peer",
+    "consensus/links/transport.py:_keep_linked_in_reverse": "the same, for a peer that cannot dial",
+    "consensus/takeover.py:_run": "its error must stop the member",
+    "consensus/takeover.py:_gossip": "belongs to consensus, which owns its timers",
+    "probes/health.py:_repeat": "belongs to one instance, whose definition sets its timing",
+    "security/acceptor.py:_accept": "waits for connections, and ends with its listener",
+}

@@ -20,7 +20,8 @@ import pytest
 
 from raftos.common import limits
 from raftos.launcher import main as launcher
-from tests.architecture.layers import MAY_IMPORT
+from tests.architecture.layers import ADD_ON_EXCEPTIONS, ENGINE_PACKAGES, MAY_IMPORT, OWN_LOOPS, WIRING
+from tests.features import FEATURES, feature_of
 
 ROOT = Path(__file__).parents[2]
 SOURCES = {"raftos": ROOT / "raftos", "raftos_cli": ROOT / "cli" / "raftos_cli"}
@@ -76,6 +77,7 @@ PURE_EXCEPTIONS = {"random.Random"}
 IMPURE = NOT_DETERMINISTIC | {"os", "threading", "concurrent", "pathlib", "sqlite3", "uvloop"}
 
 
+@cache
 def source_files() -> list[Path]:
     return sorted(file for folder in SOURCES.values() for file in folder.rglob("*.py"))
 
@@ -96,13 +98,24 @@ def nodes_of(file: Path) -> tuple[ast.AST, ...]:
     return tuple(ast.walk(tree_of(file)))
 
 
+@cache
+def statements_of(file: Path) -> list[ast.AST]:
+    """Every statement at any depth. Skipping expressions makes this much faster than `nodes_of`."""
+    found = [tree_of(file)]
+    for node in found:
+        for block in ("body", "orelse", "finalbody", "handlers", "cases"):
+            found.extend(getattr(node, block, ()))
+    return found
+
+
+@cache
 def short(file: Path) -> str:
     return str(file.relative_to(ROOT))
 
 
 def imports(file: Path) -> Iterator[tuple[int, str]]:
     """Every imported module with its line; `from a import b` counts as `a` and as `a.b`."""
-    for node in nodes_of(file):
+    for node in statements_of(file):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, name.name) for name in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -114,13 +127,14 @@ def imports(file: Path) -> Iterator[tuple[int, str]]:
 
 def taken_names(file: Path) -> Iterator[tuple[int, str]]:
     """Yield each imported name with its line; `from a import b` yields only `a.b`."""
-    for node in nodes_of(file):
+    for node in statements_of(file):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, name.name) for name in node.names)
         elif isinstance(node, ast.ImportFrom):
             yield from ((node.lineno, f"{node.module}.{name.name}") for name in node.names)
 
 
+@cache
 def part_of(module: str) -> str | None:
     """Return the innermost part in MAY_IMPORT that contains `module`; None if it is not raftos code."""
     names = module.split(".")
@@ -134,6 +148,7 @@ def part_of(module: str) -> str | None:
     return next((each for each in candidates if each in MAY_IMPORT), "package")
 
 
+@cache
 def part_of_file(file: Path) -> str:
     root = ROOT if file.is_relative_to(SOURCES["raftos"]) else SOURCES["raftos_cli"].parent
     part = part_of(".".join(file.relative_to(root).with_suffix("").parts))
@@ -182,6 +197,45 @@ def test_imports_point_only_downwards() -> None:
 )
 def test_import_rule_allows_and_rejects_known_cases(importer: str, module: str, allowed: bool) -> None:
     assert is_allowed(importer, module) is allowed
+
+
+def test_engine_reaches_add_ons_only_through_the_wiring_tables() -> None:
+    """An exception that is no longer needed fails too."""
+    found = {
+        (path.removeprefix("raftos/"), feature)
+        for path in map(short, source_files())
+        if path.startswith(ENGINE_PACKAGES) and path not in WIRING and FEATURES[feature_of(path)].core
+        for _, name in taken_names(ROOT / path)
+        if (feature := feature_of(name.replace(".", "/"))) and not FEATURES[feature].core
+    }
+    assert found == ADD_ON_EXCEPTIONS.keys()
+
+
+def is_endless(node: ast.AST) -> bool:
+    return (
+        isinstance(node, ast.While)
+        and isinstance(node.test, ast.Constant)
+        and not any(isinstance(each, ast.Return | ast.Break | ast.Yield) for each in ast.walk(node))
+    )
+
+
+def test_endless_loops_of_a_daemon_are_listed() -> None:
+    """An exception would silently end a bare loop, so periodic work belongs in `Jobs.every`."""
+    daemon = (
+        *ENGINE_PACKAGES,
+        *(
+            f"raftos/{name}/"
+            for name in ("node", "files", "chunks", "agent", "api", "gateways", "probes", "security")
+        ),
+    )
+    found = {
+        f"{short(file).removeprefix('raftos/')}:{function.name}"
+        for file in source_files()
+        if short(file).startswith(daemon) and any(map(is_endless, statements_of(file)))
+        for function in functions(file)
+        if isinstance(function, ast.AsyncFunctionDef) and any(map(is_endless, ast.walk(function)))
+    }
+    assert found == OWN_LOOPS.keys()
 
 
 def test_no_import_cycles() -> None:
@@ -276,7 +330,7 @@ def test_every_file_belongs_to_a_part() -> None:
 
 
 def functions(file: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in nodes_of(file):
+    for node in statements_of(file):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
 

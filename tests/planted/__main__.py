@@ -12,39 +12,24 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+
+from tests.planted.bugs import BUGS, Bug
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 1800
 OPTIONS = ("-qx", "--tb=line", "--color=no", "--hypothesis-profile=unshrunk", "-m", "not nightly")
 
 
-@dataclass(frozen=True)
-class Bug:
-    """A patch that breaks `rule` by replacing `old` with `new` in `file`. One of `tests` must then fail."""
-
-    rule: str
-    file: str
-    old: str
-    new: str
-    tests: list[str]
-
-    def applies(self, root: Path) -> bool:
-        return (root / self.file).exists() and (root / self.file).read_text().count(self.old) == 1
-
-
 def main() -> int:
-    table = tomllib.loads(Path(__file__).with_name("bugs.toml").read_text())
     parser = argparse.ArgumentParser(prog="python -m tests.planted", description=__doc__)
-    parser.add_argument("bugs", nargs="*", metavar="BUG", help=f"{', '.join(table)}; all if none is named")
-    names = parser.parse_args().bugs or table
-    if unknown := set(names) - table.keys():
+    parser.add_argument("bugs", nargs="*", metavar="BUG", help=f"{', '.join(BUGS)}; all if none is named")
+    names = parser.parse_args().bugs or BUGS
+    if unknown := set(names) - BUGS.keys():
         parser.error(f"there is no bug {', '.join(sorted(unknown))}")
-    bugs = {name: Bug(**table[name]) for name in names}
+    bugs = {name: BUGS[name] for name in names}
     if outdated := [name for name, bug in bugs.items() if not bug.applies(ROOT)]:
         sys.exit(f"these patches no longer apply; update them in bugs.toml: {', '.join(outdated)}")
     with tempfile.TemporaryDirectory(prefix="raftos-planted-") as folder:

@@ -1,47 +1,20 @@
-"""The nightly runner's table, its choice of parts, and its verdicts."""
+"""The nightly runner's choice of parts, and its verdicts."""
 
+import re
 import subprocess
 
 import pytest
 
-from tests import nightly
-from tests.nightly import PARTS, ROOT, Part
+from tests import nightly, selection
+from tests.selection import Part
 
 PASSES, FAILS = ("platform",), ("no_such_module",)
 
 
 def use_parts(monkeypatch, **parts):
-    table = {
-        name: Part(**{"about": "", "duration_s": 1, "covers": (), **keys}) for name, keys in parts.items()
-    }
+    table = {name: Part(**{"about": "", "duration_s": 1, **keys}) for name, keys in parts.items()}
     monkeypatch.setattr(nightly, "PARTS", table)
-
-
-def test_every_source_file_is_covered():
-    covered = {ROOT / path for part in PARTS.values() for path in part.covers}
-    files = [file for top in ("raftos", "cli", "deploy") for file in (ROOT / top).rglob("*.py")]
-    assert files
-    assert [file for file in files if covered.isdisjoint((file, *file.parents))] == []
-
-
-def test_every_part_names_existing_paths():
-    for name, part in PARTS.items():
-        assert part.covers, name
-        assert [path for path in (*part.covers, *part.paths) if not (ROOT / path).exists()] == [], name
-
-
-@pytest.mark.parametrize(
-    ("file", "parts"),
-    [
-        ("tests/damage/test_member.py", {"damage"}),
-        ("tests/damage/test_chunks.py", {"chunks"}),
-        ("tests/cluster/cli/test_dev.py", {"daemons"}),
-        ("deploy/systemd/raftos.service", {"deploy", "systemd"}),
-        ("LICENSE", set()),
-    ],
-)
-def test_file_selects_its_parts(file, parts):
-    assert nightly.parts_for(file) == parts
+    monkeypatch.setattr(selection, "PARTS", table)
 
 
 def test_commits_select_parts_by_relevance(tmp_path, monkeypatch, capsys):
@@ -51,12 +24,31 @@ def test_commits_select_parts_by_relevance(tmp_path, monkeypatch, capsys):
         (tmp_path / name).touch()
         subprocess.run([*git, "add", name], check=True)
         subprocess.run([*git, "commit", "-qm", name], check=True)
-    monkeypatch.setattr(nightly, "ROOT", tmp_path)
+    monkeypatch.setattr(selection, "ROOT", tmp_path)
     use_parts(monkeypatch, a={"covers": ["old"]}, b={"covers": ["shared"]}, c={"covers": ["shared", "own"]})
     assert nightly.main(["--commits", "HEAD~2..", "--list"]) == 0
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["c", "b"]
+    (tmp_path / "old").write_text("edited")
+    monkeypatch.setattr(selection, "select_gate_tests", sorted)
+    assert nightly.main(["--commits", "HEAD~1..", "--changed", "--list"]) == 0
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["gate", "a", "c"]
     with pytest.raises(SystemExit, match="unknown"):
         nightly.main(["--commits", "unknown..HEAD"])
+
+
+def test_required_parts_run_when_no_time_is_left(monkeypatch, capsys):
+    use_parts(monkeypatch, other={"modules": [FAILS]}, a={"modules": [PASSES]}, b={"modules": [PASSES]})
+    assert nightly.main(["--within", "-5", "--require", "a", "--require", "b"]) == 0
+    assert "not run, for lack of time: other\n" in capsys.readouterr().out
+
+
+def test_only_green_parts_are_recorded(tmp_path, monkeypatch):
+    red, green = (f'[{name}]\nabout = ""\nduration_s = 900  # estimate\n' for name in ("red", "green"))
+    (file := tmp_path / "nightly.toml").write_text(green + red)
+    monkeypatch.setattr(nightly, "PARTS_FILE", file)
+    use_parts(monkeypatch, red={"modules": [FAILS]}, green={"modules": [PASSES]})
+    assert nightly.main(["--record"]) == 1
+    assert re.fullmatch(r'\[green\]\nabout = ""\nduration_s = \d+\n' + re.escape(red), file.read_text())
 
 
 def test_parts_that_do_not_fit_are_listed(monkeypatch, capsys):
