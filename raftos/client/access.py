@@ -74,17 +74,6 @@ from raftos.state.domains.access.grants import Mode
 from raftos.state.domains.access.policy_types import heir_policy
 from raftos.state.domains.audit import Entries, Entry
 
-_decode_token = msgspec.msgpack.Decoder(Token).decode
-_decode_tokens = msgspec.msgpack.Decoder(Tokens).decode
-_decode_user = msgspec.msgpack.Decoder(User).decode
-_decode_entries = msgspec.msgpack.Decoder(Entries).decode
-_decode_policy = msgspec.msgpack.Decoder(AccessPolicy).decode
-_decode_limits = msgspec.msgpack.Decoder(PolicyLimits).decode
-_decode_policies = msgspec.msgpack.Decoder(AccessPolicies).decode
-_decode_attachment = msgspec.msgpack.Decoder(Attachment).decode
-_decode_decision = msgspec.msgpack.Decoder(Decision).decode
-_decode_users = msgspec.msgpack.Decoder(Users).decode
-
 
 class NewToken(Confidential, frozen=True):
     """A newly created token. Its secret cannot be retrieved later."""
@@ -111,6 +100,7 @@ def _hashed(password: str) -> str:
 
 
 def _milliseconds(ttl_s: Duration | None) -> int | None:
+    """Unlike `arguments.milliseconds`, it accepts 0, as all releases do."""
     return None if ttl_s is None else max(1, int(seconds("ttl_s", ttl_s) * 1000))
 
 
@@ -148,7 +138,7 @@ class AsyncAccess:
         command = CreateToken(
             minted.id, keys.hashed(minted), name or role, role, ttl_ms=ttl_ms, uses=uses, policies=attached
         )
-        stored = await self._core.command(command, _decode_token)
+        stored = await self._core.command(command, Token)
         return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
 
     async def _mint(self) -> keys.Credential:
@@ -164,7 +154,7 @@ class AsyncAccess:
         """
         minted = await self._mint()
         command = CreatePersonalToken(minted.id, keys.hashed(minted), name, role, _milliseconds(ttl_s))
-        stored = await self._core.command(command, _decode_token)
+        stored = await self._core.command(command, Token)
         return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
 
     async def personal_tokens(self) -> Sequence[Token]:
@@ -173,7 +163,7 @@ class AsyncAccess:
 
     async def revoke_personal_token(self, id: str) -> Token:  # noqa: A002 - matches the API's field name
         """Revoke one of the logged-in user's personal tokens or logins. Raises NotFound, Denied."""
-        return await self._core.command(RevokePersonalToken(id), _decode_token)
+        return await self._core.command(RevokePersonalToken(id), Token)
 
     async def grants(self) -> OwnGrants:
         """Return the policies and grants of this client's token."""
@@ -185,11 +175,11 @@ class AsyncAccess:
 
     async def revoke_token(self, id: str) -> Token:  # noqa: A002 - matches the API's field name
         """Revoke a token. Raises NotFound, Denied."""
-        return await self._core.command(RevokeToken(id), _decode_token)
+        return await self._core.command(RevokeToken(id), Token)
 
     async def tokens(self) -> Sequence[Token]:
         """List the newest 1,000 tokens, including logins. Raises Denied."""
-        return (await self._core.query(ListTokens(), _decode_tokens)).items
+        return (await self._core.query(ListTokens(), Tokens)).items
 
     async def put_user(
         self,
@@ -207,7 +197,7 @@ class AsyncAccess:
         hashed = None if password is None else _hashed(password)
         attached = msgspec.UNSET if policies is None else _as_tuple(policies)
         command = PutUser(name, role, hashed, attached, logout or msgspec.UNSET)
-        return await self._core.command(command, _decode_user)
+        return await self._core.command(command, User)
 
     async def belongings(self, name: str) -> Belongings:
         """List what a current or removed user owns, and its `{user}` data. Raises NotFound, Denied."""
@@ -223,7 +213,7 @@ class AsyncAccess:
         found = await self.belongings(name)
         await belongings.purge(self._core, [each for each in found.items if each.is_left])
         if not found.is_removed:
-            await self._core.command(ReleaseName(name), _decode_user)
+            await self._core.command(ReleaseName(name), User)
         return await self.belongings(name)
 
     async def transfer_removed(self, name: str, to: str) -> None:
@@ -239,7 +229,7 @@ class AsyncAccess:
             await self._check_unused(heir_policy(name), f"user:{to}")
         left = [each for each in (await self.belongings(name)).items if each.is_left]
         if to == name:
-            await self._core.command(ReleaseName(name, inherit=True), _decode_user)
+            await self._core.command(ReleaseName(name, inherit=True), User)
         elif roles[to] != "admin" and (grants := [str(e) for e in left if e.is_prefix and not e.is_shared]):
             await self._add_grants(heir_policy(name), f"user:{to}", grants)
         await belongings.change_owner(self._core, left, to)
@@ -264,11 +254,11 @@ class AsyncAccess:
 
     async def remove_user(self, name: str) -> User:
         """Remove a user and revoke all its logins. Raises NotFound, Denied."""
-        return await self._core.command(RemoveUser(name), _decode_user)
+        return await self._core.command(RemoveUser(name), User)
 
     async def users(self) -> Sequence[User]:
         """List users, sorted by name. Raises Denied."""
-        return (await self._core.query(ListUsers(), _decode_users)).items
+        return (await self._core.query(ListUsers(), Users)).items
 
     async def set_policy(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = (), rate: int | None = None
@@ -278,42 +268,42 @@ class AsyncAccess:
         `rate` limits the requests per second of each principal on each member.
         """
         command = SetPolicy(name, _as_tuple(read), _as_tuple(write), rate)
-        return await self._core.command(command, _decode_policy)
+        return await self._core.command(command, AccessPolicy)
 
     async def set_limits(self, name: str, limits: PolicyLimits) -> PolicyLimits:
         """Replace the limits that a policy puts on each of its principals. Raises NotFound, Denied.
 
         `PolicyLimits(cpu=4_000, queued=100)` allows four cores and 100 queued tasks. `policies` returns them.
         """
-        return await self._core.command(SetLimits(name, limits), _decode_limits)
+        return await self._core.command(SetLimits(name, limits), PolicyLimits)
 
     async def remove_policy(self, name: str) -> AccessPolicy:
         """Remove a policy. Raises Conflict while it is in use, NotFound, Denied."""
-        return await self._core.command(RemovePolicy(name), _decode_policy)
+        return await self._core.command(RemovePolicy(name), AccessPolicy)
 
     async def attach_policy(self, name: str, principal: str) -> Attachment:
         """Attach a policy to `user:NAME` or `token:ID`. Raises Conflict, NotFound, Denied."""
-        return await self._core.command(AttachPolicy(name, principal), _decode_attachment)
+        return await self._core.command(AttachPolicy(name, principal), Attachment)
 
     async def detach_policy(self, name: str, principal: str) -> Attachment:
         """Detach a policy. Detaching the last one leaves no access. Raises NotFound, Denied."""
-        return await self._core.command(DetachPolicy(name, principal), _decode_attachment)
+        return await self._core.command(DetachPolicy(name, principal), Attachment)
 
     async def set_default_policy(self, name: str) -> AccessPolicy:
         """Choose the policy of principals that never had one attached. Raises NotFound, Denied."""
-        return await self._core.command(SetDefaultPolicy(name), _decode_policy)
+        return await self._core.command(SetDefaultPolicy(name), AccessPolicy)
 
     async def policies(self) -> AccessPolicies:
         """Return all policies and the name of the default one. Raises Denied."""
-        return await self._core.query(ListPolicies(), _decode_policies)
+        return await self._core.query(ListPolicies(), AccessPolicies)
 
     async def check(self, principal: str, mode: Mode, resource: str) -> Decision:
         """Check whether a principal can access a resource such as `files:/a`. Raises NotFound, Denied."""
-        return await self._core.query(CheckAccess(principal, resource, mode), _decode_decision)
+        return await self._core.query(CheckAccess(principal, resource, mode), Decision)
 
     async def audit(self, *, after: int = 0, since_ms: int = 0, limit: int = 100) -> Sequence[Entry]:
         """Return audit log entries after a sequence number, oldest first. Raises Denied."""
-        return (await self._core.query(audit.List(after, since_ms, limit), _decode_entries)).items
+        return (await self._core.query(audit.List(after, since_ms, limit), Entries)).items
 
     async def login(self, user: str, password: str) -> LoggedIn:
         """Exchange a user name and password for a token. Raises Unauthorized."""

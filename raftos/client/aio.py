@@ -8,11 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Sequence
-from functools import cache
+from collections.abc import Sequence
 from typing import Any, Self
-
-import msgspec
 
 from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
 from raftos.client.contexts import resolve
@@ -22,7 +19,7 @@ from raftos.client.following import AsyncFollowing
 from raftos.client.namespaces import AsyncNouns
 from raftos.errors import RaftosError
 from raftos.rpc.cluster import STATUS, ShowStatus, Status
-from raftos.state.command import Answers, Command, Query
+from raftos.state.command import Command, Query
 
 
 @normalized
@@ -113,10 +110,10 @@ class AsyncClient(AsyncNouns):
         return outcomes
 
     async def _send(self, request: Command | Query, *, stale: bool) -> Any:
-        decode = _decoder_of(type(request))
+        answer = sys.modules[type(request).__module__].ANSWERS[type(request)]
         if isinstance(request, Query):
-            return await self._core.query(request, decode, stale=stale)
-        return await self._core.command(request, decode)
+            return await self._core.query(request, answer, stale=stale)
+        return await self._core.command(request, answer)
 
     async def close(self) -> None:
         """Close the connections. Calls in flight fail, and later calls are rejected.
@@ -136,10 +133,3 @@ class AsyncClient(AsyncNouns):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-@cache
-def _decoder_of(kind: type[Command | Query]) -> Callable[[msgspec.Raw], Any]:
-    """Return the response decoder for a command or query type, from its module's `ANSWERS` table."""
-    answers: Answers = sys.modules[kind.__module__].ANSWERS
-    return msgspec.msgpack.Decoder(answers[kind]).decode

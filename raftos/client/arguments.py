@@ -84,6 +84,13 @@ def seconds(name: str, value: Duration) -> float:
     return value
 
 
+def milliseconds(name: str, value: Duration) -> int:
+    """Convert a positive duration. The result is at least 1."""
+    if not 0 < (duration_s := seconds(name, value)) < 1e12:
+        raise InvalidInput(f"{name} is {duration_s:g}; it must be above 0 and below 1e12 seconds")
+    return max(1, round(duration_s * 1000))
+
+
 async def within(timeout_s: Duration | None, subject: str, wait: Awaitable[Value]) -> Value:
     try:
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):

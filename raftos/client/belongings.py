@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
-import msgspec
-
 from raftos.client.chat import AsyncChat
 from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
@@ -25,9 +23,6 @@ from raftos.state.domains.volumes import ChownVolume
 
 VOLUME_WAIT_S = 120
 """How long a purge waits for a removed service to release its volume."""
-
-_decode_found = msgspec.msgpack.Decoder(etcd.Found).decode
-_decode = msgspec.msgpack.Decoder().decode
 
 
 def is_purgeable(item: Belonging) -> bool:
@@ -51,9 +46,9 @@ async def change_owner(core: Core, items: Sequence[Belonging], to: str) -> None:
             case "ledger", False:
                 await AsyncLedger(core).chown(item.name, f"user:{to}")
             case "trigger", False:
-                await core.command(ChownTrigger(item.name, f"user:{to}"), _decode)
+                await core.command(ChownTrigger(item.name, f"user:{to}"), object)
             case "volume", False:
-                await core.command(ChownVolume(item.name, f"user:{to}"), _decode)
+                await core.command(ChownVolume(item.name, f"user:{to}"), object)
 
 
 async def _delete_files(core: Core, path: str) -> None:
@@ -76,9 +71,9 @@ async def _delete_rooms(core: Core, pattern: str) -> None:
 async def _delete_etcd_keys(core: Core, prefix: str) -> None:
     start = prefix.encode()
     page = etcd.Range(start, start[:-1] + bytes([start[-1] + 1]), limit=etcd.MAX_STEPS, keys_only=True)
-    while pairs := (await core.query(page, _decode_found)).pairs:
+    while pairs := (await core.query(page, etcd.Found)).pairs:
         steps = tuple(etcd.Remove(each.key) for each in pairs)
-        await core.command(etcd.Txn((etcd.Branch(success=steps),)), _decode)
+        await core.command(etcd.Txn((etcd.Branch(success=steps),)), object)
 
 
 async def _delete_volume(core: Core, name: str) -> None:

@@ -26,7 +26,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
+from raftos.client.arguments import Duration, milliseconds, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
@@ -63,14 +63,6 @@ from raftos.state.domains.chat import (
     SetRetention,
 )
 from raftos.state.limits import MAX_INTEGER
-
-_decode_room = msgspec.msgpack.Decoder(RoomChanged).decode
-_decode_rooms = msgspec.msgpack.Decoder(RoomPage).decode
-_decode_posted = msgspec.msgpack.Decoder(Posted).decode
-_decode_messages = msgspec.msgpack.Decoder(Messages).decode
-_decode_found = msgspec.msgpack.Decoder(FoundPage).decode
-_decode_marked = msgspec.msgpack.Decoder(Marked).decode
-_decode_readers = msgspec.msgpack.Decoder(Readers).decode
 
 _POSTED = tag_of(MessagePosted)
 _CHANGED = (tag_of(MessageEdited), tag_of(MessageRedacted))
@@ -126,34 +118,34 @@ class AsyncChat:
         Raises Conflict (the room exists), LimitReached and, like every chat call, InvalidInput, TooLarge,
         Unauthorized and subclasses of Unavailable.
         """
-        keep_ms = None if keep_s is None else _milliseconds(keep_s)
-        return await self._core.command(Create(room, keep_messages, keep_ms), _decode_room)
+        keep_ms = None if keep_s is None else milliseconds("keep_s", keep_s)
+        return await self._core.command(Create(room, keep_messages, keep_ms), RoomChanged)
 
     async def archive(self, room: str) -> RoomChanged:
         """Make a room read-only. Raises NotFound, Conflict (it is archived)."""
-        return await self._core.command(Archive(room), _decode_room)
+        return await self._core.command(Archive(room), RoomChanged)
 
     async def reopen(self, room: str) -> RoomChanged:
         """Undo `archive`; for operators. Raises NotFound, Conflict (it is open), Denied, NotEnabled."""
-        return await self._core.command(Reopen(room), _decode_room)
+        return await self._core.command(Reopen(room), RoomChanged)
 
     async def set_retention(
         self, room: str, *, keep_messages: int | None = None, keep_s: Duration | None = None
     ) -> RoomChanged:
         """Replace both retention limits of a room; None removes one. Raises NotFound, Denied, NotEnabled."""
-        keep_ms = None if keep_s is None else _milliseconds(keep_s)
-        return await self._core.command(SetRetention(room, keep_messages, keep_ms), _decode_room)
+        keep_ms = None if keep_s is None else milliseconds("keep_s", keep_s)
+        return await self._core.command(SetRetention(room, keep_messages, keep_ms), RoomChanged)
 
     async def delete(self, room: str) -> RoomChanged:
         """Delete a room with all its messages. Raises NotFound, Denied, NotEnabled."""
-        return await self._core.command(Delete(room), _decode_room)
+        return await self._core.command(Delete(room), RoomChanged)
 
     async def rooms(self, *, stale: bool = False) -> list[RoomInfo]:
         """List rooms by name, including archived rooms."""
         rooms: list[RoomInfo] = []
         cursor = None
         while True:
-            page = await self._core.query(Rooms(MAX_ROWS, cursor), _decode_rooms, stale=stale)
+            page = await self._core.query(Rooms(MAX_ROWS, cursor), RoomPage, stale=stale)
             rooms += page.items
             cursor = page.cursor
             if cursor is None:
@@ -167,18 +159,18 @@ class AsyncChat:
         Raises NotFound (no such room, or no such message to reply to), Conflict (the room is archived),
         NoSpace.
         """
-        return await self._core.command(Post(room, user(sender), text, reply_to), _decode_posted)
+        return await self._core.command(Post(room, user(sender), text, reply_to), Posted)
 
     async def edit(self, room: str, sequence: int, text: str, *, sender: str | None = None) -> Posted:
         """Replace the text of your own message.
 
         Raises NotFound, Denied (another user sent it), Conflict (redacted, or the room archived), NoSpace.
         """
-        return await self._core.command(Edit(room, sequence, text, user(sender)), _decode_posted)
+        return await self._core.command(Edit(room, sequence, text, user(sender)), Posted)
 
     async def redact(self, room: str, sequence: int, *, sender: str | None = None) -> Posted:
         """Permanently delete the text of your own message. Raises NotFound, Denied."""
-        return await self._core.command(Redact(room, sequence, user(sender)), _decode_posted)
+        return await self._core.command(Redact(room, sequence, user(sender)), Posted)
 
     async def history(
         self,
@@ -267,7 +259,7 @@ class AsyncChat:
     ) -> Messages:
         """Return one page of history, with the room's range and whether more follows. Raises NotFound."""
         query = History(room, since, before, since_ms, last, limit)
-        return await self._core.query(query, _decode_messages, stale=stale)
+        return await self._core.query(query, Messages, stale=stale)
 
     async def search(
         self,
@@ -283,15 +275,15 @@ class AsyncChat:
         Pass a page's `cursor` for older ones. Raises InvalidInput (invalid query), NotFound (no such room).
         """
         query = Search(text, room, limit, msgspec.UNSET if cursor is None else cursor)
-        return await self._core.query(query, _decode_found, stale=stale)
+        return await self._core.query(query, FoundPage, stale=stale)
 
     async def mark_read(self, room: str, sequence: int, *, reader: str | None = None) -> Marked:
         """Advance the read marker; 0 removes it. Raises NotFound, LimitReached."""
-        return await self._core.command(Mark(room, user(reader), sequence), _decode_marked)
+        return await self._core.command(Mark(room, user(reader), sequence), Marked)
 
     async def readers(self, room: str) -> Readers:
         """List each reader's marker and unread count. Raises NotFound."""
-        return await self._core.query(Markers(room), _decode_readers)
+        return await self._core.query(Markers(room), Readers)
 
     def follow(
         self,
@@ -528,10 +520,3 @@ def user(name: str | None = None) -> str:
         return os.environ.get("RAFTOS_USER") or getpass.getuser()
     except (KeyError, OSError) as error:
         raise InvalidInput("cannot determine the user name; set RAFTOS_USER") from error
-
-
-def _milliseconds(keep_s: Duration) -> int:
-    duration_s = seconds("keep_s", keep_s)
-    if not 0 < duration_s < 1e12:
-        raise InvalidInput(f"keep_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
-    return max(1, round(duration_s * 1000))

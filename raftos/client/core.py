@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 from urllib.parse import urlencode
 from weakref import WeakSet
 
@@ -47,6 +47,8 @@ LONG_ATTEMPT_S = 3.0
 """An RPC whose attempts may take longer gets a watchdog."""
 
 Value = TypeVar("Value")
+Decode = type[Value] | Callable[[msgspec.Raw], Value]
+"""The type of a result, or a function that decodes it."""
 Exchange = Callable[..., AbstractAsyncContextManager[Reply]]
 """`Pool.exchange`, bound to one member."""
 
@@ -101,23 +103,19 @@ class Core:
             _inherited.append((self._loop, self._pool, *batchers))
         self._loop, self._followers, self._context_updates = None, WeakSet(), set()
 
-    async def command(
-        self, command: Command, decode: Callable[[msgspec.Raw], Value], *, urgent: bool = False
-    ) -> Value:
+    async def command(self, command: Command, decode: Decode[Value], *, urgent: bool = False) -> Value:
         """Apply a command and return its value. If `urgent`, it overtakes other calls. Raises RaftosError."""
         self._enter()
         check(command)
         call = (self._renewal_batcher if urgent else self._default_batcher).command(command)
-        return _decode_response(await call.answer, decode, call)
+        return _decode_response(await call.answer, _decoder(decode), call)
 
-    async def query(
-        self, query: Query, decode: Callable[[msgspec.Raw], Value], *, stale: bool = False
-    ) -> Value:
+    async def query(self, query: Query, decode: Decode[Value], *, stale: bool = False) -> Value:
         """Run a query and return its result. Raises RaftosError."""
         self._enter()
         check(query)
         call = (self._stale_batcher if stale else self._default_batcher).query(query, stale=stale)
-        return _decode_response(await call.answer, decode, call)
+        return _decode_response(await call.answer, _decoder(decode), call)
 
     async def request(
         self, request: Request, decode: Callable[[bytes], Value], *, attempt_timeout_s: float | None = None
@@ -326,6 +324,17 @@ def _query_string(request: msgspec.Struct) -> str:
     fields = msgspec.to_builtins(request)
     pairs = [(name, value) for name, value in fields.items() if value is not None]
     return "?" + urlencode(pairs, errors="surrogatepass") if pairs else ""
+
+
+_decoders: dict[object, Callable[[msgspec.Raw], Any]] = {}
+
+
+def _decoder(decode: Decode[Value]) -> Callable[[msgspec.Raw], Value]:
+    if decode not in _decoders:
+        if not isinstance(decode, type):
+            return decode
+        _decoders[decode] = msgspec.msgpack.Decoder(decode).decode
+    return _decoders[decode]
 
 
 Encoded = TypeVar("Encoded", bytes, msgspec.Raw)

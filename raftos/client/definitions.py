@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from raftos.client.core import Core
@@ -65,7 +64,7 @@ async def apply_definition(
     if command.if_revision not in {None, difference.revision}:
         raise Conflict(f"{command.name} was changed meanwhile; retry")
     command = replace(await staged(core, command, argv, options), if_revision=difference.revision)
-    written = await core.command(command, msgspec.msgpack.Decoder(dict[str, Any]).decode)
+    written = await core.command(command, dict)
     if getattr(command, "volumes", None):
         await warn_of_namesakes(core, written["revision"])
     return replace(difference, version=written.get("version", 0))

@@ -42,15 +42,6 @@ from raftos.state.domains.ledger import (
 )
 from raftos.state.domains.ledger import Transfer as Transfer
 
-_decode_account = msgspec.msgpack.Decoder(Account).decode
-_decode_accounts = msgspec.msgpack.Decoder(ledger.Accounts).decode
-_decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
-_decode_hold = msgspec.msgpack.Decoder(HoldReceipt).decode
-_decode_postings = msgspec.msgpack.Decoder(ledger.Postings).decode
-_decode_head = msgspec.msgpack.Decoder(LedgerHead).decode
-_decode_blocks = msgspec.msgpack.Decoder(ledger.Blocks).decode
-_decode_contract = msgspec.msgpack.Decoder(ledger.Contract).decode
-
 
 def new_id() -> str:
     """A unique id. It begins with the time, which keeps the members' index compact."""
@@ -102,11 +93,11 @@ class AsyncLedger:
 
         Only admins may give a negative `floor` or an `owner`. Raises Conflict (it exists), Denied.
         """
-        return await self._core.command(ledger.OpenAccount(name, unit, floor, key, owner), _decode_account)
+        return await self._core.command(ledger.OpenAccount(name, unit, floor, key, owner), Account)
 
     async def chown(self, name: str, owner: str) -> Account:
         """Give an account to a user or to `token:ID`; for admins. Raises NotFound, Denied."""
-        return await self._core.command(ledger.ChownAccount(name, owner), _decode_account)
+        return await self._core.command(ledger.ChownAccount(name, owner), Account)
 
     async def transfer(
         self,
@@ -122,7 +113,7 @@ class AsyncLedger:
         transfer = Transfer(debit, credit, amount, new_id() if id is None else id, memo)
         with repeatable(transfer.id):
             return await self._core.command(
-                ledger.PostTransfers((await self._signed(transfer, wallet),)), _decode_receipt
+                ledger.PostTransfers((await self._signed(transfer, wallet),)), Receipt
             )
 
     async def transfer_all(self, transfers: Sequence[Transfer], *, wallets: Sequence[Wallet] = ()) -> Receipt:
@@ -135,7 +126,7 @@ class AsyncLedger:
         debited = {each.debit for each in transfers if wallets}
         signers = {name: by_key.get((await self.balance(name)).key or "") for name in debited}
         signed = [await self._signed(each, signers.get(each.debit)) for each in transfers]
-        return await self._core.command(ledger.PostTransfers(tuple(signed)), _decode_receipt)
+        return await self._core.command(ledger.PostTransfers(tuple(signed)), Receipt)
 
     async def hold(
         self,
@@ -154,7 +145,7 @@ class AsyncLedger:
         """
         timeout_ms = round(seconds("timeout_s", timeout_s) * 1000)
         transfer = await self._signed(Transfer(debit, credit, amount, id, memo), wallet, timeout_ms)
-        return await self._core.command(ledger.PlaceHold(transfer, timeout_ms), _decode_hold)
+        return await self._core.command(ledger.PlaceHold(transfer, timeout_ms), HoldReceipt)
 
     async def _signed(self, transfer: Transfer, wallet: Wallet | None, timeout_ms: int = 0) -> Transfer:
         if wallet is None:
@@ -166,22 +157,22 @@ class AsyncLedger:
 
     async def settle(self, debit: str, id: str, amount: int | None = None) -> Receipt:
         """Transfer a held amount or part of it, and release the rest. Raises NotFound, Conflict, Denied."""
-        return await self._core.command(ledger.SettleHold(debit, id, amount), _decode_receipt)
+        return await self._core.command(ledger.SettleHold(debit, id, amount), Receipt)
 
     async def release(self, debit: str, id: str) -> Receipt:
         """Release a hold. Raises NotFound, Conflict (it was settled), Denied."""
-        return await self._core.command(ledger.ReleaseHold(debit, id), _decode_receipt)
+        return await self._core.command(ledger.ReleaseHold(debit, id), Receipt)
 
     async def balance(self, name: str, *, stale: bool = False) -> Account:
         """Read an account with its balance. Raises NotFound."""
-        return await self._core.query(ledger.GetAccount(name), _decode_account, stale=stale)
+        return await self._core.query(ledger.GetAccount(name), Account, stale=stale)
 
     async def accounts(self) -> Sequence[Account]:
         """List all accounts by name. Each 1,000 are read at one moment."""
         found: list[Account] = []
         while True:
             page = await self._core.query(
-                ledger.ListAccounts(found[-1].name if found else ""), _decode_accounts
+                ledger.ListAccounts(found[-1].name if found else ""), ledger.Accounts
             )
             found += page.items
             if len(page.items) < MAX_ROWS:
@@ -191,7 +182,7 @@ class AsyncLedger:
         """Yield the entries of an account, newest first, in batches. Raises NotFound."""
         cursor = None
         while True:
-            page = await self._core.query(ledger.GetHistory(name, MAX_ROWS, cursor), _decode_postings)
+            page = await self._core.query(ledger.GetHistory(name, MAX_ROWS, cursor), ledger.Postings)
             yield page.items
             if (cursor := page.cursor) is None:
                 return
@@ -204,14 +195,14 @@ class AsyncLedger:
 
     async def head(self) -> LedgerHead:
         """Read the height and hash of the latest block."""
-        return await self._core.query(ledger.GetHead(), _decode_head)
+        return await self._core.query(ledger.GetHead(), LedgerHead)
 
     async def export_pages(self, head: LedgerHead) -> AsyncIterator[Sequence[bytes]]:
         """Yield the lines of an export up to `head`, in batches. Raises Conflict after a restore."""
         yield [msgspec.json.encode(ExportHeader(EXPORT_FORMAT, head.height, head.hash)) + b"\n"]
         height = 0
         while height < head.height:
-            blocks = (await self._core.query(ledger.ListBlocks(height), _decode_blocks)).items[
+            blocks = (await self._core.query(ledger.ListBlocks(height), ledger.Blocks)).items[
                 : head.height - height
             ]
             height += len(blocks)
@@ -266,7 +257,7 @@ class AsyncLedger:
 
     async def contract(self, name: str) -> ledger.Contract:
         """Read the script and state of a contract. Raises NotFound."""
-        return await self._core.query(ledger.GetContract(name), _decode_contract)
+        return await self._core.query(ledger.GetContract(name), ledger.Contract)
 
 
 class BlockingLedger(Blocking):

@@ -31,10 +31,6 @@ from raftos.rpc.machines import (
 )
 from raftos.state.domains.agents import Agent, AgentName, Agents, Drain, Forget, Get, List, Undrain
 
-_decode_agent = msgspec.msgpack.Decoder(Agent).decode
-_decode_agents = msgspec.msgpack.Decoder(Agents).decode
-_decode_name = msgspec.msgpack.Decoder(AgentName).decode
-
 
 @normalized
 class AsyncMachines:
@@ -46,25 +42,25 @@ class AsyncMachines:
     async def list(self, *, stale: bool = False) -> Sequence[Agent]:
         """List the nodes that run tasks, by name."""
         items: list[Agent] = []
-        while page := (await self._core.query(_after(items), _decode_agents, stale=stale)).items:
+        while page := (await self._core.query(_after(items), Agents, stale=stale)).items:
             items += page
         return items
 
     async def show(self, name: str, *, stale: bool = False) -> Agent:
         """Show one node. Raises NotFound."""
-        return await self._core.query(Get(name), _decode_agent, stale=stale)
+        return await self._core.query(Get(name), Agent, stale=stale)
 
     async def drain(self, name: str) -> Agent:
         """Stop scheduling new tasks on a node; running tasks continue. Raises NotFound."""
-        return await self._core.command(Drain(name), _decode_agent)
+        return await self._core.command(Drain(name), Agent)
 
     async def undrain(self, name: str) -> Agent:
         """Resume scheduling tasks on a node. Raises NotFound."""
-        return await self._core.command(Undrain(name), _decode_agent)
+        return await self._core.command(Undrain(name), Agent)
 
     async def forget(self, name: str) -> AgentName:
         """Remove a node that is permanently offline. Raises NotFound, Conflict while it is alive."""
-        return await self._core.command(Forget(name), _decode_name)
+        return await self._core.command(Forget(name), AgentName)
 
     async def processes(self, node: str | None = None, *, sort: str = "cpu", limit: int = 1_000) -> Processes:
         """List up to `limit` processes per node, on one node or all, sorted by `cpu`, `memory` or `pid`."""

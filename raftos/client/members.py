@@ -10,8 +10,6 @@ import time
 from collections.abc import Sequence
 from typing import Literal
 
-import msgspec
-
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Moving, NotEnabled, Unavailable
@@ -42,8 +40,6 @@ MOVING_S = 1.0
 COMPACT_S = 3600.0
 MIGRATE_S = 3600.0
 
-_decode_members = msgspec.msgpack.Decoder(Members).decode
-
 
 class AsyncMembers:
     """`client.members`: list and change the cluster's membership."""
@@ -53,7 +49,7 @@ class AsyncMembers:
 
     async def list(self, *, stale: bool = False) -> Sequence[Member]:
         """List registered members by name."""
-        return (await self._core.query(List(), _decode_members, stale=stale)).items
+        return (await self._core.query(List(), Members, stale=stale)).items
 
     async def show(self) -> Membership:
         """List the members with their voting status and addresses."""

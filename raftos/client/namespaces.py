@@ -1,13 +1,14 @@
 """The lazily loaded namespaces of a client: `client.kv`, `client.chat` and the others.
 
 Each namespace is one module with an asynchronous class and its blocking wrapper. To add a namespace, write
-that module and add a property to both classes here.
+that module and add a row to each of the three tables here.
 """
 
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
 from raftos.client.blocking import Blocking
 
@@ -38,115 +39,80 @@ if TYPE_CHECKING:
     from raftos.client.volumes import AsyncVolumes, BlockingVolumes
 
 
+_DOCSTRINGS = {
+    "kv": "The key-value store.",
+    "chat": "Chat rooms and messages.",
+    "lock": 'Locks that are held while a block runs: `async with client.lock("name"):`.',
+    "members": "Cluster membership.",
+    "leader": "The leader and leadership transfer.",
+    "ledger": "Accounts, transfers and contracts.",
+    "usage": "Resource usage, prices and budgets.",
+    "quota": "Cluster quotas.",
+    "secrets": "Encrypted values for programs and tasks.",
+    "beacons": "Short-lived client state, such as presence.",
+    "backup": "Backups of the state and all file contents.",
+    "snapshot": "Snapshots of the replicated state.",
+    "tasks": "Tasks scheduled on the cluster's nodes.",
+    "jobs": "Local scripts that run on the cluster.",
+    "flows": "Jobs with dependencies.",
+    "dask": "A Dask cluster that lasts for a block: `async with client.dask(workers=8) as cluster:`.",
+    "services": "Programs that the cluster keeps running.",
+    "volumes": "Directories on one node that outlast a service's instances.",
+    "sessions": "Shells, notebooks and desktops with a reserved share of a node.",
+    "triggers": "Tasks that start on a schedule, an event or an alarm.",
+    "machines": "Nodes that run tasks, and their processes.",
+    "access": "Users, tokens and roles.",
+    "files": "Replicated, versioned files.",
+}
+
+
+def _async(name: str, class_name: str, *uses: str) -> cached_property[Any]:
+    """`uses` names the other namespaces that the class takes after the transport."""
+
+    def load(self: AsyncNouns) -> object:
+        kind = getattr(import_module(f"raftos.client.{name}"), class_name)
+        return kind(self._core, *(getattr(self, each) for each in uses))
+
+    load.__doc__ = _DOCSTRINGS[name]
+    return cached_property(load)
+
+
+def _blocking(name: str, class_name: str) -> cached_property[Any]:
+    def load(self: BlockingNouns) -> object:
+        kind = getattr(import_module(f"raftos.client.{name}"), class_name)
+        return kind(self._background, getattr(self._verbs, name))
+
+    load.__doc__ = _DOCSTRINGS[name].replace("async with", "with")
+    return cached_property(load)
+
+
 class AsyncNouns:
     """The namespaces of `AsyncClient`."""
 
     _core: Core
 
-    @cached_property
-    def kv(self) -> AsyncKv:
-        """The key-value store."""
-        from raftos.client.kv import AsyncKv
-
-        return AsyncKv(self._core)
-
-    @cached_property
-    def chat(self) -> AsyncChat:
-        """Chat rooms and messages."""
-        from raftos.client.chat import AsyncChat
-
-        return AsyncChat(self._core)
-
-    @cached_property
-    def lock(self) -> AsyncLocks:
-        """Locks that are held while a block runs: `async with client.lock("name"):`."""
-        from raftos.client.lock import AsyncLocks
-
-        return AsyncLocks(self._core, self.kv)
-
-    @cached_property
-    def members(self) -> AsyncMembers:
-        """Cluster membership."""
-        from raftos.client.members import AsyncMembers
-
-        return AsyncMembers(self._core)
-
-    @cached_property
-    def leader(self) -> AsyncLeader:
-        """The leader and leadership transfer."""
-        from raftos.client.leader import AsyncLeader
-
-        return AsyncLeader(self._core)
-
-    @cached_property
-    def ledger(self) -> AsyncLedger:
-        """Accounts, transfers and contracts."""
-        from raftos.client.ledger import AsyncLedger
-
-        return AsyncLedger(self._core)
-
-    @cached_property
-    def usage(self) -> AsyncUsage:
-        """Resource usage, prices and budgets."""
-        from raftos.client.usage import AsyncUsage
-
-        return AsyncUsage(self._core)
-
-    @cached_property
-    def quota(self) -> AsyncQuota:
-        """Cluster quotas."""
-        from raftos.client.quota import AsyncQuota
-
-        return AsyncQuota(self._core)
-
-    @cached_property
-    def secrets(self) -> AsyncSecrets:
-        """Encrypted values for programs and tasks."""
-        from raftos.client.secrets import AsyncSecrets
-
-        return AsyncSecrets(self._core)
-
-    @cached_property
-    def beacons(self) -> AsyncBeacons:
-        """Short-lived client state, such as presence."""
-        from raftos.client.beacons import AsyncBeacons
-
-        return AsyncBeacons(self._core)
-
-    @cached_property
-    def backup(self) -> AsyncBackup:
-        """Backups of the state and all file contents."""
-        from raftos.client.backup import AsyncBackup
-
-        return AsyncBackup(self._core)
-
-    @cached_property
-    def snapshot(self) -> AsyncSnapshot:
-        """Snapshots of the replicated state."""
-        from raftos.client.snapshot import AsyncSnapshot
-
-        return AsyncSnapshot(self._core)
-
-    @cached_property
-    def tasks(self) -> AsyncTasks:
-        """Tasks scheduled on the cluster's nodes."""
-        from raftos.client.tasks import AsyncTasks
-
-        return AsyncTasks(self._core)
-
-    @cached_property
-    def jobs(self) -> AsyncJobs:
-        """Local scripts that run on the cluster."""
-        from raftos.client.jobs import AsyncJobs
-
-        return AsyncJobs(self._core, self.files, self.tasks)
-
-    @cached_property
-    def flows(self) -> AsyncFlows:
-        """Jobs with dependencies."""
-        from raftos.client.flows import AsyncFlows
-
-        return AsyncFlows(self._core, self.kv, self.files, self.tasks)
+    kv: cached_property[AsyncKv] = _async("kv", "AsyncKv")
+    chat: cached_property[AsyncChat] = _async("chat", "AsyncChat")
+    lock: cached_property[AsyncLocks] = _async("lock", "AsyncLocks", "kv")
+    members: cached_property[AsyncMembers] = _async("members", "AsyncMembers")
+    leader: cached_property[AsyncLeader] = _async("leader", "AsyncLeader")
+    ledger: cached_property[AsyncLedger] = _async("ledger", "AsyncLedger")
+    usage: cached_property[AsyncUsage] = _async("usage", "AsyncUsage")
+    quota: cached_property[AsyncQuota] = _async("quota", "AsyncQuota")
+    secrets: cached_property[AsyncSecrets] = _async("secrets", "AsyncSecrets")
+    beacons: cached_property[AsyncBeacons] = _async("beacons", "AsyncBeacons")
+    backup: cached_property[AsyncBackup] = _async("backup", "AsyncBackup")
+    snapshot: cached_property[AsyncSnapshot] = _async("snapshot", "AsyncSnapshot")
+    tasks: cached_property[AsyncTasks] = _async("tasks", "AsyncTasks")
+    jobs: cached_property[AsyncJobs] = _async("jobs", "AsyncJobs", "files", "tasks")
+    flows: cached_property[AsyncFlows] = _async("flows", "AsyncFlows", "kv", "files", "tasks")
+    services: cached_property[AsyncServices] = _async("services", "AsyncServices")
+    volumes: cached_property[AsyncVolumes] = _async("volumes", "AsyncVolumes")
+    sessions: cached_property[AsyncSessions] = _async("sessions", "AsyncSessions")
+    triggers: cached_property[AsyncTriggers] = _async("triggers", "AsyncTriggers")
+    machines: cached_property[AsyncMachines] = _async("machines", "AsyncMachines")
+    access: cached_property[AsyncAccess] = _async("access", "AsyncAccess")
+    files: cached_property[AsyncFiles] = _async("files", "AsyncFiles")
 
     @cached_property
     def dask(self) -> AsyncDask:
@@ -156,218 +122,32 @@ class AsyncNouns:
 
         return AsyncDask(JobStore(self._core, self.files), self.kv, self.jobs, self.tasks)
 
-    @cached_property
-    def services(self) -> AsyncServices:
-        """Programs that the cluster keeps running."""
-        from raftos.client.services import AsyncServices
-
-        return AsyncServices(self._core)
-
-    @cached_property
-    def volumes(self) -> AsyncVolumes:
-        """Directories on one node that outlast a service's instances."""
-        from raftos.client.volumes import AsyncVolumes
-
-        return AsyncVolumes(self._core)
-
-    @cached_property
-    def sessions(self) -> AsyncSessions:
-        """Shells, notebooks and desktops with a reserved share of a node."""
-        from raftos.client.sessions import AsyncSessions
-
-        return AsyncSessions(self._core)
-
-    @cached_property
-    def triggers(self) -> AsyncTriggers:
-        """Tasks that start on a schedule, an event or an alarm."""
-        from raftos.client.triggers import AsyncTriggers
-
-        return AsyncTriggers(self._core)
-
-    @cached_property
-    def machines(self) -> AsyncMachines:
-        """Nodes that run tasks, and their processes."""
-        from raftos.client.machines import AsyncMachines
-
-        return AsyncMachines(self._core)
-
-    @cached_property
-    def access(self) -> AsyncAccess:
-        """Users, tokens and roles."""
-        from raftos.client.access import AsyncAccess
-
-        return AsyncAccess(self._core)
-
-    @cached_property
-    def files(self) -> AsyncFiles:
-        """Replicated, versioned files."""
-        from raftos.client.files import AsyncFiles
-
-        return AsyncFiles(self._core)
-
 
 class BlockingNouns(Blocking):
     """The namespaces of `Client`."""
 
     _verbs: AsyncNouns
 
-    @cached_property
-    def kv(self) -> BlockingKv:
-        """The key-value store."""
-        from raftos.client.kv import BlockingKv
-
-        return BlockingKv(self._background, self._verbs.kv)
-
-    @cached_property
-    def chat(self) -> BlockingChat:
-        """Chat rooms and messages."""
-        from raftos.client.chat import BlockingChat
-
-        return BlockingChat(self._background, self._verbs.chat)
-
-    @cached_property
-    def lock(self) -> BlockingLocks:
-        """Locks that are held while a block runs: `with client.lock("name"):`."""
-        from raftos.client.lock import BlockingLocks
-
-        return BlockingLocks(self._background, self._verbs.lock)
-
-    @cached_property
-    def members(self) -> BlockingMembers:
-        """Cluster membership."""
-        from raftos.client.members import BlockingMembers
-
-        return BlockingMembers(self._background, self._verbs.members)
-
-    @cached_property
-    def leader(self) -> BlockingLeader:
-        """The leader and leadership transfer."""
-        from raftos.client.leader import BlockingLeader
-
-        return BlockingLeader(self._background, self._verbs.leader)
-
-    @cached_property
-    def ledger(self) -> BlockingLedger:
-        """Accounts, transfers and contracts."""
-        from raftos.client.ledger import BlockingLedger
-
-        return BlockingLedger(self._background, self._verbs.ledger)
-
-    @cached_property
-    def usage(self) -> BlockingUsage:
-        """Resource usage, prices and budgets."""
-        from raftos.client.usage import BlockingUsage
-
-        return BlockingUsage(self._background, self._verbs.usage)
-
-    @cached_property
-    def quota(self) -> BlockingQuota:
-        """Cluster quotas."""
-        from raftos.client.quota import BlockingQuota
-
-        return BlockingQuota(self._background, self._verbs.quota)
-
-    @cached_property
-    def secrets(self) -> BlockingSecrets:
-        """Encrypted values for programs and tasks."""
-        from raftos.client.secrets import BlockingSecrets
-
-        return BlockingSecrets(self._background, self._verbs.secrets)
-
-    @cached_property
-    def beacons(self) -> BlockingBeacons:
-        """Short-lived client state, such as presence."""
-        from raftos.client.beacons import BlockingBeacons
-
-        return BlockingBeacons(self._background, self._verbs.beacons)
-
-    @cached_property
-    def backup(self) -> BlockingBackup:
-        """Backups of the state and all file contents."""
-        from raftos.client.backup import BlockingBackup
-
-        return BlockingBackup(self._background, self._verbs.backup)
-
-    @cached_property
-    def snapshot(self) -> BlockingSnapshot:
-        """Snapshots of the replicated state."""
-        from raftos.client.snapshot import BlockingSnapshot
-
-        return BlockingSnapshot(self._background, self._verbs.snapshot)
-
-    @cached_property
-    def tasks(self) -> BlockingTasks:
-        """Tasks scheduled on the cluster's nodes."""
-        from raftos.client.tasks import BlockingTasks
-
-        return BlockingTasks(self._background, self._verbs.tasks)
-
-    @cached_property
-    def jobs(self) -> BlockingJobs:
-        """Local scripts that run on the cluster."""
-        from raftos.client.jobs import BlockingJobs
-
-        return BlockingJobs(self._background, self._verbs.jobs)
-
-    @cached_property
-    def flows(self) -> BlockingFlows:
-        """Jobs with dependencies."""
-        from raftos.client.flows import BlockingFlows
-
-        return BlockingFlows(self._background, self._verbs.flows)
-
-    @cached_property
-    def dask(self) -> BlockingDask:
-        """A Dask cluster that lasts for a block: `with client.dask(workers=8) as cluster:`."""
-        from raftos.client.dask import BlockingDask
-
-        return BlockingDask(self._background, self._verbs.dask)
-
-    @cached_property
-    def services(self) -> BlockingServices:
-        """Programs that the cluster keeps running."""
-        from raftos.client.services import BlockingServices
-
-        return BlockingServices(self._background, self._verbs.services)
-
-    @cached_property
-    def volumes(self) -> BlockingVolumes:
-        """Directories on one node that outlast a service's instances."""
-        from raftos.client.volumes import BlockingVolumes
-
-        return BlockingVolumes(self._background, self._verbs.volumes)
-
-    @cached_property
-    def sessions(self) -> BlockingSessions:
-        """Shells, notebooks and desktops with a reserved share of a node."""
-        from raftos.client.sessions import BlockingSessions
-
-        return BlockingSessions(self._background, self._verbs.sessions)
-
-    @cached_property
-    def triggers(self) -> BlockingTriggers:
-        """Tasks that start on a schedule, an event or an alarm."""
-        from raftos.client.triggers import BlockingTriggers
-
-        return BlockingTriggers(self._background, self._verbs.triggers)
-
-    @cached_property
-    def machines(self) -> BlockingMachines:
-        """Nodes that run tasks, and their processes."""
-        from raftos.client.machines import BlockingMachines
-
-        return BlockingMachines(self._background, self._verbs.machines)
-
-    @cached_property
-    def access(self) -> BlockingAccess:
-        """Users, tokens and roles."""
-        from raftos.client.access import BlockingAccess
-
-        return BlockingAccess(self._background, self._verbs.access)
-
-    @cached_property
-    def files(self) -> BlockingFiles:
-        """Replicated, versioned files."""
-        from raftos.client.files import BlockingFiles
-
-        return BlockingFiles(self._background, self._verbs.files)
+    kv: cached_property[BlockingKv] = _blocking("kv", "BlockingKv")
+    chat: cached_property[BlockingChat] = _blocking("chat", "BlockingChat")
+    lock: cached_property[BlockingLocks] = _blocking("lock", "BlockingLocks")
+    members: cached_property[BlockingMembers] = _blocking("members", "BlockingMembers")
+    leader: cached_property[BlockingLeader] = _blocking("leader", "BlockingLeader")
+    ledger: cached_property[BlockingLedger] = _blocking("ledger", "BlockingLedger")
+    usage: cached_property[BlockingUsage] = _blocking("usage", "BlockingUsage")
+    quota: cached_property[BlockingQuota] = _blocking("quota", "BlockingQuota")
+    secrets: cached_property[BlockingSecrets] = _blocking("secrets", "BlockingSecrets")
+    beacons: cached_property[BlockingBeacons] = _blocking("beacons", "BlockingBeacons")
+    backup: cached_property[BlockingBackup] = _blocking("backup", "BlockingBackup")
+    snapshot: cached_property[BlockingSnapshot] = _blocking("snapshot", "BlockingSnapshot")
+    tasks: cached_property[BlockingTasks] = _blocking("tasks", "BlockingTasks")
+    jobs: cached_property[BlockingJobs] = _blocking("jobs", "BlockingJobs")
+    flows: cached_property[BlockingFlows] = _blocking("flows", "BlockingFlows")
+    dask: cached_property[BlockingDask] = _blocking("dask", "BlockingDask")
+    services: cached_property[BlockingServices] = _blocking("services", "BlockingServices")
+    volumes: cached_property[BlockingVolumes] = _blocking("volumes", "BlockingVolumes")
+    sessions: cached_property[BlockingSessions] = _blocking("sessions", "BlockingSessions")
+    triggers: cached_property[BlockingTriggers] = _blocking("triggers", "BlockingTriggers")
+    machines: cached_property[BlockingMachines] = _blocking("machines", "BlockingMachines")
+    access: cached_property[BlockingAccess] = _blocking("access", "BlockingAccess")
+    files: cached_property[BlockingFiles] = _blocking("files", "BlockingFiles")

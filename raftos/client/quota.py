@@ -4,14 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.state.domains.quota import List, Quota, Quotas, Set
-
-_decode_quota = msgspec.msgpack.Decoder(Quota).decode
-_decode_quotas = msgspec.msgpack.Decoder(Quotas).decode
 
 
 class AsyncQuota:
@@ -25,11 +20,11 @@ class AsyncQuota:
 
         Raises NotFound (no such quota), InvalidInput (`state.bytes` below 1 MiB).
         """
-        return await self._core.command(Set(name, most), _decode_quota)
+        return await self._core.command(Set(name, most), Quota)
 
     async def list(self, *, stale: bool = False) -> Sequence[Quota]:
         """List quotas by name, with their usage."""
-        return (await self._core.query(List(), _decode_quotas, stale=stale)).items
+        return (await self._core.query(List(), Quotas, stale=stale)).items
 
 
 class BlockingQuota(Blocking):

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-import msgspec
-
 from raftos.client.arguments import WrongType
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
@@ -14,9 +12,6 @@ from raftos.errors import Expired, InvalidInput
 from raftos.rpc import secrets as rpc
 from raftos.state.command import format_request_id
 from raftos.state.domains.secrets import List, Remove, Secret, Secrets, check_secret
-
-_decode_secret = msgspec.msgpack.Decoder(Secret).decode
-_decode_secrets = msgspec.msgpack.Decoder(Secrets).decode
 
 
 class AsyncSecrets:
@@ -48,16 +43,16 @@ class AsyncSecrets:
 
     async def list(self, prefix: str = "") -> Sequence[Secret]:
         """List the secrets that the caller may read, by name and without their values."""
-        page = await self._core.query(List(prefix), _decode_secrets)
+        page = await self._core.query(List(prefix), Secrets)
         items = page.items
         while page.more:
-            page = await self._core.query(List(prefix, items[-1].name), _decode_secrets)
+            page = await self._core.query(List(prefix, items[-1].name), Secrets)
             items += page.items
         return items
 
     async def remove(self, name: str) -> Secret:
         """Delete a secret. Raises Denied, NotFound."""
-        return await self._core.command(Remove(name), _decode_secret)
+        return await self._core.command(Remove(name), Secret)
 
     async def rotate(self) -> int:
         """Re-encrypt all secrets under a new store key, and return their number; needs the role admin.

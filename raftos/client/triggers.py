@@ -40,11 +40,6 @@ from raftos.state.limits import check_number
 
 MAX_PREVIEW = 1_000
 
-_decode_change = msgspec.msgpack.Decoder(TriggerChange).decode
-_decode_detail = msgspec.msgpack.Decoder(TriggerDetail).decode
-_decode_triggers = msgspec.msgpack.Decoder(triggers.Triggers).decode
-_decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
-
 
 class TriggerOptions(TaskOptions, total=False):
     """The options of a trigger; docs/howto/triggers.md gives their meanings and defaults."""
@@ -150,7 +145,7 @@ class AsyncTriggers:
         Conflict if the trigger exists.
         """
         command = await staged(self._core, _definition(name, argv, options, 0), argv, options)
-        return await self._core.command(command, _decode_change)
+        return await self._core.command(command, TriggerChange)
 
     async def apply(
         self,
@@ -171,27 +166,27 @@ class AsyncTriggers:
 
     async def pause(self, name: str) -> TriggerChange:
         """Stop submitting runs. Raises NotFound, Denied."""
-        return await self._core.command(triggers.PauseTrigger(name), _decode_change)
+        return await self._core.command(triggers.PauseTrigger(name), TriggerChange)
 
     async def resume(self, name: str) -> TriggerChange:
         """Resume a trigger; occurrences during the pause do not run. Raises NotFound, Denied."""
-        return await self._core.command(triggers.ResumeTrigger(name), _decode_change)
+        return await self._core.command(triggers.ResumeTrigger(name), TriggerChange)
 
     async def fire(self, name: str) -> Submitted:
         """Submit a run now. Raises NotFound, Denied, and Conflict if it would overlap and may not."""
-        return await self._core.command(triggers.FireTrigger(name), _decode_submitted)
+        return await self._core.command(triggers.FireTrigger(name), Submitted)
 
     async def remove(self, name: str) -> TriggerChange:
         """Delete a trigger; runs already submitted continue. Raises NotFound, Denied."""
-        return await self._core.command(triggers.RemoveTrigger(name), _decode_change)
+        return await self._core.command(triggers.RemoveTrigger(name), TriggerChange)
 
     async def list(self, *, stale: bool = False) -> Sequence[Trigger]:
         """List triggers by name, with their next and last runs."""
-        return (await self._core.query(triggers.ListTriggers(), _decode_triggers, stale=stale)).items
+        return (await self._core.query(triggers.ListTriggers(), triggers.Triggers, stale=stale)).items
 
     async def show(self, name: str, *, stale: bool = False) -> TriggerDetail:
         """Show a trigger with its command and recent runs. Raises NotFound."""
-        return await self._core.query(triggers.ShowTrigger(name), _decode_detail, stale=stale)
+        return await self._core.query(triggers.ShowTrigger(name), TriggerDetail, stale=stale)
 
     async def logs(
         self, name: str, *, failed: bool = False, follow: bool = False, tail: int | None = None

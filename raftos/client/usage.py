@@ -14,10 +14,6 @@ from raftos.errors import InvalidInput
 from raftos.state.domains import usage
 from raftos.state.domains.usage import DEFAULT_GRACE_MS, Budget, Budgets, Grouping, Prices, UsageRow
 
-_decode_report = msgspec.msgpack.Decoder(usage.UsageReport).decode
-_decode_prices = msgspec.msgpack.Decoder(Prices).decode
-_decode_budgets = msgspec.msgpack.Decoder(Budgets).decode
-
 
 def _unix_ms(day: date) -> int:
     return max(0, day.toordinal() - date(1970, 1, 1).toordinal()) * 86_400_000
@@ -37,7 +33,7 @@ class AsyncUsage:
         query = usage.GetUsage(by, _unix_ms(since or date.min), _unix_ms(until or date.max), node=node)
         if query.since_ms > (query.until_ms or 0):
             raise InvalidInput(f"the first day, {since}, is after the last, {until}")
-        return (await self._core.query(query, _decode_report)).items
+        return (await self._core.query(query, usage.UsageReport)).items
 
     async def set_prices(
         self,
@@ -56,20 +52,20 @@ class AsyncUsage:
         option = msgspec.UNSET if used_cpu is None else used_cpu
         return await self._core.command(
             usage.SetPrices(account, cpu, memory, gpu, round(seconds("grace_s", grace_s) * 1000), option),
-            _decode_prices,
+            Prices,
         )
 
     async def set_budget(self, principal: str, account: str) -> Budget:
         """Charge the tasks of a user or `token:ID` to an account. Raises NotFound, Conflict, InvalidInput."""
-        return (await self._core.command(usage.SetBudget(principal, account), _decode_budgets)).items[0]
+        return (await self._core.command(usage.SetBudget(principal, account), Budgets)).items[0]
 
     async def remove_budget(self, principal: str) -> None:
         """Post a principal's accrued charges, and stop charging. Raises NotFound."""
-        await self._core.command(usage.SetBudget(principal, None), _decode_budgets)
+        await self._core.command(usage.SetBudget(principal, None), Budgets)
 
     async def budgets(self) -> Budgets:
         """Read the price list and all budgets."""
-        return await self._core.query(usage.ListBudgets(), _decode_budgets)
+        return await self._core.query(usage.ListBudgets(), Budgets)
 
 
 class BlockingUsage(Blocking):

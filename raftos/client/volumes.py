@@ -7,8 +7,6 @@ import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 
-import msgspec
-
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
@@ -19,11 +17,6 @@ from raftos.state.domains.volumes import ChownVolume, ListVolumes, RemoveVolume,
 
 POLL_S = 0.25
 MAX_FAILED_POLLS = 12
-
-_decode_transfer = msgspec.msgpack.Decoder(Transfer).decode
-_decode_transfers = msgspec.msgpack.Decoder(Transfers).decode
-_decode_volume = msgspec.msgpack.Decoder(Volume).decode
-_decode_volumes = msgspec.msgpack.Decoder(Volumes).decode
 
 
 async def warn_of_namesakes(core: Core, revision: int) -> None:
@@ -51,39 +44,39 @@ class AsyncVolumes:
 
     async def list(self, *, stale: bool = False) -> Sequence[Volume]:
         """List volumes by name."""
-        return (await self._core.query(ListVolumes(), _decode_volumes, stale=stale)).items
+        return (await self._core.query(ListVolumes(), Volumes, stale=stale)).items
 
     async def remove(self, name: str) -> Volume:
         """Delete a volume. It is listed as `removing` until its node has deleted the data.
 
         Raises NotFound, Denied, and Conflict while a service uses it.
         """
-        return await self._core.command(RemoveVolume(name), _decode_volume)
+        return await self._core.command(RemoveVolume(name), Volume)
 
     async def chown(self, name: str, principal: str) -> Volume:
         """Give a volume to a user, to `token:ID` or to `cluster`; for admins. Raises NotFound, Conflict."""
-        return await self._core.command(ChownVolume(name, principal), _decode_volume)
+        return await self._core.command(ChownVolume(name, principal), Volume)
 
     async def export(self, name: str, path: str, *, stop: bool = False) -> Transfer:
         """Start writing a volume to a tar file in the file store. `stop` stops its service meanwhile."""
-        return await self._core.command(StartTransfer("export", name, path, stop=stop), _decode_transfer)
+        return await self._core.command(StartTransfer("export", name, path, stop=stop), Transfer)
 
     async def export_home(self, node: str, path: str) -> Transfer:
         """Start writing the caller's home on a node to a tar file in the file store."""
-        return await self._core.command(StartTransfer("export", "", path, node), _decode_transfer)
+        return await self._core.command(StartTransfer("export", "", path, node), Transfer)
 
     async def import_(self, name: str, path: str, *, node: str = "", replace: bool = False) -> Transfer:
         """Start creating a volume from a tar file in the file store, or replacing one's data."""
         command = StartTransfer("import", name, path, node, replace=replace)
-        return await self._core.command(command, _decode_transfer)
+        return await self._core.command(command, Transfer)
 
     async def move(self, name: str, node: str) -> Transfer:
         """Start moving a volume to another node, with its service and that service's other volumes."""
-        return await self._core.command(StartTransfer("move", name, "", node), _decode_transfer)
+        return await self._core.command(StartTransfer("move", name, "", node), Transfer)
 
     async def transfers(self) -> Sequence[Transfer]:
         """List the unfinished and recent exports, imports and moves, oldest first."""
-        return (await self._core.query(ListTransfers(), _decode_transfers)).items
+        return (await self._core.query(ListTransfers(), Transfers)).items
 
     async def wait(self, transfer: Transfer, *, timeout_s: Duration | None = None) -> Transfer:
         """Wait for a transfer's end, and log its warnings. Raises Conflict if it failed, TimeoutError."""
@@ -92,7 +85,7 @@ class AsyncVolumes:
             while transfer.steps:
                 await asyncio.sleep(POLL_S)
                 try:
-                    found = (await self._core.query(ListTransfers(transfer.id), _decode_transfers)).items
+                    found = (await self._core.query(ListTransfers(transfer.id), Transfers)).items
                 except Unavailable:
                     if (failures := failures + 1) < MAX_FAILED_POLLS:
                         continue

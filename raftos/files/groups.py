@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES
-from raftos.errors import NotReady, RaftosError
+from raftos.errors import NotReady
 from raftos.files.room import Room
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
@@ -90,11 +90,7 @@ class Groups:
     async def ask(self, query: Query, *, fresh: bool = False) -> Any:
         """Run a query on this member's state, linearizably if `fresh`. Raises RaftosError."""
         deadline = time.monotonic() + TIMEOUT_S
-        consistency = "linearizable" if fresh else "stale"
-        [result] = await self._member.query(MEMBER, [query], consistency, deadline)  # type: ignore[arg-type]
-        if isinstance(result, RaftosError):
-            raise result
-        return result
+        return await self._member.query_one(MEMBER, query, deadline, "linearizable" if fresh else "stale")
 
     async def ask_cached(self, query: Query) -> Any:
         """Run a stale query, reusing the last result if neither the query nor the state has changed."""

@@ -89,9 +89,7 @@ class InodeWrites:
             sizes |= self._member.read_now(lambda db: claimed_sizes(db, save.upload, request.segment))
         if save.base and not sizes.keys() >= set(hashes):
             query = inodes.GetLayout(save.path, save.base)
-            [base] = await self._member.query(who, [query], "linearizable", deadline)
-            if isinstance(base, RaftosError):
-                raise base
+            base = await self._member.query_one(who, query, deadline)
             assert isinstance(base, inodes.ChunkLayout)
             sizes |= zip(base.hashes, base.sizes, strict=True)
         if not sizes.keys() >= set(hashes) >= given.keys():

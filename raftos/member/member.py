@@ -192,6 +192,15 @@ class Member:
             rejected, await self.reads.answer(who, admitted, consistency, deadline) if admitted else []
         )
 
+    async def query_one(
+        self, who: Identity, query: Query, deadline: float, consistency: Consistency = "linearizable"
+    ) -> Any:
+        """Run one query. Raises its error."""
+        [result] = await self.query(who, [query], consistency, deadline)
+        if isinstance(result, RaftosError):
+            raise result
+        return result
+
     def _check_access_changes(self, _applied_index: int = 0) -> None:
         self.credentials.note(self.machine.tallies[access.CHANGES])
 

@@ -165,11 +165,12 @@ class WritePath:
         await self._consensus.read_barrier(deadline)
         return self._reads.query_now(query)
 
-    async def submit_own(self, command: Command, deadline: float) -> None:
-        """Commit a command with the member's own identity. Raises the command's error, or Unavailable."""
-        [outcome] = await self.submit(MEMBER, [(None, command)], deadline)
+    async def submit_own(self, command: Command, deadline: float, request_id: bytes | None = None) -> bytes:
+        """Commit a command as the member, and return its encoded result. Raises its error, or Unavailable."""
+        [outcome] = await self.submit(MEMBER, [(request_id, command)], deadline)
         if isinstance(outcome, RaftosError):
             raise outcome
+        return outcome
 
     def _admit(self, who: Identity, command: Command, request: Request) -> Command:
         """Validate a command, and add its caller to it. Raises InvalidInput, NotEnabled, NotReady."""

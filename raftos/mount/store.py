@@ -6,14 +6,13 @@ import asyncio
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cache, partial
+from functools import partial
 from io import FileIO
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from raftos.client.core import Core
@@ -36,11 +35,7 @@ assert sys.platform == "linux"
 MIN_WAITING_BYTES = 32 << 20
 """A smaller file never waits for the commit of a larger one."""
 GRANTS_TTL_S = 1.0
-
-
-@cache
-def _decoder(kind: type) -> Callable[[msgspec.Raw], Any]:
-    return msgspec.msgpack.Decoder({**files.ANSWERS, **inodes.ANSWERS}[kind]).decode
+_ANSWERS: Mapping[type, Any] = {**files.ANSWERS, **inodes.ANSWERS}
 
 
 class Staged(NamedTuple):
@@ -81,7 +76,7 @@ class Store:
         self._grants.require("write", "files", path)
 
     async def ask(self, query: Query, *, stale: bool = False) -> Any:
-        return await self.core.query(query, _decoder(type(query)), stale=stale)
+        return await self.core.query(query, _ANSWERS[type(query)], stale=stale)
 
     @contextmanager
     def _fenced(self, token: int) -> Iterator[None]:
@@ -96,7 +91,7 @@ class Store:
         with self._fenced(self.token):
             is_lock = isinstance(command, inodes.LockInode)
             return await self.core.command(
-                replace(command, token=self.token), _decoder(type(command)), urgent=is_lock
+                replace(command, token=self.token), _ANSWERS[type(command)], urgent=is_lock
             )
 
     async def lookup(self, path: str, number: int = 0) -> inodes.LocatedInode:

@@ -8,7 +8,6 @@ restart.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import random
 import signal
@@ -28,10 +27,10 @@ from raftos.agent.shutdown import is_container_command, stop_remaining_tasks, st
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.background import Jobs
-from raftos.common.durable import make_folder
 from raftos.config import AgentConfig, save
 from raftos.config.env import apply_overrides
-from raftos.errors import RaftosError, StartupError
+from raftos.errors import RaftosError
+from raftos.node.directory import lock_directory
 from raftos.node.local_agent import HEARTBEAT_TIMEOUT_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus
 
@@ -55,7 +54,7 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     access = Target(endpoints, config.token, authority=config.authority)
     core = Core(access, timeout_s=HEARTBEAT_TIMEOUT_S, attempt_timeout_s=HEARTBEAT_TIMEOUT_S)
     data, probe = Path(config.data_dir), LoadSampler()
-    lock = _lock(data)
+    lock = lock_directory(data, f"another agent uses {data}; stop it first, or choose another directory")
     effective = apply_overrides(config)
     settings = settings_of(effective, data, "", access)
     agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
@@ -120,23 +119,6 @@ async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
         draining.cancel()
     if agent.running:
         _log.warning("exiting before the drain has finished", tasks=agent.running)
-
-
-def _lock(folder: Path) -> int:
-    """Lock the data directory until this process exits, so that two agents never manage the same tasks."""
-    try:
-        make_folder(folder)
-        lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    except OSError as error:
-        raise StartupError(f"cannot use the data directory {folder}: {error.strerror}") from error
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        os.close(lock)
-        raise StartupError(
-            f"another agent uses {folder}; stop it first, or choose another directory"
-        ) from error
-    return lock
 
 
 async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:

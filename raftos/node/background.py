@@ -20,7 +20,7 @@ from raftos.consensus.base import Role
 from raftos.control import job_expiry, lifecycle, upgrade
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
-from raftos.errors import Conflict, Expired, RaftosError, Unavailable
+from raftos.errors import Conflict, Expired, Unavailable
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.auth.audit import Audit
 from raftos.member.handlers import beacons
@@ -196,10 +196,7 @@ class Background:
         return cached[2]
 
     async def _query(self, query: Query) -> Any:
-        [result] = await self._member.query(MEMBER, [query], "stale", self._deadline())
-        if isinstance(result, RaftosError):
-            raise result
-        return result
+        return await self._member.query_one(MEMBER, query, self._deadline(), "stale")
 
     async def _submit(self, commands: Sequence[Command]) -> None:
         writes = [(None, command) for command in commands]

@@ -80,7 +80,10 @@ class DataDirectory:
     def __init__(self, config: Config) -> None:
         self.path = Path(config.data_dir)
         self._identity = Identity(config.cluster_id, config.member_id)
-        self._lock = self._take_lock()
+        self._lock = lock_directory(
+            self.path,
+            f"another daemon uses the data directory {self.path}; stop it first, or choose another data_dir",
+        )
         try:
             self._check_identity()
         except BaseException:  # The caller has no object to close yet, so release the lock here.
@@ -129,23 +132,6 @@ class DataDirectory:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _take_lock(self) -> int:
-        """Lock the directory itself, which needs no lock file and is released however the process exits."""
-        try:
-            make_folder(self.path)
-            lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
-        except OSError as error:
-            raise StartupError(f"cannot use the data directory {self.path}: {error.strerror}") from error
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            os.close(lock)
-            raise StartupError(
-                f"another daemon uses the data directory {self.path}; "
-                "stop it first, or choose another data_dir"
-            ) from error
-        return lock
-
     def _check_identity(self) -> None:
         if (self.path / REMOVED).exists():
             raise Expelled(
@@ -179,3 +165,21 @@ class DataDirectory:
                 f"cannot read {self.path / 'identity.json'}: {error}; repair or restore that file. Otherwise "
                 f"{REJOIN_ADVICE}"
             ) from error
+
+
+def lock_directory(path: Path, in_use: str) -> int:
+    """Create and lock a data directory, and return its descriptor. Raises StartupError, such as `in_use`.
+
+    A lock on the directory itself needs no lock file, and is released however the process exits.
+    """
+    try:
+        make_folder(path)
+        lock = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise StartupError(f"cannot use the data directory {path}: {error.strerror}") from error
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(lock)
+        raise StartupError(in_use) from error
+    return lock

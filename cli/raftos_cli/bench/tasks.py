@@ -204,8 +204,7 @@ async def submit(core: Core, count: int, where: Mapping[str, str] = MappingProxy
     """Submit `count` tasks, split into arrays, and return the ids of the arrays."""
     spec = tasks.Spec(("true",), where=dict(where))
     submits = [tasks.Submit(spec, count=min(ARRAY_SIZE, count - at)) for at in range(0, count, ARRAY_SIZE)]
-    decode = msgspec.msgpack.Decoder(tasks.Submitted).decode
-    responses = await asyncio.gather(*(core.command(submit, decode) for submit in submits))
+    responses = await asyncio.gather(*(core.command(submit, tasks.Submitted) for submit in submits))
     return [response.id for response in responses]
 
 

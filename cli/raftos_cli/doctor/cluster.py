@@ -263,9 +263,9 @@ async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
 
 async def _snapshots(core: Core) -> list[audit.Entry]:
     """Every backup starts with a snapshot download, which the audit log records."""
-    decode, found, after = msgspec.msgpack.Decoder(audit.Entries).decode, [], 0
+    found, after = [], 0
     while True:
-        entries = (await core.query(audit.List(after=after, limit=PAGE), decode, stale=True)).items
+        entries = (await core.query(audit.List(after=after, limit=PAGE), audit.Entries, stale=True)).items
         found += [each for each in entries if each.action == "snapshot" and each.result == "ok"]
         if len(entries) < PAGE:
             return found

@@ -30,7 +30,7 @@ from raftos.api.http.connection import Request
 from raftos.api.http.downloads import no_body, parse_range, with_body
 from raftos.api.http.requests import deadline
 from raftos.api.http.responses import Response, StreamResponse, json_response
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
+from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.files.groups import checked
 from raftos.files.manager import Files
 from raftos.files.upload import UploadRequest
@@ -118,9 +118,7 @@ class ContentRoutes:
                 raise InvalidInput("`content` is only for downloads without `version`")
             query = checked(inodes.OpenContent(path_in(request), params.content))
         until = deadline(request, self._member.config.request_timeout_ms)
-        [found] = await self._member.query(request.who, [query], "linearizable", until)
-        if isinstance(found, RaftosError):
-            raise found
+        found = await self._member.query_one(request.who, query, until)
         assert isinstance(found, files.Opened)
         return found
 

@@ -6,7 +6,6 @@ from collections import defaultdict
 from typing import Any
 
 from raftos.config import with_port
-from raftos.errors import RaftosError
 from raftos.member.member import Member
 from raftos.rpc import services as rpc
 from raftos.rpc.base import Identity
@@ -21,9 +20,7 @@ class DiscoveryViews:
         self.served = (rpc.PROMETHEUS.by(self.prometheus), rpc.TRAEFIK.by(self.traefik))
 
     async def _read(self, query: ReadCatalog, who: Identity, deadline: float) -> list[CatalogEntry]:
-        [catalog] = await self._member.query(who, [query], "stale", deadline)
-        if isinstance(catalog, RaftosError):
-            raise catalog
+        catalog = await self._member.query_one(who, query, deadline, "stale")
         return list(catalog.items)
 
     async def prometheus(

@@ -107,9 +107,7 @@ def _query_handler(member: Member, kind: type[Query]) -> Handler:
         consistency = consistency_of(fields.pop("consistency", "linearizable"))
         query = codec.typed(fields, kind, from_text=True)
         until = deadline(request, member.config.request_timeout_ms)
-        [value] = await member.query(request.who, [query], consistency, until)
-        if isinstance(value, RaftosError):
-            raise value
+        value = await member.query_one(request.who, query, until, consistency)
         age = f"Raftos-Age-Ms: {member.reads.age_ms()}\r\n" if consistency == "stale" else ""
         return Response(200, encode_json(codec.readable(codec.plain(value))), headers=age)
 

@@ -12,8 +12,6 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-import msgspec
-
 from raftos.backup.results import (
     Backup,
     DamagedBackup,
@@ -25,7 +23,6 @@ from raftos.backup.results import (
 )
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_folder
-from raftos.client.backup.chunk_reader import decode_groups, decode_members
 from raftos.client.backup.worker import BackupWorker
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
@@ -53,7 +50,6 @@ POLL_S = 0.5
 STALE_RECORD_S = 3.0
 
 Value = TypeVar("Value")
-_decode_status = msgspec.msgpack.Decoder(BackupStatus).decode
 
 
 @normalized
@@ -97,21 +93,21 @@ class AsyncBackup:
         try:
             with suppress(NotEnabled):
                 async with asyncio.timeout(timeout_s):
-                    await self._core.command(RecordBackup(made.revision), _decode_status)
+                    await self._core.command(RecordBackup(made.revision), BackupStatus)
         except (RaftosError, TimeoutError) as error:
             text = "backup %s is complete, but the cluster has not recorded it: %s"
             logging.getLogger(WARNINGS).warning(text, made.id, str(error) or "no leader responded")
 
     async def status(self, *, stale: bool = False) -> BackupStatus:
         """Get the cluster's record of the newest completed backup. Raises NotEnabled before level 6."""
-        return await self._core.query(ShowBackup(), _decode_status, stale=stale)
+        return await self._core.query(ShowBackup(), BackupStatus, stale=stale)
 
     async def set_max_age(self, max_age_s: Duration | None) -> BackupStatus:
         """Raise BACKUP_OVERDUE if no backup completes for this long; None for never. Needs the role admin."""
         max_age_s = optional_seconds("max_age_s", max_age_s)
         if max_age_s and not 1 <= max_age_s <= MAX_BACKUP_AGE_MS / 1000:
             raise InvalidInput("the maximum age must be from 1 second to 3650 days, or 0 for none")
-        return await self._core.command(SetBackupMaxAge(round((max_age_s or 0) * 1000)), _decode_status)
+        return await self._core.command(SetBackupMaxAge(round((max_age_s or 0) * 1000)), BackupStatus)
 
     async def get(
         self,
@@ -288,8 +284,8 @@ class AsyncBackup:
         """A restored state assigns its placement groups to the members of the old cluster at first."""
         deadline = time.monotonic() + STALL_S
         while True:
-            known = {each.id for each in (await self._core.query(members.List(), decode_members)).items}
-            groups = (await self._core.query(files.Groups(), decode_groups)).items
+            known = {each.id for each in (await self._core.query(members.List(), members.Members)).items}
+            groups = (await self._core.query(files.Groups(), files.AllGroups)).items
             if len(groups) == files.GROUPS and all(known.issuperset(each.holders) for each in groups):
                 return
             if time.monotonic() > deadline:

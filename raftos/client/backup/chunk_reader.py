@@ -23,9 +23,6 @@ from raftos.state.domains import files, members
 PROBE_S = 2.0
 REFRESH_S = 60.0
 
-decode_groups = msgspec.msgpack.Decoder(files.AllGroups).decode
-decode_members = msgspec.msgpack.Decoder(members.Members).decode
-
 
 class ChunkReader:
     def __init__(self, core: Core, *, stale: bool = False) -> None:
@@ -41,8 +38,8 @@ class ChunkReader:
     async def refresh(self) -> None:
         """Find out where the chunks are, and which members this client can reach."""
         self._refreshed_s = time.monotonic()
-        groups = await self._core.query(files.Groups(), decode_groups, stale=self._stale)
-        known = await self._core.query(members.List(), decode_members, stale=self._stale)
+        groups = await self._core.query(files.Groups(), files.AllGroups, stale=self._stale)
+        known = await self._core.query(members.List(), members.Members, stale=self._stale)
         self._holders = {each.group: (*each.holders, *each.former) for each in groups.items}
         await asyncio.gather(*(self._probe(each) for each in known.items if each.endpoint))
 

@@ -8,8 +8,6 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, BinaryIO, TypeVar
 
-import msgspec
-
 from raftos.backup.results import DamagedBackup, Progress
 from raftos.chunks.content import Content
 from raftos.client.backup.chunk_reader import ChunkReader
@@ -23,8 +21,6 @@ from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
 
 Value = TypeVar("Value")
-
-_decode_needed = msgspec.msgpack.Decoder(NeededChunks).decode
 
 
 class BackupWorker:
@@ -90,7 +86,7 @@ class BackupWorker:
 
     async def _lacking(self, names: list[bytes]) -> dict[bytes, int]:
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)
-        for chunk in (await self._core.query(Needed(b"".join(names)), _decode_needed)).items:
+        for chunk in (await self._core.query(Needed(b"".join(names)), NeededChunks)).items:
             by_group[chunk.group].append(chunk.hash)
         found: dict[bytes, int] = {}
         for group, needed in by_group.items():

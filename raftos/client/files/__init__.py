@@ -98,17 +98,6 @@ Place = TypeVar("Place")
 Transferred = TypeVar("Transferred", Uploaded, Downloaded)
 
 
-_decode_opened = msgspec.msgpack.Decoder(Opened).decode
-_decode_status = msgspec.msgpack.Decoder(Status).decode
-_decode_entries = msgspec.msgpack.Decoder(Entries).decode
-_decode_versions = msgspec.msgpack.Decoder(Versions).decode
-_decode_moved = msgspec.msgpack.Decoder(Moved).decode
-_decode_removed = msgspec.msgpack.Decoder(Removed).decode
-_decode_purged = msgspec.msgpack.Decoder(Purged).decode
-_decode_retained = msgspec.msgpack.Decoder(RetainedSize).decode
-_decode_written = msgspec.msgpack.Decoder(Written).decode
-
-
 @normalized
 class AsyncFiles:
     """`client.files`: replicated, versioned files."""
@@ -191,7 +180,7 @@ class AsyncFiles:
         if isinstance(to, str | Path):
             attributes = None
             if preserve:
-                opened = await self._core.query(Open(path, version), _decode_opened)
+                opened = await self._core.query(Open(path, version), Opened)
                 version, attributes = opened.version, Attributes.from_headers(opened.headers)
             with placed(Path(to), attributes) as file:
                 return await Download(self._core, path, version, file.write, progress).run()
@@ -287,7 +276,7 @@ class AsyncFiles:
         """List a folder's entries in pages."""
         after: str | None = ""
         while after is not None:
-            page = await self._core.query(List(path, after), _decode_entries, stale=stale)
+            page = await self._core.query(List(path, after), Entries, stale=stale)
             yield page.items
             after = page.next
 
@@ -311,15 +300,15 @@ class AsyncFiles:
 
     async def mkdir(self, path: str) -> Status:
         """Create a folder and missing parents. Raises Conflict if one of them is a file."""
-        return await self._core.command(Mkdir(path), _decode_status)
+        return await self._core.command(Mkdir(path), Status)
 
     async def mv(self, path: str, to: str, *, replace: bool = False) -> Moved:
         """Move or rename a file or folder atomically. Raises NotFound, Conflict, LimitReached."""
-        return await self._core.command(Move(path, to, replace), _decode_moved)
+        return await self._core.command(Move(path, to, replace), Moved)
 
     async def cp(self, path: str, to: str, *, expect_version: int | None = None) -> Written:
         """Copy a file without transferring data. Raises NotFound, Conflict, LimitReached."""
-        return await self._core.command(Copy(path, to, None, expect_version), _decode_written)
+        return await self._core.command(Copy(path, to, None, expect_version), Written)
 
     async def cp_tree(self, path: str, to: str) -> int:
         """Copy a folder file by file and return the file count. Raises NotFound, Conflict, LimitReached."""
@@ -338,11 +327,11 @@ class AsyncFiles:
 
         `restore` can undo this during the retention period. Raises NotFound, Conflict.
         """
-        return await self._core.command(Remove(path, recursive, expect_version), _decode_removed)
+        return await self._core.command(Remove(path, recursive, expect_version), Removed)
 
     async def restore(self, path: str, *, version: int | None = None, to: str | None = None) -> Status:
         """Restore a deleted path or an old version of a file. Raises NotFound, Conflict."""
-        return await self._core.command(Restore(path, version, to), _decode_status)
+        return await self._core.command(Restore(path, version, to), Status)
 
     async def purge(self, path: str) -> Purged:
         """Permanently erase the deleted files and old versions at or under a path. Backups still hold them.
@@ -350,10 +339,10 @@ class AsyncFiles:
         Members free the space in the background. An interrupted purge can be repeated.
         Outside your own folders, it needs the operator role. Raises NotEnabled until all members run 0.4.
         """
-        step = await self._core.command(Purge(path), _decode_purged)
+        step = await self._core.command(Purge(path), Purged)
         size_bytes = step.size_bytes
         while step.next is not None:
-            step = await self._core.command(Purge(path, step.next), _decode_purged)
+            step = await self._core.command(Purge(path, step.next), Purged)
             size_bytes += step.size_bytes
         return Purged(path, size_bytes)
 
@@ -375,13 +364,13 @@ class AsyncFiles:
 
     async def status(self, path: str, *, stale: bool = False) -> Status:
         """Like `stat`, without querying members for replicas. Raises NotFound."""
-        return await self._core.query(Stat(path), _decode_status, stale=stale)
+        return await self._core.query(Stat(path), Status, stale=stale)
 
     async def log(self, path: str) -> list[Kept]:
         """List the retained versions of a file, even a deleted one, newest first. Raises NotFound."""
         versions: list[Kept] = []
         before: int | None = None
-        while before != 1 and (page := (await self._core.query(Log(path, before), _decode_versions)).items):
+        while before != 1 and (page := (await self._core.query(Log(path, before), Versions)).items):
             versions += page
             before = page[-1].version
         return versions
@@ -397,7 +386,7 @@ class AsyncFiles:
 
     async def retained(self, path: str = "/") -> RetainedSize:
         """Like `retained_bytes`, with the path's quota on retained bytes and how much of it is used."""
-        return await self._core.query(Retained(path), _decode_retained)
+        return await self._core.query(Retained(path), RetainedSize)
 
     async def warm(self, path: str) -> Warmed:
         """Move a file, or all files in a folder, to the hot tier of every live replica.
@@ -458,7 +447,7 @@ class AsyncFiles:
         keep_ms = None if keep_s is None else INHERITED if keep_s < 0 else round(keep_s * 1000)
         self._sender.forget_groups()
         retained = msgspec.UNSET if retained_quota_bytes is None else retained_quota_bytes
-        return await self._core.command(Set(path, copies, keep_ms, quota_bytes, retained), _decode_status)
+        return await self._core.command(Set(path, copies, keep_ms, quota_bytes, retained), Status)
 
     async def sync(
         self,

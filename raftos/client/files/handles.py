@@ -32,7 +32,6 @@ from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened, check_expected, check_file
 
 _log = logging.getLogger(__name__)
-_decode_opened = msgspec.msgpack.Decoder(Opened).decode
 
 
 class AsyncReading:
@@ -56,7 +55,7 @@ class AsyncReading:
         """Return the version being read, looking it up on first use. Raises NotFound, Conflict (a folder)."""
         if self._opened is None:
             try:
-                self._opened = await self._core.query(Open(self._path, self._version), _decode_opened)
+                self._opened = await self._core.query(Open(self._path, self._version), Opened)
             except NotFound as error:
                 raise FileNotFound(error.message, leader=error.leader) from None
         return self._opened

@@ -9,7 +9,6 @@ from itertools import compress
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
 from blake3 import blake3
 
 from raftos.client.core import Core
@@ -32,10 +31,6 @@ from raftos.state.domains.files import (
 FILES_AT_ONCE = 1_000
 CHUNKS_AT_ONCE = 16
 DROPS_AT_ONCE = 100
-
-_decode_opened = msgspec.msgpack.Decoder(Opened).decode
-_decode_removed = msgspec.msgpack.Decoder(Removed).decode
-_decode_segment = msgspec.msgpack.Decoder(SegmentChunks).decode
 
 
 class _Extent(NamedTuple):
@@ -96,8 +91,8 @@ async def _lacking(core: Core, paths: Sequence[str]) -> AsyncIterator[_Extent]:
 async def _extents(core: Core, path: str) -> list[_Extent]:
     found: list[_Extent] = []
     at = 0
-    for piece in (await core.query(Open(path), _decode_opened)).segments:
-        segment = await core.query(Segment(piece.content, piece.number), _decode_segment)
+    for piece in (await core.query(Open(path), Opened)).segments:
+        segment = await core.query(Segment(piece.content, piece.number), SegmentChunks)
         for name, group, size_bytes in segment.chunks():
             found.append(_Extent(path, at, size_bytes, name, group))
             at += size_bytes
@@ -139,7 +134,7 @@ async def _drop(core: Core, files: RemoteFiles, lost: LostVersion) -> bool:
         history = await files.log(lost.path) if lost.state == "current" else []
         if any(not kept.deleted and kept.version != lost.version for kept in history):
             return False
-        await core.command(Drop(lost.path, lost.version, lost.file, lost.deletion), _decode_removed)
+        await core.command(Drop(lost.path, lost.version, lost.file, lost.deletion), Removed)
     except (NotFound, Conflict):  # The version has expired or moved; the next check shows the rest.
         return False
     return True

@@ -45,8 +45,6 @@ from raftos.state.domains.files import (
     Written,
 )
 
-_decode_policies = msgspec.msgpack.Decoder(Policies).decode
-
 Value = TypeVar("Value")
 
 FLIGHTS = 4
@@ -119,7 +117,7 @@ class Sender:
         """
         sent_at = time.monotonic()
         try:
-            policy = await self._core.query(Policy(path), _decode_policies)
+            policy = await self._core.query(Policy(path), Policies)
         # Ignore the denial here: the upload then fails with an error that names the missing write grant.
         except Denied:
             return 0
@@ -162,7 +160,7 @@ class Sender:
         await self._core.command(command, lambda _: None)
 
     async def _copies(self, folder: str) -> int:
-        return (await self._core.query(Policy(folder), _decode_policies)).copies
+        return (await self._core.query(Policy(folder), Policies)).copies
 
     async def _choose(self, path: str) -> int:
         return (await self._core.ask(CHOOSE, ChooseGroup(path))).group

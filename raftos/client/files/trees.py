@@ -29,7 +29,6 @@ JUNCTION_TAG = 0xA0000003
 """IO_REPARSE_TAG_MOUNT_POINT: a link to a directory on Windows."""
 
 Item = TypeVar("Item")
-_decode_found = msgspec.msgpack.Decoder(FoundFiles).decode
 
 
 class Node(msgspec.Struct, frozen=True, gc=False):
@@ -171,7 +170,7 @@ async def scan_remote(core: Core, root: str, excludes: Excludes, *, links: bool 
         after, more = "", True
         while more:
             try:
-                page = await core.query(Walk(root + parent or "/", after=after, deep=False), _decode_found)
+                page = await core.query(Walk(root + parent or "/", after=after, deep=False), FoundFiles)
             except NotFound:
                 return
             tree.nodes[parent], more = Node(True, page.attributes or Attributes()), page.more

@@ -59,9 +59,6 @@ Progress = Callable[[int, int], None]
 """A progress callback, called with the bytes done so far and the total size (0 if unknown)."""
 Cut = Callable[[memoryview], memoryview]
 
-_decode_claimed = msgspec.msgpack.Decoder(Claimed).decode
-_decode_written = msgspec.msgpack.Decoder(Written).decode
-
 
 class Uploaded(msgspec.Struct, frozen=True):
     """The file's new version. `sent_bytes` excludes data that the cluster already had."""
@@ -134,7 +131,7 @@ class Upload:
         self._hashes += [chunk.name for chunk in chunks]
         self._sizes += [len(chunk.data) for chunk in chunks]
         claim = Claim.of(self.id, self._number, self._group, self._hashes, self._sizes, sent)
-        claimed = await self._core.command(claim, _decode_claimed)
+        claimed = await self._core.command(claim, Claimed)
         self._claimed = True
         self.size_bytes += sum(len(chunk.data) for chunk in chunks)
         groups = claimed.groups[len(claimed.groups) - len(chunks) :]
@@ -161,7 +158,7 @@ class Upload:
         await self._wait_for_flights(0)
         headers = self._attributes.headers()
         command = Commit(self.id, self._path, self.size_bytes, digest, expect_version, headers=headers)
-        written = await self._core.command(command, _decode_written)
+        written = await self._core.command(command, Written)
         return Uploaded(written.path, written.version, written.size_bytes, written.sha256, self.sent_bytes)
 
     async def _send_spool(self, spool: IO[bytes], digest: str, expect_version: int | None) -> Uploaded:

@@ -19,8 +19,6 @@ from raftos.errors import Conflict, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import PUT_MANY, PutMany, SmallFile
 from raftos.state.domains.files import Open, Opened, Written, WrittenMany
 
-_decode_opened = msgspec.msgpack.Decoder(Opened).decode
-
 
 async def put_whole(
     core: Core,
@@ -73,7 +71,7 @@ async def _condition(core: Core, path: str, expect_version: int | None) -> str:
     if not expect_version:
         return "" if expect_version is None else "If-None-Match: *\r\n"
     try:
-        current = await core.query(Open(path), _decode_opened)
+        current = await core.query(Open(path), Opened)
     except NotFound:
         raise Conflict(f"{path!r} does not exist, so it is not at version {expect_version}") from None
     if current.version != expect_version:

@@ -94,5 +94,5 @@ class Drivers:
 
     async def _find(self, query: ListSubmissions) -> list[TaskDetail]:
         query = msgspec.structs.replace(query, owner=await self._store.user())
-        page = await self._core.query(query, msgspec.msgpack.Decoder(SubmissionPage).decode)
+        page = await self._core.query(query, SubmissionPage)
         return [*await self._tasks.show_many([row.id for row in page.items])]

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from raftos.client.flows.records import UNSUCCESSFUL, FlowRun, Record
-from raftos.errors import InvalidInput, Unreachable
+from raftos.errors import InvalidInput, Unreachable, needs_extra
 from raftos.state.domains.tasks.types import TaskDetail
 
 BATCH = 512
@@ -63,7 +63,7 @@ def check_export(endpoint: str) -> None:
     try:
         import opentelemetry.exporter.otlp.proto.http  # noqa: F401
     except ImportError as error:
-        raise InvalidInput("exporting a trace needs an extra: pip install 'raftos-cluster[otel]'") from error
+        raise InvalidInput(f"exporting a trace {needs_extra('otel')}") from error
 
 
 def export(record: Record, spans: Sequence[Span], endpoint: str) -> None:

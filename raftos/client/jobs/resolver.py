@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftos.common.home import home
-from raftos.errors import InvalidInput, RaftosError
+from raftos.errors import InvalidInput, RaftosError, needs_extra
 
 LOCK_S = 600
 OLDEST_PYTHON = "3.11"
@@ -53,7 +53,7 @@ def run_uv(
     from raftos.client.process_tree import run_command
 
     if (uv := find_uv()) is None:
-        raise InvalidInput(f"{subject} has dependencies, which need uv: pip install 'raftos-cluster[jobs]'")
+        raise InvalidInput(f"{subject} has dependencies, which need uv, so it {needs_extra('jobs')}")
     try:
         done = run_command(
             [uv, *["--quiet"] * quiet, "--color", "never", *arguments],

@@ -19,7 +19,15 @@ from typing import Any, Literal, TypeVar, overload
 
 import msgspec
 
-from raftos.client.arguments import Duration, WrongType, normalized, optional_seconds, seconds, warn_once
+from raftos.client.arguments import (
+    Duration,
+    WrongType,
+    milliseconds,
+    normalized,
+    optional_seconds,
+    seconds,
+    warn_once,
+)
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core, check
 from raftos.client.events import Event, EventSource, Wanted
@@ -71,16 +79,6 @@ class _Missing(Enum):
 _RAISE = _Missing.RAISE
 
 
-_decode_written = msgspec.msgpack.Decoder(Written).decode
-_decode_incremented = msgspec.msgpack.Decoder(Incremented).decode
-_decode_item = msgspec.msgpack.Decoder(Item).decode
-_decode_deleted = msgspec.msgpack.Decoder(Deleted).decode
-_decode_touched = msgspec.msgpack.Decoder(Touched).decode
-_decode_deleted_many = msgspec.msgpack.Decoder(DeletedMany).decode
-_decode_done = msgspec.msgpack.Decoder(TxnDone).decode
-_decode_page = msgspec.msgpack.Decoder(KeyPage).decode
-
-
 class AsyncKv:
     """`client.kv`: the key-value store, for small values such as configuration."""
 
@@ -101,10 +99,12 @@ class AsyncKv:
         Raises InvalidInput, TooLarge, Conflict (the key is not at the expected version or revision) and, like
         every call, Unauthorized and subclasses of Unavailable.
         """
-        command = Put(key, _bytes(value), expect_version, None if ttl_s is None else _milliseconds(ttl_s))
+        command = Put(
+            key, _bytes(value), expect_version, None if ttl_s is None else milliseconds("ttl_s", ttl_s)
+        )
         if expect_revision is not None:
             command = msgspec.structs.replace(command, expect_revision=expect_revision)
-        return await self._core.command(command, _decode_written)
+        return await self._core.command(command, Written)
 
     async def put_json(
         self,
@@ -128,8 +128,8 @@ class AsyncKv:
         """
         if type(by) not in {int, bool} and hasattr(by, "__index__"):  # Such as a NumPy integer.
             by = int(by)
-        ttl_ms = msgspec.UNSET if ttl_s is None else _milliseconds(ttl_s)
-        return (await self._core.command(Increment(key, by, ttl_ms), _decode_incremented)).value
+        ttl_ms = msgspec.UNSET if ttl_s is None else milliseconds("ttl_s", ttl_s)
+        return (await self._core.command(Increment(key, by, ttl_ms), Incremented)).value
 
     async def update(
         self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S
@@ -139,7 +139,8 @@ class AsyncKv:
         After a concurrent write, `function` is called again, with backoff; after `timeout_s`, this raises
         Conflict. With `AsyncClient` it may be `async`. Like `put`, this replaces the key's TTL.
         """
-        pauses, ttl_ms = _pauses(key, function, timeout_s), None if ttl_s is None else _milliseconds(ttl_s)
+        pauses = _pauses(key, function, timeout_s)
+        ttl_ms = None if ttl_s is None else milliseconds("ttl_s", ttl_s)
         while True:
             await asyncio.sleep(next(pauses))
             old = await self.get(key, default=None)
@@ -159,7 +160,7 @@ class AsyncKv:
         one member's local state, which may be out of date.
         """
         try:
-            return await self._core.query(Get(key), _decode_item, stale=stale)
+            return await self._core.query(Get(key), Item, stale=stale)
         except NotFound:
             if default is _RAISE:
                 raise
@@ -178,7 +179,7 @@ class AsyncKv:
         self, key: str, *, expect_version: int | None = None, expect_revision: int | None = None
     ) -> Deleted:
         """Delete a key. Raises NotFound, Conflict."""
-        return await self._core.command(Delete(key, expect_version, expect_revision), _decode_deleted)
+        return await self._core.command(Delete(key, expect_version, expect_revision), Deleted)
 
     async def touch(self, key: str, *, ttl_s: Duration, expect_revision: int | None = None) -> Touched:
         """Set the key to expire `ttl_s` seconds from now.
@@ -186,7 +187,7 @@ class AsyncKv:
         Its value, version and revision do not change, and watchers are not notified. Raises NotFound,
         Conflict (the key is not at `expect_revision`).
         """
-        return await self._core.command(Touch(key, _milliseconds(ttl_s), expect_revision), _decode_touched)
+        return await self._core.command(Touch(key, milliseconds("ttl_s", ttl_s), expect_revision), Touched)
 
     async def delete_prefix(self, prefix: str) -> int:
         """Delete every key that starts with `prefix` and return the count.
@@ -196,7 +197,7 @@ class AsyncKv:
         deleted = 0
         more = True
         while more:
-            step = await self._core.command(DeletePrefix(prefix), _decode_deleted_many)
+            step = await self._core.command(DeletePrefix(prefix), DeletedMany)
             deleted += step.deleted
             more = step.more
         return deleted
@@ -206,7 +207,7 @@ class AsyncKv:
 
         Raises Conflict if a comparison fails.
         """
-        return await self._core.command(Txn(tuple(writes), tuple(compare)), _decode_done)
+        return await self._core.command(Txn(tuple(writes), tuple(compare)), TxnDone)
 
     @normalized
     def watch(
@@ -269,7 +270,7 @@ class AsyncKv:
 
         Use its `revision` to watch for later changes: `watch(prefix, prefix=True, since=revision)`.
         """
-        return await self._core.query(List(prefix, limit, cursor, keys_only), _decode_page, stale=stale)
+        return await self._core.query(List(prefix, limit, cursor, keys_only), KeyPage, stale=stale)
 
     async def pages(
         self, prefix: str = "", *, limit: int | None = None, keys_only: bool = False, stale: bool = False
@@ -308,7 +309,8 @@ class BlockingKv(Blocking):
         self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S
     ) -> bytes:
         """Like `AsyncKv.update`. `function` runs on the calling thread, and may use the client."""
-        pauses, ttl_ms = _pauses(key, function, timeout_s), None if ttl_s is None else _milliseconds(ttl_s)
+        pauses = _pauses(key, function, timeout_s)
+        ttl_ms = None if ttl_s is None else milliseconds("ttl_s", ttl_s)
         while True:
             time.sleep(next(pauses))
             old = self._background.run(self._verbs.get(key, default=None))
@@ -403,9 +405,3 @@ def _from_json(item: Item) -> Any:
         return msgspec.json.decode(item.value)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise InvalidInput(f"the value of key {item.key!r} is not valid JSON: {error}") from error
-
-
-def _milliseconds(ttl_s: Duration) -> int:
-    if not 0 < (duration_s := seconds("ttl_s", ttl_s)) < 1e12:
-        raise InvalidInput(f"ttl_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
-    return max(1, round(duration_s * 1000))

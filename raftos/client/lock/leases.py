@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-import msgspec
-
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing
@@ -19,8 +17,6 @@ from raftos.state.domains.kv import LOCKED, Lock, Locked, LockFreed, LockTaken, 
 
 FREED = tag_of(LockFreed)
 _CHANGES = (tag_of(LockTaken), FREED)
-_decode_locked = msgspec.msgpack.Decoder(Locked).decode
-_decode_unlocked = msgspec.msgpack.Decoder(Unlocked).decode
 
 
 class Leases:
@@ -32,16 +28,16 @@ class Leases:
 
     async def take(self, name: str, holder: bytes, *, ttl_s: float) -> int:
         """Take a lock that is free; returns the token. Raises Conflict, LimitReached."""
-        locked = await self._core.command(Lock(name, holder, _milliseconds(ttl_s)), _decode_locked)
+        locked = await self._core.command(Lock(name, holder, _milliseconds(ttl_s)), Locked)
         return locked.token
 
     async def renew(self, name: str, token: int, *, ttl_s: float) -> None:
         """Hold a lock for `ttl_s` seconds from now. Raises NotFound, Conflict."""
-        await self._core.command(Renew(name, token, _milliseconds(ttl_s)), _decode_locked, urgent=True)
+        await self._core.command(Renew(name, token, _milliseconds(ttl_s)), Locked, urgent=True)
 
     async def release(self, name: str, token: int) -> None:
         """Release the lock held with `token`. Raises NotFound, Conflict."""
-        await self._core.command(Unlock(name, token), _decode_unlocked)
+        await self._core.command(Unlock(name, token), Unlocked)
 
     async def find(self, name: str) -> Item | None:
         """Return a lock's key, whose revision is the fencing token; None if the lock is free."""

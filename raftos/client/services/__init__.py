@@ -46,12 +46,6 @@ from raftos.state.limits import check_count
 POLL_S = 0.2
 WAIT_S = 1_800.0
 
-_decode_change = msgspec.msgpack.Decoder(ServiceChange).decode
-_decode_catalog = msgspec.msgpack.Decoder(services.Catalog).decode
-_decode_detail = msgspec.msgpack.Decoder(ServiceDetail).decode
-_decode_services = msgspec.msgpack.Decoder(services.Services).decode
-_decode_instances = msgspec.msgpack.Decoder(services.ServiceInstances).decode
-
 
 @normalized
 class AsyncServices:
@@ -117,34 +111,34 @@ class AsyncServices:
 
     async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
         command = await staged(self._core, with_options(base, argv, options), argv, options)
-        change = await self._core.command(command, _decode_change)
+        change = await self._core.command(command, ServiceChange)
         if command.volumes:
             await warn_of_namesakes(self._core, change.revision)
         return change
 
     async def restart(self, name: str) -> ServiceChange:
         """Replace all instances by a rolling update, with the current secrets. Raises NotFound, Denied."""
-        return await self._core.command(services.RestartService(name), _decode_change)
+        return await self._core.command(services.RestartService(name), ServiceChange)
 
     async def scale(self, name: str, replicas: int) -> ServiceChange:
         """Set the number of instances. Raises NotFound, Denied, Conflict."""
-        return await self._core.command(services.ScaleService(name, replicas), _decode_change)
+        return await self._core.command(services.ScaleService(name, replicas), ServiceChange)
 
     async def rollback(self, name: str, version: int | None = None) -> ServiceChange:
         """Roll out an earlier version, by default the last healthy one. Raises NotFound, Denied."""
-        return await self._core.command(services.RollBackService(name, version), _decode_change)
+        return await self._core.command(services.RollBackService(name, version), ServiceChange)
 
     async def stop(self, name: str) -> ServiceChange:
         """Drain and stop all instances; `update` or `scale` starts them again. Raises NotFound, Denied."""
-        return await self._core.command(services.StopService(name), _decode_change)
+        return await self._core.command(services.StopService(name), ServiceChange)
 
     async def remove(self, name: str) -> ServiceChange:
         """Drain and stop all instances, then delete the service. Raises NotFound, Denied."""
-        return await self._core.command(services.RemoveService(name), _decode_change)
+        return await self._core.command(services.RemoveService(name), ServiceChange)
 
     async def chown(self, name: str, principal: str) -> ServiceChange:
         """Give a service to a user, to `token:ID` or to `cluster`; for admins. Raises NotFound, Denied."""
-        return await self._core.command(services.ChownService(name, principal), _decode_change)
+        return await self._core.command(services.ChownService(name, principal), ServiceChange)
 
     async def register(
         self,
@@ -163,19 +157,19 @@ class AsyncServices:
         command = services.RegisterInstance(name, address, port, parse_check(check), zone, region, parsed)
         if check_host is not None:
             command = msgspec.structs.replace(command, check_host=check_host)
-        return await self._core.command(command, _decode_change)
+        return await self._core.command(command, ServiceChange)
 
     async def deregister(self, name: str, address: str, port: int) -> ServiceChange:
         """Remove an external instance; for operators. Raises NotFound, Denied."""
-        return await self._core.command(services.DeregisterInstance(name, address, port), _decode_change)
+        return await self._core.command(services.DeregisterInstance(name, address, port), ServiceChange)
 
     async def list(self, *, stale: bool = False) -> Sequence[Service]:
         """List services by name."""
-        return (await self._core.query(services.ListServices(), _decode_services, stale=stale)).items
+        return (await self._core.query(services.ListServices(), services.Services, stale=stale)).items
 
     async def show(self, name: str, *, stale: bool = False) -> ServiceDetail:
         """Show a service with its versions and all its instances. Raises NotFound."""
-        return await self._core.query(services.ShowService(name), _decode_detail, stale=stale)
+        return await self._core.query(services.ShowService(name), ServiceDetail, stale=stale)
 
     async def export(self, name: str) -> str:
         """A service as TOML for `raftos apply`, without variables' values. Raises NotFound, InvalidInput."""
@@ -200,11 +194,11 @@ class AsyncServices:
         """
         near = os.environ.get("RAFTOS_TASK_NODE", "") if near is None else near
         query = services.FindInstances(name, near, zone, region)
-        return (await self._core.query(query, _decode_instances, stale=stale)).items
+        return (await self._core.query(query, services.ServiceInstances, stale=stale)).items
 
     async def catalog(self, *, routed: bool = False, stale: bool = True) -> Sequence[CatalogEntry]:
         """All services, or those with a route, with their healthy instances. Works without a quorum."""
-        return (await self._core.query(services.ReadCatalog(routed), _decode_catalog, stale=stale)).items
+        return (await self._core.query(services.ReadCatalog(routed), services.Catalog, stale=stale)).items
 
     async def tls_identity(self) -> TlsIdentity:
         """A key and certificate for calling services that use mutual TLS; call it again to renew them.

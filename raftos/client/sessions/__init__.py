@@ -40,9 +40,6 @@ POLL_S = 0.2
 START_S = 120.0
 CLOSE_S = 15.0
 
-_decode = msgspec.msgpack.Decoder(SessionDetail).decode
-_decode_page = msgspec.msgpack.Decoder(SessionPage).decode
-
 
 @normalized
 class AsyncSessions:
@@ -85,17 +82,17 @@ class AsyncSessions:
             secrets=secret_variables(secrets) or msgspec.UNSET,
             access=msgspec.UNSET if access == "none" else access,
         )
-        return await self._core.command(command, _decode)
+        return await self._core.command(command, SessionDetail)
 
     async def show(self, session: str) -> SessionDetail:
         """Show a session. Raises NotFound."""
-        return await self._core.query(ShowSession(session), _decode)
+        return await self._core.query(ShowSession(session), SessionDetail)
 
     async def list(self, *, closed: bool = False, stale: bool = False) -> Sequence[SessionDetail]:
         """List open sessions, the latest first; with `closed`, also recently closed ones."""
         items, cursor = [], None
         while True:
-            page = await self._core.query(ListSessions(closed, cursor=cursor), _decode_page, stale=stale)
+            page = await self._core.query(ListSessions(closed, cursor=cursor), SessionPage, stale=stale)
             items += page.items
             if (cursor := page.cursor) is None:
                 return items
@@ -112,7 +109,7 @@ class AsyncSessions:
     async def extend(self, session: str, duration_s: Duration) -> SessionDetail:
         """Add to the duration of your session. Raises NotFound, Denied, Conflict, LimitReached."""
         return await self._core.command(
-            ExtendSession(session, round(seconds("duration_s", duration_s) * 1000)), _decode
+            ExtendSession(session, round(seconds("duration_s", duration_s) * 1000)), SessionDetail
         )
 
     async def close(self, session: str) -> SessionDetail:

@@ -66,14 +66,6 @@ from raftos.state.domains.tasks.types import (
 
 MAX_PAGE = 1_000
 
-_decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
-_decode_detail = msgspec.msgpack.Decoder(TaskDetail).decode
-_decode_page = msgspec.msgpack.Decoder(Page).decode
-_decode_submissions = msgspec.msgpack.Decoder(SubmissionPage).decode
-_decode_cancelled = msgspec.msgpack.Decoder(Cancelled).decode
-_decode_defaults = msgspec.msgpack.Decoder(TaskDefaults).decode
-_decode_retried = msgspec.msgpack.Decoder(Retried).decode
-
 
 @normalized
 class AsyncTasks:
@@ -169,11 +161,11 @@ class AsyncTasks:
     async def _create(self, command: Submit) -> Submitted:
         """Submit tasks; if rejected, retry without the options that older clusters do not need."""
         try:
-            return await self._core.command(command, _decode_submitted)
+            return await self._core.command(command, Submitted)
         except (NotEnabled, InvalidInput):
             if (plain := without_hints(command.spec)) == command.spec:
                 raise
-        return await self._core.command(msgspec.structs.replace(command, spec=plain), _decode_submitted)
+        return await self._core.command(msgspec.structs.replace(command, spec=plain), Submitted)
 
     async def _send(self, command: Submit, parts: Sequence[_Part]) -> Submitted:
         done = await self._create(command)
@@ -207,7 +199,7 @@ class AsyncTasks:
             try:
                 done = await self._core.command(
                     Extend(done.id, count=count, items=items, more=place < total, at=done.count),
-                    _decode_submitted,
+                    Submitted,
                 )
             except Conflict:
                 # Another client with the same idempotency key is submitting the rest of the array, or has
@@ -217,7 +209,7 @@ class AsyncTasks:
 
     async def show(self, task: str, *, stale: bool = False) -> TaskDetail:
         """Show a task, or a submission as a whole. Raises NotFound."""
-        return await self._core.query(Show(task), _decode_detail, stale=stale)
+        return await self._core.query(Show(task), TaskDetail, stale=stale)
 
     async def show_many(self, tasks: Sequence[str]) -> Sequence[TaskDetail]:
         """Show several tasks with few round trips, in order. Tasks that do not exist are left out."""
@@ -249,7 +241,7 @@ class AsyncTasks:
         while left is None or left > 0:
             size = MAX_PAGE if left is None else min(left, MAX_PAGE)
             query = List(state, node, submission, size, cursor, kind or UNSET, name or UNSET, owner or UNSET)
-            page = await self._core.query(query, _decode_page, stale=stale)
+            page = await self._core.query(query, Page, stale=stale)
             yield page.items
             cursor = page.cursor
             if cursor is None:
@@ -295,7 +287,7 @@ class AsyncTasks:
         query = ListSubmissions(state, limit=limit, kind=kind or UNSET, name=name or UNSET)
         items: builtins.list[SubmissionRow] = []
         while True:
-            page = await self._core.query(query, _decode_submissions, stale=stale)
+            page = await self._core.query(query, SubmissionPage, stale=stale)
             items += page.items
             if page.cursor is None or len(items) >= limit:
                 return items[:limit]
@@ -434,26 +426,26 @@ class AsyncTasks:
 
     async def cancel(self, task: str) -> Cancelled:
         """Cancel a task or the rest of a submission. Raises NotFound, Conflict (already finished)."""
-        return await self._core.command(Cancel(task), _decode_cancelled)
+        return await self._core.command(Cancel(task), Cancelled)
 
     async def retry(self, task: str) -> Retried:
         """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
-        done = await self._core.command(Retry(task), _decode_retried)
+        done = await self._core.command(Retry(task), Retried)
         count = done.count
         # Each command retries a limited number of tasks. Conflict means that none were left to retry.
         with suppress(Conflict):
             while done.more:
-                done = await self._core.command(Retry(task), _decode_retried)
+                done = await self._core.command(Retry(task), Retried)
                 count += done.count
         return Retried(done.id, count, more=False)
 
     async def defaults(self) -> TaskDefaults:
         """The cluster's defaults for task options."""
-        return await self._core.query(GetDefaults(), _decode_defaults)
+        return await self._core.query(GetDefaults(), TaskDefaults)
 
     async def set_defaults(self, *, on_disconnect: OnDisconnect) -> TaskDefaults:
         """Set the defaults for tasks submitted from now on; admins only. Raises NotEnabled below level 6."""
-        return await self._core.command(SetDefaults(on_disconnect), _decode_defaults)
+        return await self._core.command(SetDefaults(on_disconnect), TaskDefaults)
 
     async def output(
         self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False

@@ -134,9 +134,7 @@ class EtcdService:
 
     async def query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
         is_stale = stale and self._has_caught_up
-        [found] = await self.member.query(who, [query], "stale" if is_stale else "linearizable", deadline)
-        if isinstance(found, RaftosError):
-            raise found
+        found = await self.member.query_one(who, query, deadline, "stale" if is_stale else "linearizable")
         self._has_caught_up = True
         return found
 

@@ -17,7 +17,7 @@ from xml.etree.ElementTree import Element as Node
 
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, TooLarge, Unavailable
+from raftos.errors import Conflict, InvalidInput, NotFound, TooLarge, Unavailable
 from raftos.files.manager import Files
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import tags
@@ -97,10 +97,7 @@ class Call:
         """Run a linearizable query as the client. Raises RaftosError."""
         member = self.space.member
         deadline = time.monotonic() + member.config.request_timeout_ms / 1000
-        [found] = await member.query(self.who, [query], "linearizable", deadline)
-        if isinstance(found, RaftosError):
-            raise found
-        return found
+        return await member.query_one(self.who, query, deadline)
 
     async def commit(self, command: Command, answer: type[Value]) -> Value:
         """Commit a command as the client, and return its result. Raises RaftosError."""

@@ -147,11 +147,7 @@ class AccessService:
             return Revoked(0)  # A retry: the hash has a random salt.
         if not await self._is_password(user, request.current, who.address):
             raise Denied("the current password is wrong; an admin can set a new one with `raftos user put`")
-        [outcome] = await self._member.submit(
-            MEMBER, [(None, SetPassword(who.token, request.new_hash))], deadline
-        )
-        if isinstance(outcome, RaftosError):
-            raise outcome
+        outcome = await self._member.submit_own(SetPassword(who.token, request.new_hash), deadline)
         return msgspec.msgpack.decode(outcome, type=dict[str, Revoked])["ok"]
 
     async def _login_response(self, token: keys.Credential, deadline: float) -> LoggedIn:

@@ -13,14 +13,14 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, TooLarge, Unavailable
+from raftos.errors import Conflict, InvalidInput, NotFound, TooLarge, Unavailable
 from raftos.ledger.sandbox import Outcome, evaluate
 from raftos.member.auth.ownership import origin_of
 from raftos.member.auth.signatures import check_signatures
 from raftos.member.member import Member
 from raftos.rpc import contracts as rpc
 from raftos.rpc.base import MEMBER, Identity
-from raftos.state.command import Command, Query
+from raftos.state.command import Command
 from raftos.state.domains import ledger
 from raftos.state.domains.access.names import holder_name
 from raftos.state.domains.ledger import records
@@ -65,8 +65,10 @@ class ContractService:
             )
         except Conflict:
             with suppress(NotFound):  # A retry finds the contract that its first attempt made.
-                stored = await self._read(ledger.GetContract(request.name), deadline)
-                found: ledger.Account = await self._read(ledger.GetAccount(request.name), deadline)
+                stored = await self._member.query_one(MEMBER, ledger.GetContract(request.name), deadline)
+                found: ledger.Account = await self._member.query_one(
+                    MEMBER, ledger.GetAccount(request.name), deadline
+                )
                 if (stored.source, stored.state, found.unit, found.principal) == (
                     request.source,
                     state,
@@ -86,11 +88,11 @@ class ContractService:
             if payment.credit != name:
                 raise InvalidInput(f"the payment must credit the contract {shown(name)}")
             await check_signatures([payment])
-        unit = (await self._read(ledger.GetAccount(name), deadline)).unit
+        unit = (await self._member.query_one(MEMBER, ledger.GetAccount(name), deadline)).unit
         memo = f"{request.function} {sha256(_json([request.args, payment]).encode()).hexdigest()}"
         entry = ledger.LedgerEntry("call", f"{self._caller(who)} {request.id}", name, name, 0, unit, memo)
         async with self._turn(who, deadline):
-            contract = await self._read(ledger.GetContract(name), deadline)
+            contract = await self._member.query_one(MEMBER, ledger.GetContract(name), deadline)
             while (receipt := self._member.read_now(lambda db: records.repeated(db, entry))) is None:
                 outcome = await self._evaluate(contract, request.function, request.args, who, payment)
                 state = contract.state if outcome.state is None else _json(outcome.state)
@@ -99,7 +101,7 @@ class ContractService:
                 try:
                     return msgspec.convert(await self._commit(command, deadline), ledger.Receipt)
                 except Conflict:
-                    contract = await self._read(ledger.GetContract(name), deadline)
+                    contract = await self._member.query_one(MEMBER, ledger.GetContract(name), deadline)
                     if contract.version == command.version:
                         raise
         return receipt
@@ -139,14 +141,6 @@ class ContractService:
         }
         return await evaluate(contract.source, function, context)
 
-    async def _read(self, query: Query, deadline: float) -> Any:
-        [answer] = await self._member.query(MEMBER, [query], "linearizable", deadline)
-        if isinstance(answer, RaftosError):
-            raise answer
-        return answer
-
     async def _commit(self, command: Command, deadline: float) -> Any:
-        [outcome] = await self._member.submit(MEMBER, [(None, command)], deadline)
-        if isinstance(outcome, RaftosError):
-            raise outcome
+        outcome = await self._member.submit_own(command, deadline)
         return msgspec.msgpack.decode(outcome)["ok"]

@@ -10,13 +10,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any
 
-from raftos.errors import Moving, RaftosError
+from raftos.errors import Moving
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
 from raftos.rpc.chunks import StoreReport
-from raftos.state.command import Query
 from raftos.state.domains import files
 from raftos.state.domains.files.queries import any_chunk
 
@@ -48,7 +46,7 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
 
     Raises Moving at the deadline, or Unavailable.
     """
-    stores: files.Keepers = await _query(member, files.Stores(), deadline)
+    stores: files.Keepers = await member.query_one(MEMBER, files.Stores(), deadline)
     store = next((each for each in stores.items if each.member == member_id), None)
     # Check whether the cluster has any file chunks, including those of unfinished uploads.
     _, has_chunks = await member.read_at_once(any_chunk)
@@ -58,7 +56,7 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
         leaving = files.Enroll(store.member, store.zone, store.capacity_bytes, leaving=True)
         await member.submit_own(leaving, deadline)
     while True:
-        groups: files.AllGroups = await _query(member, files.Groups(), deadline)
+        groups: files.AllGroups = await member.query_one(MEMBER, files.Groups(), deadline)
         reports = {each: report.store for each, report in (await member.reports()).items() if report.store}
         reason = removal_blocker(member_id, groups.items, reports)
         if not reason:
@@ -69,10 +67,3 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
                 "files, and restarting the member cancels its removal"
             )
         await asyncio.sleep(POLL_INTERVAL_S)
-
-
-async def _query(member: Member, query: Query, deadline: float) -> Any:
-    [result] = await member.query(MEMBER, [query], "linearizable", deadline)
-    if isinstance(result, RaftosError):
-        raise result
-    return result

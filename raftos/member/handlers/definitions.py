@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import asdict
 
-from raftos.errors import BY_CODE, RaftosError
+from raftos.errors import BY_CODE
 from raftos.member.auth.ownership import origin_of
 from raftos.member.member import Member
 from raftos.rpc import definitions as rpc
@@ -44,9 +44,7 @@ class DefinitionService:
         return member.read_now(partial(_compare_trigger, command, who))
 
     async def history(self, request: rpc.GetHistory, who: Identity, deadline: float) -> rpc.ServiceHistory:
-        [service] = await self._member.query(who, [ShowService(request.name)], "linearizable", deadline)
-        if isinstance(service, RaftosError):
-            raise service
+        service = await self._member.query_one(who, ShowService(request.name), deadline)
         return self._member.read_now(partial(_history, service))
 
 

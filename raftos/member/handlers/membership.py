@@ -37,7 +37,6 @@ from raftos.errors import (
     InvalidInput,
     LimitReached,
     NotFound,
-    RaftosError,
     StartupError,
     Unavailable,
 )
@@ -59,7 +58,6 @@ from raftos.rpc.cluster import (
     Role,
     ShowMembers,
 )
-from raftos.state.command import Query
 from raftos.state.domains import members
 from raftos.state.domains.access import Use
 
@@ -161,7 +159,7 @@ class MembershipService:
         )
         announced.validate()
         try:
-            owner = await self._query(members.Get(name=newcomer.name), deadline)
+            owner = await self._member.query_one(MEMBER, members.Get(name=newcomer.name), deadline)
         except NotFound:
             owner = None
         if owner is not None:
@@ -247,7 +245,9 @@ class MembershipService:
         for known in (*(item for item in items if item.id == target), *items):
             if target in {known.id, known.name}:
                 return known
-        removed: members.RemovedMembers = await self._query(members.ListRemoved(), deadline)
+        removed: members.RemovedMembers = await self._member.query_one(
+            MEMBER, members.ListRemoved(), deadline
+        )
         for gone in removed.items:
             if target in {gone.id, gone.name}:
                 return _non_member(gone.id, gone.name)
@@ -273,13 +273,6 @@ class MembershipService:
             peer_address=known.peer_address if known else "",
             endpoint=known.endpoint if known else "",
         )
-
-    async def _query(self, query: Query, deadline: float) -> Any:
-        """Run a linearizable query. Raises the query's error, or Unavailable."""
-        [result] = await self._member.query(MEMBER, [query], "linearizable", deadline)
-        if isinstance(result, RaftosError):
-            raise result
-        return result
 
 
 def _role_of(member_id: str, status: Status) -> Role:

@@ -52,9 +52,7 @@ class SecretService:
             await self._add_key(deadline)
         nonce = request_id or os.urandom(REQUEST_ID_BYTES)
         command = encrypt(request.name, request.value, nonce, self._member.read_now(self._current_key))
-        [outcome] = await self._member.submit(MEMBER, [(request_id, command)], deadline)
-        if isinstance(outcome, RaftosError):
-            raise outcome
+        outcome = await self._member.submit_own(command, deadline, request_id)
         return msgspec.msgpack.decode(outcome, type=dict[str, Secret])["ok"]
 
     async def get(self, request: rpc.GetSecret, _who: Identity, deadline: float) -> rpc.SecretValue:

@@ -102,9 +102,7 @@ class RepairWatcher:
         if is_early or status.member_id not in status.voters:
             return
         deadline = time.monotonic() + CHANGE_S
-        [removed] = await member.query(MEMBER, [members.ListRemoved()], "linearizable", deadline)
-        if isinstance(removed, RaftosError):
-            raise removed
+        removed = await member.query_one(MEMBER, members.ListRemoved(), deadline)
         status, records = member.consensus.status(), member.roster.all_records()
         silent = [each for each in contents.replaceable if each in status.voters and each in records]
         if not silent or has_taken_a_place(member.config, contents.joined_s, status.removed, removed.items):

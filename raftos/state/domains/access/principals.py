@@ -93,6 +93,11 @@ def belongs_to(db: sqlite3.Connection, origin: Origin, principal: str) -> bool:
     return origin.principal == principal and origin.number == number_of(db, principal)
 
 
+def caller_of(origin: Origin | msgspec.UnsetType) -> Origin:
+    """A command without an origin comes from the cluster itself."""
+    return Origin(CLUSTER_PRINCIPAL) if origin is msgspec.UNSET else origin
+
+
 def is_owner(db: sqlite3.Connection, caller: Origin, stored: Origin) -> bool:
     """Whether the caller owns stored work. A JWT or task credential owns only what it created.
 

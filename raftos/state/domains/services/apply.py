@@ -12,7 +12,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
+from raftos.state.domains.access import OriginField, principals
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import External, ServiceRecord, Template
 from raftos.state.domains.services.settings import DEFAULT_CPU, MAX_EXTERNAL, SERVICES, Route, ServiceSettings
@@ -51,15 +51,11 @@ ON CONFLICT (service, address, port) DO UPDATE SET options = ?4
 _DEREGISTER = "DELETE FROM service_externals WHERE service = ? AND address = ? AND port = ?"
 
 
-def _caller(origin: OriginField) -> Origin:
-    return Origin(CLUSTER_PRINCIPAL) if origin is msgspec.UNSET else origin
-
-
 def editable(
     db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
 ) -> ServiceRecord | Rejected:
     """The service, if the caller may change it."""
-    record, caller = records.load(db, name), _caller(origin)
+    record, caller = records.load(db, name), principals.caller_of(origin)
     if record is None:
         return records.missing(name)
     if caller.delegate:
@@ -85,10 +81,12 @@ def _editable_or_new(
     if records.load(db, command.name) is None:
         if context.counts[SERVICES] >= context.most[SERVICES]:
             return Rejected("limit_reached", f"the quota `{SERVICES}` of {context.most[SERVICES]} is reached")
-        if reason := principals.launch_refusal(db, _caller(command.origin)):
+        if reason := principals.launch_refusal(db, principals.caller_of(command.origin)):
             return Rejected("denied", f"the service cannot run: {reason}")
         rollout = Rollout(0, "complete", context.time_ms)
-        return ServiceRecord(command.name, command.owner, _caller(command.origin), settings, rollout)
+        return ServiceRecord(
+            command.name, command.owner, principals.caller_of(command.origin), settings, rollout
+        )
     record = editable(db, command.name, command.origin)
     return record if isinstance(record, Rejected) else refuse_mode(record, settings) or record
 

@@ -10,7 +10,7 @@ import msgspec
 from raftos.levels import SESSIONS_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
+from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
 from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.sessions import queries
@@ -47,12 +47,8 @@ _REMEDIES = {
 }
 
 
-def _caller(command: OpenSession | ExtendSession) -> Origin:
-    return Origin(CLUSTER_PRINCIPAL) if command.origin is msgspec.UNSET else command.origin
-
-
 def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -> Result:
-    origin, where = _caller(command), {**command.where, TMUX: "yes"}
+    origin, where = principals.caller_of(command.origin), {**command.where, TMUX: "yes"}
     if principals.needs_isolation(db, origin):
         where |= {ISOLATED: "yes"} if command.unenforced else {ISOLATED: "yes", PRIVATE_UIDS: "yes"}
     if not command.unenforced:
@@ -102,7 +98,7 @@ def _obstacle(db: sqlite3.Connection, spec: Spec) -> str:
 def apply_extend(db: sqlite3.Connection, command: ExtendSession, context: Context) -> Result:
     if (record := queries.load(db, command.id)) is None:
         return Rejected("not_found", queries.missing(command.id))
-    if not principals.is_owner(db, _caller(command), record.origin):
+    if not principals.is_owner(db, principals.caller_of(command.origin), record.origin):
         return Rejected("denied", f"only its owner can extend session {command.id}")
     if record.state not in {"pending", "running"}:
         return Rejected("conflict", f"session {command.id} is {record.state}; open a new one")

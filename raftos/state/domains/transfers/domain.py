@@ -5,13 +5,12 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-import msgspec
 from msgspec.structs import replace
 
 from raftos.levels import TRANSFERS_SINCE, VOLUME_PATHS_SINCE
 from raftos.state.command import Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.files.apply import check_target
@@ -40,7 +39,7 @@ _STEPS = {
 
 
 def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context) -> Result:
-    caller = Origin(CLUSTER_PRINCIPAL) if command.origin is msgspec.UNSET else command.origin
+    caller = principals.caller_of(command.origin)
     if caller.delegate:
         return Rejected(
             "denied", "a JWT or task credential cannot transfer a volume; use a login's own token"

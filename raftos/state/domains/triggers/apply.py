@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import sqlite3
 
-import msgspec
 from msgspec.structs import replace
 
 from raftos.common.cron import time_text
 from raftos.levels import OUTCOMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
+from raftos.state.domains.access import OriginField, principals
 from raftos.state.domains.tasks import MAX_BULK, Submit
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
@@ -41,15 +40,11 @@ _PUSH_FIRST = (
 )
 
 
-def _caller(origin: OriginField) -> Origin:
-    return Origin(CLUSTER_PRINCIPAL) if origin is msgspec.UNSET else origin
-
-
 def editable(
     db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
 ) -> TriggerRecord | Rejected:
     """The trigger, if the caller may change it."""
-    record, caller = records.load(db, name), _caller(origin)
+    record, caller = records.load(db, name), principals.caller_of(origin)
     if record is None:
         return records.missing(name)
     if caller.delegate:
@@ -80,9 +75,11 @@ def _drop(db: sqlite3.Connection, statement: str, name: str, context: Context) -
 def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> TriggerRecord | Rejected:
     if context.counts[TRIGGERS] >= context.most[TRIGGERS]:
         return Rejected("limit_reached", f"the quota `{TRIGGERS}` of {context.most[TRIGGERS]} is reached")
-    if reason := principals.launch_refusal(db, _caller(command.origin)):
+    if reason := principals.launch_refusal(db, principals.caller_of(command.origin)):
         return Rejected("denied", f"the trigger cannot run: {reason}")
-    return TriggerRecord(command.name, command.owner, _caller(command.origin), settings_of(command))
+    return TriggerRecord(
+        command.name, command.owner, principals.caller_of(command.origin), settings_of(command)
+    )
 
 
 def _cancel_unstarted(

@@ -5,13 +5,12 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Iterator
 
-import msgspec
 from msgspec.structs import astuple, replace
 
 from raftos.levels import OWN_NAMES_SINCE, VOLUME_PATHS_SINCE, VOLUMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.volumes.types import (
     ANSWERS,
     MAX_VOLUMES,
@@ -165,7 +164,7 @@ def apply_chown(db: sqlite3.Connection, command: ChownVolume, context: Context) 
 
 
 def apply_remove(db: sqlite3.Connection, command: RemoveVolume, context: Context) -> Result:
-    caller = Origin(CLUSTER_PRINCIPAL) if command.origin is msgspec.UNSET else command.origin
+    caller = principals.caller_of(command.origin)
     volume = editable(db, command.name, caller)
     if caller.delegate and volume != _missing(command.name):
         return Rejected("denied", "a JWT or task credential cannot remove a volume; use a login's own token")
