@@ -448,12 +448,14 @@ class FileSystem:
         raise failure(errno.ESTALE)
 
     async def open(self, call: Call, flags: int) -> bytes:
-        """Without a write grant, O_RDWR still lets a program read and lock, and only its writes fail."""
-        if flags & (os.O_WRONLY | os.O_TRUNC):
-            await self._store.require_writable(self._nodes[call.node].path)
+        """Without a write grant, an `open` that changes nothing succeeds, so that a program can lock."""
         is_writable = flags & os.O_ACCMODE != os.O_RDONLY and await self._may_write(self._nodes[call.node])
-        file = self._file_of(await self._newest(call))
-        if not flags & os.O_TRUNC:
+        node = await self._newest(call)
+        if flags & os.O_TRUNC and node.inode.size_bytes and not is_writable:
+            await self._store.require_writable(node.path)
+            is_writable = True
+        file = self._file_of(node)
+        if not (flags & os.O_TRUNC and is_writable):
             return self._describe(file, flags, is_writable=is_writable)
         async with file.locked():
             self._locks.require_held()
@@ -476,7 +478,7 @@ class FileSystem:
     ) -> bytes:
         file, is_writable = self._descriptors[handle]
         if not is_writable:
-            raise failure(errno.EACCES)
+            raise Denied(f"your role or grants did not allow writing {file.path!r} when it was opened")
         async with file.locked():
             self._locks.require_held()
             is_append = flags & os.O_APPEND and not origin & WRITE_CACHE

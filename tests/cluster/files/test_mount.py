@@ -296,11 +296,12 @@ def test_restricted_user_works_in_a_home(cluster, tmp_path):
 def test_forbidden_write_fails_before_close(cluster, files, tmp_path, role):
     for name in ("file", "own"):
         files.put(f"{ROOT}/{name}", b"old")
+    files.put(f"{ROOT}/lock", b"")
     with cluster.client() as admin:
         admin.access.set_policy("reader", read=[f"files:{ROOT}"], write=[f"files:{ROOT}/own"])
         token = admin.access.create_token(role, policies=["reader"]).token
     with mounted(cluster, ROOT, mount := tmp_path / "mount", RAFTOS_TOKEN=token):
-        for name, mode in (("new", "w"), ("file", "w"), ("file", "a"), ("file", "w+")):
+        for name, mode in (("new", "w"), ("file", "w"), ("file", "w+")):
             with fails_with(errno.EACCES):
                 (mount / name).open(mode)
         assert [os.access(mount / each, os.W_OK) for each in ("", "file", "own")] == [0, 0, role == "user"]
@@ -309,6 +310,9 @@ def test_forbidden_write_fails_before_close(cluster, files, tmp_path, role):
                 with fails_with(errno.EACCES):
                     change()
             assert file.read() == b"old"
+        for target in (">>file", ">>lock", ">lock"):
+            script = f"exec 9{target}; flock 9 && echo locked; echo new >&9 || echo denied; cat file lock"
+            assert subprocess.check_output(["sh", "-c", script], cwd=mount) == b"locked\ndenied\nold"
 
 
 def test_only_an_existing_folder_is_mounted(cluster, files, tmp_path):
