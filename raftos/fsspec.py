@@ -78,6 +78,16 @@ def _follow(files: BlockingFiles, path: str) -> Any:
     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
 
 
+def _follow_or_keep(files: BlockingFiles, path: str) -> Any:
+    """A link that leads to no file must not abort the download of its tree."""
+    try:
+        return _follow(files, path)
+    except (OSError, Conflict, Denied, InvalidInput) as error:
+        file = files.open(path)
+        _log.warning("the link %r is downloaded as a file that contains its target: %s", path, error)
+        return file
+
+
 class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """A cluster's files. The options are those of `Client`, and each process resolves the omitted ones."""
 
@@ -122,7 +132,7 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             status = self.files.status(path)
         if status.kind == "file" and status.size_bytes <= MAX_TARGET_BYTES:
             # A link that leads to no file is reported as it is stored.
-            with suppress(OSError), _os_errors(path), _follow(self.files, path) as file:
+            with suppress(OSError, InvalidInput), _os_errors(path), _follow(self.files, path) as file:
                 if (target := file.raw.opened.path) != path:
                     status = self.files.status(target)
         return _info(path, status)
@@ -217,6 +227,9 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with _os_errors(source):
                     self.files.mv(source, target, replace=True)
 
+    def get_file(self, *args: Any, **options: Any) -> None:
+        super().get_file(*args, follow=_follow_or_keep, **options)
+
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **_: Any) -> None:
         with self.open(path, "xb" if mode == "create" else "wb") as file:
             file.write(value)
@@ -255,10 +268,11 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
     def __init__(self, fs: RaftosFileSystem, path: str, mode: str, **options: Any) -> None:
         if mode not in {"rb", "wb", "ab", "xb"}:
             raise NotImplementedError(f"fsspec has no mode {mode!r}; use `client.files.open`")
+        follow = options.pop("follow", _follow)
         with _os_errors(path, errno.EEXIST if mode == "xb" else errno.EISDIR):
             if mode == "ab" and fs.exists(path):
                 path = _follow(fs.files, path).raw.opened.path
-            self._file = _follow(fs.files, path) if mode == "rb" else fs.files.open(path, mode)  # type: ignore[call-overload]
+            self._file = follow(fs.files, path) if mode == "rb" else fs.files.open(path, mode)  # type: ignore[call-overload]
         options["size"] = self._file.raw.opened.size_bytes if mode == "rb" else None
         super().__init__(fs, path, mode, **{"cache_type": "none"} | options)
         self.loc = self._file.tell()

@@ -73,6 +73,21 @@ def test_links_to_files_are_followed(fs, tmp_path):
     assert fs.find("/") == ["/d/a", "/d/e/a"]
 
 
+@pytest.mark.parametrize("target", ["/d/a", "missing", "../d", "link", "file/below", "a\tb"])
+def test_tree_with_a_link_to_no_file_is_copied_and_downloaded(fs, tmp_path, caplog, target):
+    (tree := tmp_path / "tree").mkdir()
+    (tree / "file").write_text("data")
+    (tree / "good").symlink_to("file")
+    (tree / "link").symlink_to(target)
+    fs.files.sync(tree, "/tree", links=True)
+    fs.copy("/tree", "/copy", recursive=True)
+    fs.get("/copy", str(out := tmp_path / "out"), recursive=True)
+    assert [each.read_text() for each in sorted(out.iterdir())] == ["data", "data", target]
+    assert "/copy/link" in caplog.text
+    with pytest.raises(FileNotFoundError):
+        fs.get_file("/copy/missing", str(out / "missing"))
+
+
 def test_reader_continues_after_its_file_was_moved_or_replaced(fs):
     fs.pipe("/f", content := random.Random(1).randbytes(900_000))
     with fs.files.open("/f") as file:
