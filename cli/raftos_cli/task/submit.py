@@ -61,6 +61,8 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
                     f"the key {options['key']!r} belongs to task {submitted.id}, which has a different "
                     "command or different items; nothing new was submitted"
                 )
+            if options["key"] is not None:
+                _warn_of_foreign_key(run, client, submitted.id)
             if wait:
                 return wait_for_task(run, client, submitted.id, may_retry=bool(options["retries"]))
             run.output.data(submitted, lambda: submitted.id)
@@ -77,6 +79,18 @@ def warn_of_unknown_node(run: Invocation, client: Client, node: str | None) -> N
         if node is not None and node not in (names := [each.name for each in client.machines.list()]):
             close = "".join(f" Did you mean {name!r}?" for name in get_close_matches(node, names, 1, 0.5))
             run.output.warn(f"no node {node!r} runs tasks, so the task waits until one joins.{close}")
+
+
+def _warn_of_foreign_key(run: Invocation, client: Client, id: str) -> None:
+    """Reads only the latest visible submissions of this name, because a search by key scans them all."""
+    with suppress(RaftosError):  # The task is submitted, so this must not fail.
+        own = client.tasks.show(id)
+        earlier = [row.id for row in client.tasks.submissions(name=own.name) if int(row.id) < int(id)]
+        if other := next((each for each in client.tasks.show_many(earlier) if each.key == own.key), None):
+            run.output.warn(
+                f"task {other.id} of {other.owner!r} also has the key {own.key!r}; "
+                f"each user or token has its own keys, so task {id} is separate"
+            )
 
 
 def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str, Any]) -> bool:
