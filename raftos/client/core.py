@@ -326,7 +326,8 @@ def _query_string(request: msgspec.Struct) -> str:
     return "?" + urlencode(pairs, errors="surrogatepass") if pairs else ""
 
 
-_decoders: dict[object, Callable[[msgspec.Raw], Any]] = {}
+_decoders: dict[object, Callable[[msgspec.Raw], Any]] = {bytes: bytes}
+"""By type. `bytes` leaves a result encoded."""
 
 
 def _decoder(decode: Decode[Value]) -> Callable[[msgspec.Raw], Value]:

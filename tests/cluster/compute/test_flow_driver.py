@@ -83,12 +83,13 @@ def test_following_client_submits_the_steps_under_its_own_uid(ann):
     assert results["early"] == results["late"] > 0
 
 
-def test_all_steps_share_a_uid_and_home_without_a_client(ann):
+def test_all_steps_share_a_uid_and_home_without_a_client(ann, caplog):
     step = """[steps.{}]\nafter = "{}"\ncommand = 'echo \\"$(id -u) $HOME\\" > $RAFTOS_RESULT'\n"""
     steps = {"early": "split", "late": "parts", "last": "sizes"}
     write({"flow.toml": SPLIT + CHAIN + "".join(step.format(*each) for each in steps.items())})
     results = {step.name: step.result for step in outcome(ann, ann.flows.submit("flow.toml").id).steps}
     assert results["early"] == results["late"] == results["last"] is not None
+    assert "has no driver" not in caplog.text
 
 
 def test_driver_adopts_a_step_that_the_client_did_not_record(ann):
