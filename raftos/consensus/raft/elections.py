@@ -130,6 +130,17 @@ class Elections:
         self._election_deadline = core.now + (0.5 + core.random.random()) * core.timings.election_s
         core.engine.campaign(core.now)
 
+    def linked(self, peer: str) -> None:
+        """Repeat a candidate's vote request, which may have been lost with the previous link.
+
+        After a slow sync of its own vote, the candidate would otherwise wait up to `MAX_VOTE_WAIT_S` in vain.
+        """
+        core = self._core
+        if core.engine.is_candidate and peer in core.others and peer not in self._votes:
+            core.send_after_sync(
+                peer, VoteRequest(core.term, core.journal.last_index, core.journal.last_term)
+            )
+
     def handle_pre_vote(self, peer: str, question: PreVote) -> None:
         """Respond to a pre-vote request, without changing this member's term or vote."""
         granted = self._would_vote(question)

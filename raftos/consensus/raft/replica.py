@@ -157,6 +157,7 @@ class Replica:
             self.core.link(peer, generation)
             self.replication.linked(peer)
             self.core.engine.linked(peer)
+            self.elections.linked(peer)
             self._tick_needed = True
 
     def unlinked(self, now: float, peer: str, generation: int) -> None:

@@ -58,6 +58,21 @@ def test_member_that_syncs_its_vote_grants_no_pre_vote():
     assert [frame.message.granted for frame in wire.waiting(PreVoteAnswer)] == [False]
 
 
+def test_vote_request_is_repeated_on_a_new_link_once_the_vote_is_durable():
+    wire = Wire(2)
+    wire.members["a"].disk_stuck = True
+    wire["a"].elections._election_deadline = wire.now
+    wire.tick("a")
+    wire.deliver()
+    wire.pass_time(2)
+    wire.unlink("a", "b")
+    wire.link("a", "b")
+    assert not wire.waiting(VoteRequest)
+    wire.repair_disk("a")
+    wire.deliver()
+    assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
+
+
 @contextmanager
 def simulated(seed, members, folder):
     plan = Plan(members=members)
