@@ -96,6 +96,6 @@ def test_cancellations_and_timeouts_neither_leak_nor_exceed_the_capacity(seed):
         outcomes = await asyncio.gather(*(use() for _ in range(200)), return_exceptions=True)
         assert set(map(type, outcomes)) == {type(None), TimeoutError, Overloaded}
         assert max(peaks) <= 16
-        assert (len(queue), queue.in_use) == (0, 0)
+        assert (len(queue), queue.in_use, queue._free_bytes, queue._queued) == (0, 0, 50, {})
 
     asyncio.run(main())

@@ -2,25 +2,46 @@
 
 import time
 from contextlib import closing
+from functools import partial
 from itertools import product
 from types import SimpleNamespace
 
 import pytest
 
 from raftos.errors import Denied, NotFound
+from raftos.levels import LEVEL
+from raftos.member.policy import table
 from raftos.member.policy.events import audience_of, check_watch
 from raftos.member.policy.roles import rule_for
 from raftos.rpc.base import Identity
 from raftos.rpc.beacons import Announce, ListTopic
+from raftos.scheduler.secrets import read_secrets
 from raftos.state import db_files, storage
 from raftos.state.command import tag_of
-from raftos.state.domains import chat, etcd, files, kv, ledger, services, tasks, triggers, volumes
-from raftos.state.domains.access import Origin, PutUser
+from raftos.state.domains import (
+    agents,
+    chat,
+    etcd,
+    files,
+    inodes,
+    kv,
+    ledger,
+    secrets,
+    services,
+    sessions,
+    tasks,
+    transfers,
+    triggers,
+    usage,
+    volumes,
+)
+from raftos.state.domains.access import USER_ROLES, Origin, PutUser
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
+from raftos.state.domains.tasks.summaries import Summarize
 from tests.unit.api.restricted import restricted_token, run
 from tests.unit.enabling import enabled
-from tests.unit.state.feeder import Feeder
+from tests.unit.state.feeder import START_MS, Feeder
 from tests.unit.state.files import claim, put
 
 SPEC = tasks.Spec(("true",))
@@ -46,12 +67,26 @@ def db(tmp_path_factory):
         enabled(feeder.machine)
         for key, owner, task in (("a", "ann", ANNS_TASK), ("b", "bob", BOBS_TASK)):
             feeder.ok(PutUser(owner, "admin"))
-            assert feeder.ok(tasks.Submit(SPEC, key=key, origin=Origin(f"user:{owner}")))["id"] == task
+            assert (
+                feeder.ok(tasks.Submit(SPEC, key=key, owner=owner, origin=Origin(f"user:{owner}")))["id"]
+                == task
+            )
+        labels, capacity = {agents.TMUX: "yes"}, {"cpu": 64_000, "memory": 64 << 30}
+        feeder.ok(agents.Register(1, "id", "n1", capacity=capacity, labels=labels, level=LEVEL))
+        running = tasks.Assignment("n1", (tasks.task_of(ANNS_TASK), tasks.task_of(BOBS_TASK)), True)
+        feeder.ok(tasks.Assign(1, (running,)))
+        feeder.ok(secrets.AddKey("key", {"fingerprint": b"key"}, None))
+        feeder.ok(ledger.OpenAccount("revenue", origin=Origin("cluster")))
+        feeder.ok(usage.SetPrices("revenue"))
         for name, owner in (("a", "ann"), ("b", "bob")):
             origin = Origin(f"user:{owner}")
             feeder.ok(services.PutService(name, SPEC, volumes={name: ""}, origin=origin))
             feeder.ok(triggers.PutTrigger(name, SPEC, triggers.TriggerSource(alarm="CORRUPT"), origin=origin))
             feeder.ok(ledger.OpenAccount(name, floor=-9, origin=origin))
+            feeder.ok(usage.SetBudget(origin.principal, name))
+            feeder.ok(sessions.OpenSession(unenforced=True, owner=owner, origin=origin))
+            feeder.ok(transfers.StartTransfer("export", "", f"/{name}.tar", "n1", owner=owner, origin=origin))
+            feeder.ok(secrets.Store(name, "key", b"1", b"value"))
             feeder.ok(chat.Create(name))
             put(feeder, f"/top/{name}/file", name)
         feeder.ok(ledger.PlaceHold(A_TO_B, origin=Origin("user:ann")))
@@ -63,8 +98,12 @@ def db(tmp_path_factory):
             yield connection
 
 
+sent = set()
+
+
 def send(db, who, request, name=None):
-    rule = rule_for(who, name or tag_of(type(request)))
+    sent.add(name := name or tag_of(type(request)))
+    rule = rule_for(who, name)
     if rule.check:
         rule.check(who, request)
     if rule.lookup:
@@ -91,26 +130,28 @@ def assert_needs(db, request, read, write, name=None):
         assert not passes(send, db, read_only, request, name), (name, request, grant)
 
 
-@pytest.mark.parametrize(
-    ("domain", "field", "grants", "reads", "writes"),
-    [
-        ("kv", "key", "kv:/a", "get", "put delete touch"),
-        ("kv", "prefix", "kv:/a", "", "delete_prefix"),
-        ("kv", "name", "kv:lock//a", "", "lock renew unlock"),
-        ("chat", "room", "chat:/a", "history markers mark", "create archive post edit redact retain delete"),
-        ("files", "path", "files:/a", "open log policy warm", "commit begin mkdir loosen remove"),
-        ("files", "path", "files:/a", "retained rules", "set_attributes set_tags set_rules"),
-        ("chunks", "path", "files:/a", "replicas", "group"),
-        ("ledger", "name", "ledger:/a", "balance history contract", "open"),
-        ("contracts", "name", "ledger:/a", "", "deploy"),
-        ("secrets", "name", "secret:/a", "get", "set remove"),
-        ("services", "name", "service:/a", "show instances", "stop remove"),
-        ("services", "name", "service:/a tasks", "", "put scale rollback restart"),
-        ("triggers", "name", "trigger:/a", "show", "pause remove"),
-        ("triggers", "name", "trigger:/a tasks", "", "put resume fire"),
-        ("sessions", "name", "tasks", "", "open"),
-    ],
-)
+ONE_RESOURCE = [
+    ("kv", "key", "kv:/a", "get", "put increment delete touch"),
+    ("kv", "prefix", "kv:/a", "", "delete_prefix"),
+    ("kv", "name", "kv:lock//a", "", "lock renew unlock"),
+    ("chat", "room", "chat:/a", "history markers mark", "create archive post edit redact retain delete"),
+    ("files", "path", "files:/a", "open log policy warm", "commit begin mkdir loosen remove"),
+    ("files", "path", "files:/a", "retained rules", "set_attributes set_tags set_rules"),
+    ("chat", "room", "chat:/a", "", "reopen"),
+    ("inodes", "path", "files:/a", "", "change mkdir save unlink lock"),
+    ("chunks", "path", "files:/a", "replicas", "group"),
+    ("ledger", "name", "ledger:/a", "balance history contract", "open"),
+    ("contracts", "name", "ledger:/a", "", "deploy"),
+    ("secrets", "name", "secret:/a", "get", "set remove"),
+    ("services", "name", "service:/a", "show instances history stats", "stop remove"),
+    ("services", "name", "service:/a tasks", "", "put scale rollback restart"),
+    ("triggers", "name", "trigger:/a", "show", "pause remove"),
+    ("triggers", "name", "trigger:/a tasks", "", "put resume fire"),
+    ("sessions", "name", "tasks", "", "open"),
+]
+
+
+@pytest.mark.parametrize(("domain", "field", "grants", "reads", "writes"), ONE_RESOURCE)
 def test_request_for_one_resource(db, domain, field, grants, reads, writes):
     request = SimpleNamespace(**{field: "/a"})
     for method in reads.split():
@@ -127,6 +168,14 @@ REQUESTS = {
     "restore": (files.Restore("/a"), "", "files:/a"),
     "restore-to": (files.Restore("/a", to="/b"), "", "files:/a files:/b"),
     "bundle": (files.CommitMany(UNKNOWN, BUNDLE), "", "files:/a files:/b"),
+    "put-many": (SimpleNamespace(files=BUNDLE), "", "files:/a files:/b", "files.put_many"),
+    "rename": (inodes.RenameInode(path="/a", to="/b"), "", "files:/a files:/b"),
+    "write": (SimpleNamespace(save=inodes.SaveInode(path="/a")), "", "files:/a", "inodes.write"),
+    "lookup": (inodes.LookupInode("/top/a/file"), "files:/top/a/file", ""),
+    "inodes": (inodes.ListInodes("/top/a"), "files:/top/a", ""),
+    "export": (transfers.StartTransfer("export", "a", "/a"), "", "files:/a tasks"),
+    "import": (transfers.StartTransfer("import", "a", "/a"), "files:/a", "tasks"),
+    "move-volume": (transfers.StartTransfer("move", "a", "", "n1"), "", "tasks"),
     "begun": (files.Begun(UPLOAD), "files:/a", ""),
     "part": (files.Part(UPLOAD, 1, UNKNOWN, 1), "", "files:/a"),
     "join": (files.Join(UPLOAD, (1,)), "", "files:/a"),
@@ -213,6 +262,7 @@ def test_tasks_sessions_and_volumes_need_their_owner(db):
         tasks.Submit(SPEC, key="a"),
         tasks.Submit(SPEC, after=(ANNS_TASK,)),
         volumes.RemoveVolume("a"),
+        transfers.StartTransfer("move", "a", "", "n1"),
     ):
         assert passes(send, db, user(write="tasks"), request)
         assert not passes(send, db, user(write="tasks", name="bob"), request)
@@ -222,7 +272,7 @@ def test_tasks_sessions_and_volumes_need_their_owner(db):
 
 
 def test_lists_show_only_readable_or_own_items(db):
-    who, other = user("service:a trigger:a ledger:a files:/a etcd:a etcd:c"), user(name="new")
+    who, other = user("service:a trigger:a ledger:a files:/a etcd:a etcd:c chat:a secret:a"), user(name="new")
     for query, field, expected in (
         (services.ListServices(), "name", "a"),
         (services.ReadCatalog(), "name", "a"),
@@ -230,14 +280,45 @@ def test_lists_show_only_readable_or_own_items(db):
         (ledger.ListAccounts(), "name", "a"),
         (volumes.ListVolumes(), "name", "a"),
         (files.Uploads(), "path", "/a"),
-        (tasks.List(), "id", ANNS_TASK),
-        (tasks.ListSubmissions(), "id", ANNS_TASK),
+        (chat.Rooms(), "room", "a"),
+        (secrets.List(), "name", "a"),
+        (tasks.List(), "owner", "ann"),
+        (tasks.ListSubmissions(), "owner", "ann"),
+        (sessions.ListSessions(), "owner", "ann"),
+        (transfers.ListTransfers(), "owner", "ann"),
+        (usage.ListBudgets(), "account", "a"),
+        (usage.GetUsage(now_ms=START_MS + 1), "principal", "user:ann"),
     ):
-        assert [getattr(each, field) for each in send(db, who, query).items] == [expected], query
+        assert {getattr(each, field) for each in send(db, who, query).items} == {expected}, query
         assert not send(db, other, query).items, query
     assert send(db, who, etcd.ListLeases()).ids == [2]
+    assert [sum(send(db, each, Summarize()).states.values()) for each in (who, other)] == [2, 0]
     [upload] = send(db, who, files.Uploads()).items
     assert_needs(db, files.Parts(upload.content), "files:/a", "")
+
+
+def test_contents_and_purges_need_their_path(db):
+    path = "/top/a/file"
+    content = send(db, user("files:/top"), inodes.LookupInode(path)).inode.content
+    for kind in (inodes.OpenContent, inodes.GetLayout):
+        assert_needs(db, kind(path, content), f"files:{path}", "")
+        assert not passes(send, db, user("files:/top/b"), kind("/top/b/file", content))
+    for who, expected in ((user(write="files:/top"), True), (user("files:/top", "files:/z"), False)):
+        operator = Identity("ann", "operator", grants=who.grants)
+        assert passes(send, db, operator, files.Purge(path)) == expected
+
+
+def test_every_request_with_a_rule_has_a_case(db):
+    sent.clear()
+    for row in ONE_RESOURCE:
+        test_request_for_one_resource(db, *row)
+    for case in REQUESTS:
+        test_request_needs_each_grant(db, case)
+    test_lease_without_keys_needs_any_etcd_write_grant(db)
+    test_tasks_sessions_and_volumes_need_their_owner(db)
+    test_lists_show_only_readable_or_own_items(db)
+    test_contents_and_purges_need_their_path(db)
+    assert {name for name, request in table.REQUESTS.items() if any(request.rule)} - sent == set()
 
 
 def test_paths_above_a_grant_reveal_no_totals_or_files(db):
@@ -341,5 +422,17 @@ def test_grant_that_a_lagging_member_learns_during_the_check_counts(tmp_path):
         command = Submit(Spec(argv=("true",), secrets={"KEY": "db/key"}))
         [outcome] = await api.member.submit(earlier, [(None, command)], deadline)
         assert isinstance(outcome, bytes), outcome
+
+    run(tmp_path, scenario)
+
+
+def test_task_reads_secrets_only_within_the_role_limit_of_its_origin(tmp_path):
+    async def scenario(api, admin):
+        await admin.secrets.set("key", "value")
+        await api.member.submit_own(PutUser("ann", "admin"), time.monotonic() + 30)
+        spec = Spec(("true",), secrets={"KEY": "key"})
+        for limit in (None, *USER_ROLES):
+            read = partial(read_secrets, api.member, spec, Origin("user:ann", limit))
+            assert passes(api.member.read_now, read) == (limit in {None, "admin"}), limit
 
     run(tmp_path, scenario)

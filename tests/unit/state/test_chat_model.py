@@ -11,18 +11,20 @@ from typing import Any
 import msgspec
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from raftos.state.command import Command, Ok, Rejected, Result
 from raftos.state.domains import chat
 from raftos.state.domains.chat import Archive, Create, Edit, History, Mark, Post, Redact, Search, Trim
 from raftos.state.domains.chat.domain import DOMAIN
+from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
 
 ROOMS = st.sampled_from(["a", "b", "c"])
 SENDERS = st.sampled_from(["ann", "bob"])
 TEXTS = st.sampled_from(["hello", "hello there", "bye", "Hello again"])
 SEQUENCES = st.integers(1, 8)
+at_newest_level = precondition(lambda model: model.mode != "first level")
 
 
 class ModelMessage(msgspec.Struct):
@@ -64,9 +66,21 @@ class ChatModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.folder = Path(tempfile.mkdtemp())
-        self.feeder = Feeder(self.folder / "state", domains=(DOMAIN,))
+        self.feeder = Feeder(self.folder / "state")
         self.rooms: dict[str, Room] = {}
         self.revision = 0
+
+    @initialize(mode=st.sampled_from(["buffered", "unbuffered", "first level"]))
+    def start(self, mode: str) -> None:
+        self.mode = mode
+        if mode != "first level":
+            enabled(self.feeder.machine)
+        self.configure()
+
+    def configure(self) -> None:
+        self.reader = self.feeder.machine.local_reader()
+        if self.mode == "unbuffered":
+            self.feeder.machine._commands.buffered.clear()
 
     def teardown(self) -> None:
         self.feeder.close()
@@ -96,6 +110,29 @@ class ChatModel(RuleBasedStateMachine):
         expected_code = "not_found" if known is None else "conflict" if known.archived else None
         if self.send(Archive(room), expected_code) and known:
             known.archived = True
+
+    @at_newest_level
+    @rule(room=ROOMS)
+    def reopen_room(self, room: str) -> None:
+        known = self.rooms.get(room)
+        expected_code = "not_found" if known is None else None if known.archived else "conflict"
+        if self.send(chat.Reopen(room), expected_code) and known:
+            known.archived = False
+
+    @at_newest_level
+    @rule(room=ROOMS, keep_messages=st.none() | st.integers(1, 3), keep_ms=st.none() | st.integers(1, 30))
+    def retain(self, room: str, keep_messages: int | None, keep_ms: int | None) -> None:
+        known = self.rooms.get(room)
+        if (
+            self.send(chat.SetRetention(room, keep_messages, keep_ms), None if known else "not_found")
+            and known
+        ):
+            known.keep_messages, known.keep_ms = keep_messages, keep_ms
+
+    @at_newest_level
+    @rule(room=ROOMS)
+    def delete(self, room: str) -> None:
+        self.send(chat.Delete(room), None if self.rooms.pop(room, None) else "not_found")
 
     @rule(room=ROOMS, sender=SENDERS, text=TEXTS, reply_to=st.none() | SEQUENCES)
     def post(self, room: str, sender: str, text: str, reply_to: int | None) -> None:
@@ -156,7 +193,7 @@ class ChatModel(RuleBasedStateMachine):
     @rule(share=st.integers(1, 3))
     def lead(self, share: int) -> None:
         """Apply some of the due commands, as the leader would."""
-        due = self.feeder.due()
+        due = self.reader.due(self.feeder.now_ms)
         for command in due[: len(due) // share]:
             [result] = self.feeder.do(command)
             self.revision += isinstance(result, Ok)
@@ -172,6 +209,7 @@ class ChatModel(RuleBasedStateMachine):
     @rule()
     def reopen(self) -> None:
         self.feeder.reopen()
+        self.configure()
 
     @rule(
         room=st.none() | ROOMS,
@@ -189,18 +227,18 @@ class ChatModel(RuleBasedStateMachine):
             for sequence, message in known.messages.items()
             if re.search(word, message.text, re.IGNORECASE) and not (leave_out and "there" in message.text)
         ]
-        found = self.feeder.ask(Search(f"{word} -there" if leave_out else word, room)).items
+        found = self.reader.query(Search(f"{word} -there" if leave_out else word, room)).items
         expected = [(name, sequence) for _, name, sequence in sorted(matching, reverse=True)][:20]
         assert [(each.room, each.sequence) for each in found] == expected
 
     @invariant()
     def both_say_the_same(self) -> None:
-        self.feeder.machine.check()
+        assert not list(DOMAIN.check(self.feeder.machine._connection()))
         assert self.feeder.machine.revision == self.revision
-        listed = {item.room: item for item in self.feeder.ask(chat.Rooms()).items}
+        listed = {item.room: item for item in self.reader.query(chat.Rooms()).items}
         assert listed.keys() == self.rooms.keys()
         for name, known in self.rooms.items():
-            history = self.feeder.ask(History(name))
+            history = self.reader.query(History(name))
             assert listed[name].archived == known.archived
             assert (listed[name].first, listed[name].last) == (history.first, history.last)
             assert (history.first, history.last) == (known.last - len(known.messages) + 1, known.last)
@@ -211,9 +249,12 @@ class ChatModel(RuleBasedStateMachine):
                 (sequence, message.sender, message.text, message.reply_to, message.edited)
                 for sequence, message in known.messages.items()
             ]
-            markers = self.feeder.ask(chat.Markers(name)).items
+            markers = self.reader.query(chat.Markers(name)).items
             assert {each.reader: each.sequence for each in markers} == known.markers
 
 
-ChatModel.TestCase.settings = settings(max_examples=30, stateful_step_count=40, deadline=None)
+# The number of examples follows the profile: few in the gate, and more in the nightly search.
+ChatModel.TestCase.settings = settings(
+    max_examples=settings().max_examples // 2, stateful_step_count=40, deadline=None
+)
 test_chat_follows_the_model = ChatModel.TestCase

@@ -7,12 +7,13 @@ from random import Random
 
 import pytest
 
-from raftos.state.command import Ok
+from raftos.state.command import Command, Ok
 from raftos.state.domains import files
 from raftos.state.reader import Reader
+from raftos.state.tally import STATE_BYTES
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
-from tests.unit.state.files import HOUR_MS, chunks_known, hash_of, put, put_many, settle, size_of
+from tests.unit.state.files import HOUR_MS, chunks_known, claim, hash_of, put, put_many, settle, size_of
 
 NAMES = ("a", "b", "c")
 
@@ -45,11 +46,53 @@ def bundled(random: Random, cluster: Feeder) -> dict[str, str]:
     return {path: text for (path, text), each in zip(texts.items(), made, strict=True) if "version" in each}
 
 
+def in_parts(random: Random, cluster: Feeder, path: str) -> dict[str, str]:
+    """Write a file as a multipart upload, and return it if it was accepted."""
+    whole, text = cluster.new_id(), "".join(random.choices("abcdefgh", k=2))
+    if not isinstance(cluster.do(files.Begin(whole, path))[0], Ok):
+        return {}
+    for number, letter in enumerate(text, 1):
+        claim(cluster, upload := cluster.new_id(), letter)
+        cluster.ok(files.Part(whole, number, upload, size_of(letter), hash_of(letter).hex()))
+    reader = cluster.machine.local_reader()
+    parts = reader.query(files.Parts(reader.query(files.Begun(whole)).content)).items
+    joined, _ = cluster.do(files.Join(whole, tuple(each.content for each in parts)), files.Abandon(whole))
+    return {path: text} if isinstance(joined, Ok) else {}
+
+
+def keeping_contents(random: Random, path: str) -> Command:
+    """A command that must leave the current contents of all files unchanged."""
+    return random.choice(
+        [
+            files.Set(path, keep_ms=random.choice([0, HOUR_MS])),
+            files.SetAttributes(path, random.randrange(2), mode=0o600),
+            files.SetTags(path, {"a": "b"}),
+            files.Loosen(path),
+            files.Purge(path),
+            files.Fence(),
+        ]
+    )
+
+
 def step(random: Random, cluster: Feeder, reader: Reader, tree: Tree) -> None:
     """Apply one random operation to the machine and, if it succeeds, to the model."""
     path, to = some_path(random), some_path(random)
     kind = random.choice(
-        ["put", "put", "bundle", "bundle", "remove", "move", "copy", "mkdir", "restore", "wait"]
+        [
+            "put",
+            "put",
+            "bundle",
+            "bundle",
+            "remove",
+            "move",
+            "copy",
+            "mkdir",
+            "restore",
+            "wait",
+            "parts",
+            "other",
+            "other",
+        ]
     )
     if kind == "wait":
         cluster.now_ms += random.choice([1, HOUR_MS, files.KEEP_MS])
@@ -58,8 +101,11 @@ def step(random: Random, cluster: Feeder, reader: Reader, tree: Tree) -> None:
         text = "".join(random.choices("abcdefgh", k=random.randint(0, 3)))
         if isinstance(put(cluster, path, text), Ok):
             tree.files[path] = text
-    elif kind == "bundle":
-        tree.files |= bundled(random, cluster)
+    elif kind == "other":
+        [result] = cluster.do(keeping_contents(random, path))
+        assert isinstance(result, Ok) or result.code in {"conflict", "not_found"}, result
+    elif kind in {"bundle", "parts"}:
+        tree.files |= bundled(random, cluster) if kind == "bundle" else in_parts(random, cluster, path)
     elif kind == "restore":
         # The model has no trash, so read the restored files from the machine.
         if isinstance(cluster.do(files.Restore(path))[0], Ok):
@@ -94,8 +140,8 @@ def walk(reader: Reader, path: str = "") -> dict[str, str]:
             found |= walk(reader, inner)
         else:
             opened = reader.query(files.Open(inner))
-            hashes = reader.query(files.Segment(opened.content)).hashes
-            found[inner] = "".join(LETTERS[each] for each in hashes)
+            segments = [reader.query(files.Segment(each.content, each.number)) for each in opened.segments]
+            found[inner] = "".join(LETTERS[each] for segment in segments for each in segment.hashes)
             assert entry.size_bytes == size_of(found[inner])
     return found
 
@@ -107,6 +153,7 @@ def test_file_tree_matches_the_model(tmp_path: Path, seed: int) -> None:
     cluster = Feeder(tmp_path / "state")
     enabled(cluster.machine)
     reader = cluster.machine.reader()
+    empty_bytes = cluster.machine.tallies[STATE_BYTES]
     for _ in range(150):
         step(random, cluster, reader, tree)
         assert walk(reader) == tree.files
@@ -119,6 +166,7 @@ def test_file_tree_matches_the_model(tmp_path: Path, seed: int) -> None:
     cluster.now_ms += files.READERS_MS
     settle(cluster)
     assert chunks_known(cluster) == set()
+    assert cluster.machine.tallies[STATE_BYTES] == empty_bytes
     left = {name: rows for name, rows in cluster.rows().items() if name.startswith("file_") and rows}
     assert {name: len(rows) for name, rows in left.items()} == {"file_folders": 1}
     cluster.close()

@@ -100,6 +100,10 @@ def test_random_groups_holds_and_retries_follow_the_model(state, seed):
     assert {each.name: each.balance for each in state.ask(ledger.ListAccounts()).items} == balances
     assert verify_lines(export(state)).balances == balances
     assert sum(each.change for each in state.ask(ledger.GetHistory("a", 1000)).items) == balances["a"]
+    for hold in holds.values():
+        state.ok(ReleaseHold(hold.debit, hold.id, ADMIN))
+    for account in state.ask(ledger.ListAccounts()).items:
+        assert account.available == balances[account.name] - FLOORS[account.name]
 
 
 def test_refusals_write_nothing(state):
@@ -138,6 +142,20 @@ def test_hold_expires_also_in_a_full_ledger(state):
     assert rejection_code(state, SettleHold("b", "h", origin=ADMIN)) == "conflict"
     settle(state)
     assert state.ask(ledger.GetAccount("b")).available == 50
+
+
+def test_export_is_valid_for_the_heads_up_to_its_own(state):
+    heads, exports = [], []
+    for name in "xyz":
+        state.ok(move("mint", "a", 1, name))
+        heads.append(state.ask(ledger.GetHead()))
+        exports.append(export(state))
+    for count, lines in enumerate(exports, 1):
+        for head in heads[:count]:
+            assert verify_lines(lines, head).balances["a"] == count
+        for head in heads[count:]:
+            with pytest.raises(RaftosError, match="missing: the recorded head"):
+                verify_lines(lines, head)
 
 
 def test_verify_names_the_block_of_any_changed_digit_and_of_a_truncation(state):

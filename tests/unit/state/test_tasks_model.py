@@ -141,6 +141,10 @@ class TasksModel(RuleBasedStateMachine):
         if life.state in {"failed", "cancelled"}:
             life.state, life.failures, life.losses = "pending", 0, 0
 
+    @rule(number=NUMBERS, reason=st.sampled_from(["", "no node fits"]))
+    def explain(self, number: int, reason: str) -> None:
+        self.feeder.ok(tasks.Explain(1, ((int(self.names[number]), reason),)))
+
     @invariant()
     def show_says_the_same(self) -> None:
         for name, life in zip(self.names, self.lives, strict=True):

@@ -26,24 +26,40 @@ def refuse_commits(action, verb, *_):
     )
 
 
-def any_command(rng):
+def any_chat_command(rng, text):
+    sequence, keep_ms = rng.randint(1, 9), rng.choice([5, 5, 1000])
+    weights = {
+        chat.Post("r", "ann", text, rng.choice([None, None, sequence]), "ann"): 30,
+        chat.Create("r", keep_ms=keep_ms): 9,
+        chat.Trim("r", rng.choice([sequence, 999])): 12,
+        chat.SetRetention("r", keep_ms=keep_ms): 2,
+        chat.Edit("r", sequence, text, "ann"): 2,
+        chat.Redact("r", sequence, "ann"): 2,
+        chat.Mark("r", "ann", sequence): 2,
+        chat.Archive("r"): 1,
+        chat.Reopen("r"): 4,
+        chat.Delete("r"): 2,
+    }
+    return rng.choices([*weights], [*weights.values()])[0]
+
+
+def any_command(rng, reader, now_ms):
     key, value = rng.choice(["a", "é", "lock/a"]), rng.randbytes(rng.randrange(4))
-    if rng.random() < 0.4:
-        post = chat.Post("r", "ann", key, rng.choice([None, None, rng.randint(1, 9)]), "ann")
-        others = [
-            chat.Create("r", keep_ms=1000),
-            chat.Redact("r", 2, "ann"),
-            chat.Archive("r"),
-            chat.Delete("r"),
-        ]
-        return rng.choices([post, *others], [30, 9, 2, 1, 2])[0]
+    if rng.random() < 0.1 and (due := reader.due(now_ms)):
+        return rng.choice(due)
+    if rng.random() < 0.5:
+        return any_chat_command(rng, key)
     if rng.random() < 0.3:
         return rng.choice([kv.Increment("a", rng.randrange(-99, 99)), kv.Put("a", b"9", ttl_ms=50)])
-    if rng.random() < 0.7:
+    if rng.random() < 0.5:
         return kv.Put(key, value, ttl_ms=rng.choice([None, 50]))
+    token = next((each.revision for each in reader.query(kv.List("lock/")).items), 1)
     return rng.choice(
         [
             kv.Put(key, value, expect_version=rng.randrange(4)),
+            kv.Lock("a", value, 50),
+            kv.Renew("a", token, 70),
+            kv.Unlock("a", token),
             kv.Delete(key),
             kv.DeletePrefix(key),
             kv.Touch(key, ttl_ms=70),
@@ -82,15 +98,15 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
     enabled(late.machine)
     plain.machine.on_events(expected.extend)
     plain.machine._commands.buffered.clear()
+    plain_reader = plain.machine.local_reader()
     for index in range(1, 150):
         machine = late.machine
         if not machine.write_behind:
             machine.write_behind = True
             machine.on_events(told.extend)
         plain.now_ms += 10
-        log.append(
-            (index, plain.entry(*[(plain.new_id(), any_command(rng)) for _ in range(rng.randint(1, 4))]))
-        )
+        commands = [any_command(rng, plain_reader, plain.now_ms) for _ in range(rng.randint(1, 4))]
+        log.append((index, plain.entry(*[(plain.new_id(), each) for each in commands])))
         fault = rng.choice(["none", "none", "none", "read", "save", "full disk", "rollback", "crash"])
         if fault == "full disk" and machine.saved_index < machine.applied_index:
             machine._db.set_authorizer(refuse_commits)
@@ -98,13 +114,13 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
             assert machine.tallies == plain.machine.tallies
             with pytest.raises(CannotApply):
                 machine.apply(log[-1:])
-            assert machine.local_reader().query(kv.List()) == plain.ask(kv.List())
+            assert machine.local_reader().query(kv.List()) == plain_reader.query(kv.List())
             machine._db.set_authorizer(None)
         assert machine.apply(log[-1:]) == plain.machine.apply(log[-1:])
         if fault == "save":
             machine.check()
         elif fault == "read":
-            assert machine.local_reader().query(kv.List()) == plain.ask(kv.List())
+            assert machine.local_reader().query(kv.List()) == plain_reader.query(kv.List())
         elif fault == "rollback":  # As SQLite does by itself on some errors.
             machine._db.rollback()
         elif fault == "crash":
