@@ -38,7 +38,9 @@ def dump(folder):
 def test_rows_do_not_depend_on_the_version_that_applied_them(commit, tmp_path):
     file = RECORDS / commit / "logs.msgpack.xz"
     release = build(commit, tmp_path / "release")
-    release.run("python", "-c", APPLY, Path(__file__).parent, file, tmp_path / "old", home=tmp_path)
+    release.run(
+        "python", "-c", APPLY, Path(__file__).parent, file, tmp_path / "old", home=tmp_path, timeout_s=300
+    )
     different = {}
     for number, log in enumerate(logs.load(file)):
         old, new = tmp_path / "old" / str(number), tmp_path / "new" / str(number)
