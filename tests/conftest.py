@@ -12,9 +12,11 @@ import fcntl
 import gc
 import inspect
 import os
+import re
 import signal
 import socket
 import struct
+import tempfile
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -114,6 +116,13 @@ def _clock(request):
         else nullcontext()
     ):
         yield
+
+
+@pytest.fixture
+def tmp_path(request, tmp_path_factory):
+    """Replace pytest's fixture, which lists the directories of all earlier tests to number a new one."""
+    name = re.sub(r"\W", "_", request.node.name)[:23]
+    return Path(tempfile.mkdtemp(prefix=name, dir=tmp_path_factory.getbasetemp()))
 
 
 @pytest.fixture

@@ -18,9 +18,11 @@ from tests.compat import logs, stored_data, surface
 from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, RELEASED, SECOND
 
 each_release = pytest.mark.parametrize("commit", RECORDED)
-each_release_slowly = pytest.mark.parametrize(
-    "commit", [pytest.param(each, marks=[pytest.mark.nightly] * (each not in RELEASED)) for each in RECORDED]
-)
+
+
+def each_release_nightly_except(*quick):
+    commits = [pytest.param(each, marks=[pytest.mark.nightly] * (each not in quick)) for each in RECORDED]
+    return pytest.mark.parametrize("commit", commits)
 
 
 @pytest.fixture
@@ -62,7 +64,7 @@ def assert_contents(commit, api, *, with_files=True):
             assert like(expected, api.query(query)) == expected, query
 
 
-@each_release_slowly
+@each_release_nightly_except(FIRST, RELEASED[-1])
 def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
     with started(home, "dev", "start"):
         for member in range(3):
@@ -100,7 +102,7 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
 
 
 @pytest.mark.timeout(300)
-@each_release_slowly
+@each_release_nightly_except(*RELEASED)
 @pytest.mark.parametrize(
     "is_sample", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["sample", "all"]
 )

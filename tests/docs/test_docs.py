@@ -36,13 +36,14 @@ def test_no_section_title_is_duplicated(page: str) -> None:
     assert [title for title in sorted(set(titles)) if titles.count(title) > 1] == []
 
 
+SECTIONS = {page: sections(DOCS / page) for page in ("cli.md", "api.md")}
 COMMANDS = dict(generate.commands(root))
 
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_and_option_is_documented(path: str) -> None:
     """docs/cli.md has a section for each command, which names each of its options."""
-    section = sections(DOCS / "cli.md").get(path)
+    section = SECTIONS["cli.md"].get(path)
     assert section is not None, f"docs/cli.md has no section `{path}`"
     options = {
         option
@@ -129,7 +130,7 @@ ENDPOINTS = {endpoint: kind for endpoint, kind, _ in generate.endpoints()}
 @pytest.mark.parametrize("endpoint", ENDPOINTS)
 def test_every_command_and_query_of_the_domains_is_documented(endpoint: str) -> None:
     """docs/api.md has a section for each endpoint, which names each of its fields."""
-    section = sections(DOCS / "api.md").get(endpoint)
+    section = SECTIONS["api.md"].get(endpoint)
     assert section is not None, f"docs/api.md has no section `{endpoint}`"
     fields = [field.encode_name for field in msgspec.structs.fields(ENDPOINTS[endpoint])]
     assert not [name for name in fields if f"`{name}`" not in section]

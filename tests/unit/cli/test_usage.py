@@ -42,11 +42,7 @@ def test_help_fits_80_columns_and_has_examples(raftos: Raftos, path: tuple[str, 
     assert max(map(len, shown.stdout.splitlines())) <= 80
     examples = shown.stdout.partition("Examples:\n")[2]
     assert " ".join(("raftos", *path)) in examples
-
-
-@pytest.mark.parametrize("path", [(), *ALL], ids=" ".join)
-def test_command_summaries_are_not_truncated(raftos: Raftos, path: tuple[str, ...]) -> None:
-    assert "..." not in raftos(*path, "--help").stdout.partition("Commands:")[2]
+    assert "..." not in shown.stdout.partition("Commands:")[2], "a summary is truncated"
 
 
 WRONG = [["--no-such-option"], ["a", "b", "c", "d"], ["-o", "yaml"], ["--timeout", "never"]]
@@ -58,17 +54,13 @@ def wrong(path: tuple[str, ...]) -> list[list[str]]:
     return [each for each in WRONG if not takes_many or each[0].startswith("-")]
 
 
-@pytest.mark.parametrize(
-    ("path", "arguments"), [(path, each) for path in VERBS for each in wrong(path)], ids=" ".join
-)
-def test_bad_usage_exits_2_with_the_usage_line(
-    raftos: Raftos, path: tuple[str, ...], arguments: list[str]
-) -> None:
-    refused = raftos(*path, *arguments)
-    assert refused.exit_code == 2
-    assert refused.stdout == ""
-    assert f"Usage: raftos {' '.join(path)}" in refused.stderr
-    assert "Traceback" not in refused.stderr
+@pytest.mark.parametrize("path", VERBS, ids=" ".join)
+def test_bad_usage_exits_2_with_the_usage_line(raftos: Raftos, path: tuple[str, ...]) -> None:
+    for arguments in wrong(path):
+        refused = raftos(*path, *arguments)
+        assert (refused.exit_code, refused.stdout) == (2, ""), arguments
+        assert f"Usage: raftos {' '.join(path)}" in refused.stderr
+        assert "Traceback" not in refused.stderr
 
 
 @pytest.mark.parametrize(

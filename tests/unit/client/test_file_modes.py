@@ -85,9 +85,10 @@ def outcomes(opener, calls):
         return error.errno
 
 
-def test_random_modes_and_calls_agree_with_the_built_in_open(files, tmp_path):
+@pytest.mark.parametrize("rounds", [25, pytest.param(200, marks=pytest.mark.nightly)])
+def test_random_modes_and_calls_agree_with_the_built_in_open(files, tmp_path, rounds):
     rng = Random(1)
-    for number in range(200):
+    for number in range(rounds):
         local = tmp_path / str(number // 5)
         mode = rng.choice("rrwax") + rng.choice(("", "t", "b", "b"))
         mode += rng.choice(("", "+")) * (local.exists() or "r" not in mode)
