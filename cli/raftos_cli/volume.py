@@ -88,7 +88,10 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
 @click.argument("principal", type=Text())
 @pass_invocation
 def chown(run: Invocation, name: str, principal: str) -> None:
-    """Give an unused volume to a user, to token:ID or to `cluster`; for admins."""
+    """Give an unused volume to a user, token:ID or `cluster`.
+
+    Only an admin may do this.
+    """
     with run.client() as client:
         changed = client.volumes.chown(name, principal)
     run.output.data(changed, lambda: f"{changed.name} now belongs to {changed.owner}.")

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 @as_option
 @pass_invocation
 def tui(run: Invocation, room: str | None, name: str | None) -> int:
-    """Open the terminal chat under your login's name, starting in ROOM.
+    """Open the terminal chat in ROOM, under your login's name.
 
     It reconnects automatically if a member fails; the last line shows the connected member. F1 lists the
     keyboard shortcuts.
