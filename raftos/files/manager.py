@@ -83,9 +83,8 @@ class Files:
         self.store = Store(folder, floor_bytes, ColdTier(folder, member.config.cold_dir, protect_cold))
         tiered = self.store.tiered
         self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
-        spared_s = spared_until(
-            folder / "owner.json", member.config.cluster_id, own_id, is_empty=self.store.disk.is_empty()
-        )
+        is_empty = self.store.disk.is_empty()
+        spared_s = spared_until(folder / "owner.json", member.config.cluster_id, own_id, is_empty=is_empty)
         self.groups = Groups(member)
         self.peers = Peers(own_id, self.store, self.groups, access, member.roster)
         self.quorum_writer = QuorumWriter(self.groups, self.peers)
@@ -95,7 +94,7 @@ class Files:
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
         self._unfilled = folder / "unfilled"
         """A marker file that exists from a start with an empty disk until the replicas are fetched."""
-        if self.store.disk.is_empty():
+        if is_empty:
             write_file(self._unfilled, b"")
         self.not_ready: str | None = None
         """Why this member reports that it is not ready, or None."""
