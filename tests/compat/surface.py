@@ -185,10 +185,12 @@ def error_lines():
                 "InvalidInput",
                 "TooLarge",
             }:
-                parts = getattr(node.args[-1], "values", node.args[-1:])
-                yield "error " + "".join(
-                    each.value if isinstance(each, ast.Constant) else "{}" for each in parts
-                )
+                last = node.args[-1]
+                for text in (last.body, last.orelse) if isinstance(last, ast.IfExp) else (last,):
+                    parts = getattr(text, "values", [text])
+                    yield "error " + "".join(
+                        each.value if isinstance(each, ast.Constant) else "{}" for each in parts
+                    )
 
 
 def lines(openapi, metrics):

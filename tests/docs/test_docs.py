@@ -97,7 +97,7 @@ def test_every_setting_is_documented_with_its_default(structure: type[msgspec.St
 
 def test_every_environment_variable_is_documented() -> None:
     """Every public `RAFTOS_*` variable in the source appears in docs/configuration.md."""
-    # The job launcher and `client.dask` use these internally. Documenting one would make it a promise.
+    # The launcher, transfers and `client.dask` use these internally. Documenting one would make it a promise.
     private = {
         "RAFTOS_DASK_LEASE_MS",
         "RAFTOS_FLOW_AFTER",
@@ -112,6 +112,8 @@ def test_every_environment_variable_is_documented() -> None:
         "RAFTOS_PROJECT_SITE",
         "RAFTOS_TASK_PORT_DASK",
         "RAFTOS_TASK_PORT_WORKER",
+        "RAFTOS_TRANSFER_KEY",
+        "RAFTOS_TRANSFER_WARNING",
     }
     page = (DOCS / "configuration.md").read_text(encoding="utf-8")
     sources = [*(ROOT / "raftos").rglob("*.py"), *(ROOT / "cli").rglob("*.py")]

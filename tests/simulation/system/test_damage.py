@@ -49,12 +49,12 @@ def test_members_verify_their_snapshots_in_one_round_without_a_replay():
     async def scenario(cluster):
         forbid_replay(cluster)
         async with cluster.client() as client:
-            until_s = time.monotonic() + 5
+            until_s, first = time.monotonic() + 5, {}
             while not all(map(newest, cluster.members)) and time.monotonic() < until_s:
                 await client.kv.put("filler", bytes(50_000))
-        [(_, is_verified)] = {
-            (newest(host).name, newest(host).header.is_verified) for host in cluster.members
-        }
+                # One member can make its second snapshot while another still writes its first.
+                first = {host: first.get(host) or newest(host) for host in cluster.members}
+        [(_, is_verified)] = {(each.name, each.header.is_verified) for each in first.values()}
         assert is_verified
 
     simulate(scenario, **SMALL_LOG)

@@ -9,9 +9,9 @@ from tests.simulation.system.seeds import MIXES, run_seed
 pytestmark = pytest.mark.timeout(300)
 
 
-@pytest.mark.parametrize("seed", range(len(MIXES)))
-def test_seed_is_safe_and_finishes_its_work(seed):
-    assert run_seed(seed, trace=True)
+def test_seed_is_safe_and_finishes_its_work():
+    """`test_seed_replays_step_by_step` runs the other workloads."""
+    assert run_seed(0, trace=True)
 
 
 def test_failing_seed_replays_to_the_same_failure(monkeypatch):
