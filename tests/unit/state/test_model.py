@@ -216,5 +216,7 @@ class StateModel(RuleBasedStateMachine):
         assert tallies[STATE_BYTES] == sum(kept) + ROW_BYTES * len(kept)
 
 
-StateModel.TestCase.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
+StateModel.TestCase.settings = settings(
+    max_examples=settings().max_examples // 2, stateful_step_count=30, deadline=None
+)
 test_the_state_follows_the_model = StateModel.TestCase

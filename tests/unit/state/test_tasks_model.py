@@ -157,4 +157,6 @@ class TasksModel(RuleBasedStateMachine):
 
 
 TestTasks = TasksModel.TestCase
-TestTasks.settings = settings(max_examples=20, stateful_step_count=25, deadline=None)
+TestTasks.settings = settings(
+    max_examples=settings().max_examples // 2, stateful_step_count=25, deadline=None
+)
