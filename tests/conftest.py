@@ -54,7 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Spare each worker of `tox` the import of files whose tests it would all deselect."""
-    if config.option.markexpr != "not nightly" or not collection_path.match("test_*.py"):
+    if not config.option.markexpr.startswith("not nightly and") or not collection_path.match("test_*.py"):
         return None
     return is_wholly_nightly(os.path.relpath(collection_path, ROOT)) or None
 

@@ -32,5 +32,5 @@ jobs:
           command=$(grep '/tox$' README.md)
           bash -c "$command"
       # Root gives each test worker its own network namespace.
-      - name: The newest release's programs and data
-        run: sudo CI=true .tox/whole/bin/python -m tests.nightly release imports
+      - name: The newest release's programs and data, and the slow tests
+        run: sudo CI=true .tox/whole/bin/python -m tests.nightly release imports slow

@@ -143,6 +143,7 @@ def test_keys_that_share_a_transaction_are_checked_together() -> None:
 seeds = st.integers(0, 2**32)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(seed=seeds, size=st.integers(1, 60), reach=st.floats(0.1, 6), unknown=st.floats(0, 0.4))
 def test_every_generated_history_is_accepted(seed: int, size: int, reach: float, unknown: float) -> None:
@@ -171,6 +172,7 @@ def lies(operations: Operations) -> Iterator[tuple[str, int, Read | Write]]:
             yield "wrong swap", number, replace(each, compare=wrong)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(seed=seeds, size=st.integers(5, 60), pick=st.randoms(use_true_random=False))
 def test_any_corrupted_response_is_detected(seed: int, size: int, pick: random.Random) -> None:
@@ -183,6 +185,7 @@ def test_any_corrupted_response_is_detected(seed: int, size: int, pick: random.R
     assert not is_linearizable(operations)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(seed=seeds, size=st.integers(10, 60), pick=st.randoms(use_true_random=False))
 def test_a_stale_read_at_the_end_is_found(seed: int, size: int, pick: random.Random) -> None:
@@ -258,6 +261,7 @@ call = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(calls=st.lists(call, max_size=6))
 def test_checker_agrees_with_brute_force(calls: list[Call[tuple[str, int]]]) -> None:

@@ -20,7 +20,14 @@ from tests.planted.bugs import BUGS, Bug
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 1800
-OPTIONS = ("-qx", "--tb=line", "--color=no", "--hypothesis-profile=unshrunk", "-m", "not nightly")
+OPTIONS = (
+    "-qx",
+    "--tb=line",
+    "--color=no",
+    "--hypothesis-profile=unshrunk",
+    "-m",
+    "not nightly and not slow",
+)
 
 
 def main() -> int:

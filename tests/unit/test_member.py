@@ -206,6 +206,7 @@ def test_status_works_without_a_quorum(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [b"", b"gossip", b"reports", b"beacons", b"beacons \xc1"])
 def test_unknown_or_malformed_peer_request_is_rejected(tmp_path: Path, body: bytes) -> None:
 
@@ -477,6 +478,7 @@ def test_command_above_the_enabled_level_is_rejected(tmp_path: Path) -> None:
 # Clocks.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ahead_ms", "delay_s"), [(0, 0.0), (0, 0.2), (5_000, 0.0), (5_000, 0.2), (-5_000, 0.2)]
 )

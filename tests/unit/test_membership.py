@@ -113,6 +113,7 @@ def test_change_waits_for_the_one_in_progress(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=THREE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("newcomer", "sentence"),
     [

@@ -100,6 +100,7 @@ PARSERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("project")
 @pytest.mark.parametrize("name", PARSERS)
 def test_parser_raises_only_its_own_error(name):

@@ -45,6 +45,7 @@ def forbid_replay(cluster):
     cluster.patch.setattr(replay, "replayed_digest", fail)
 
 
+@pytest.mark.slow
 def test_members_verify_their_snapshots_in_one_round_without_a_replay():
     async def scenario(cluster):
         forbid_replay(cluster)

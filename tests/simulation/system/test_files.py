@@ -151,6 +151,7 @@ def test_replica_of_a_lost_member_is_replaced():
     simulate(scenario, members=4)
 
 
+@pytest.mark.slow
 def test_removal_that_would_end_the_quorum_is_rejected_before_files_move():
     async def scenario(cluster):
         async with cluster.client(cluster.leader()) as client:

@@ -77,6 +77,7 @@ def test_late_response_does_not_extend_a_lock(held_s):
     simulate(scenario)
 
 
+@pytest.mark.slow
 def test_calls_without_a_quorum_end_by_their_deadline():
     async def scenario(cluster):
         survivor = cluster.leader()

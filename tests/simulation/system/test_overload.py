@@ -56,6 +56,7 @@ def test_explicit_timeout_is_a_deadline_and_overloaded_writes_are_not_applied():
     simulate(scenario, trace=False)
 
 
+@pytest.mark.slow
 def test_queued_calls_without_a_quorum_end_in_time_and_are_not_called_overloaded():
     async def scenario(cluster):
         async with cluster.client(cluster.leader()) as client:

@@ -14,6 +14,7 @@ def test_seed_is_safe_and_finishes_its_work():
     assert run_seed(0, trace=True)
 
 
+@pytest.mark.slow
 def test_failing_seed_replays_to_the_same_failure(monkeypatch):
     monkeypatch.setattr(replication, "majority", lambda _group: 1)
     failures = []

@@ -43,6 +43,7 @@ def test_equally_slow_disks_keep_the_leader_and_the_tasks(sync_s):
     simulate(scenario, agents=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sync_s", [0.3, 20.0])
 def test_slow_or_hung_leader_is_replaced_once(sync_s):
     async def scenario(cluster):

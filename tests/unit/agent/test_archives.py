@@ -88,6 +88,7 @@ def test_modes_links_and_holes_are_kept(source, tmp_path, peer):
     assert (copy / SPARSE).stat().st_blocks * 512 < 1 << 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_patches_give_the_changed_tree_even_when_repeated(source, signature, tmp_path, seed):
     rng, names = random.Random(seed), ["table", "alias", SPARSE, "a", "out"]

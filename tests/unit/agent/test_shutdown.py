@@ -33,6 +33,7 @@ async def terminate(*pids):
         await until(lambda pid=pid: not is_alive(pid))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setup", [":", HANDLER, f"{HANDLER}; echo half >$RAFTOS_RESULT"])
 async def test_task_is_lost_when_its_supervisor_is_terminated(tmp_path, setup):
     cluster = FakeCluster(lease_ms=60_000)

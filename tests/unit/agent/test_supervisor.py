@@ -35,6 +35,7 @@ async def test_end_reports_exit_code_output_and_result(tmp_path: Path) -> None:
         assert not (tmp_path / "work" / run / "anything").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("result", ["[" * 60_000, "[" * 900 + "]" * 900, "NaN", "[1e999]", r'{"\ud800": 1}'])
 async def test_undecodable_result_is_dropped(tmp_path: Path, result: str) -> None:
     """A bad result must neither crash the supervisor nor break the agent's connection to it."""
@@ -200,6 +201,7 @@ async def test_new_client_receives_the_state_of_running_commands(tmp_path: Path)
         await asyncio.wait([running])
 
 
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 async def test_no_process_outlives_a_killed_or_stopped_supervisor(
@@ -216,6 +218,7 @@ async def test_no_process_outlives_a_killed_or_stopped_supervisor(
         assert not is_alive(stray)
 
 
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("killed", [2, 3])
 async def test_no_process_outlives_the_supervisor_and_its_guards(

@@ -274,6 +274,7 @@ def test_lasting_overload_raises_an_alarm_and_names_the_principal(tmp_path):
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_login_that_waited_for_other_password_checks_succeeds(tmp_path):
     async def scenario(api):
         user = access.PutUser("ann", password=passwords.hashed("a long password"), role="user")

@@ -148,6 +148,7 @@ def test_form_content_types_are_rejected(tmp_path: Path, content_type: str | Non
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_only_open_routes_work_without_a_credential(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
@@ -167,6 +168,7 @@ def test_only_open_routes_work_without_a_credential(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout_ms", ["0", "-1", "60001", "soon", "1e3", "", "9" * 5_000])
 def test_out_of_range_timeout_is_invalid(tmp_path: Path, timeout_ms: str) -> None:
 
@@ -336,6 +338,7 @@ def test_metrics_count_requests_by_route_and_status(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_bug_in_a_write_returns_a_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection survives, and the exception's text is not exposed."""
 

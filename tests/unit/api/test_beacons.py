@@ -78,6 +78,7 @@ WRONG: list[tuple[dict[str, Any], int, str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "status", "word"), WRONG)
 def test_invalid_announcement_is_rejected(
     tmp_path: Path, change: dict[str, Any], status: int, word: str

@@ -35,6 +35,7 @@ def test_member_joins_is_promoted_and_is_removed(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=NAMES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "status", "code"),
     [
@@ -108,6 +109,7 @@ def test_only_a_stale_snapshot_works_without_a_quorum(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=NAMES)
 
 
+@pytest.mark.slow
 def test_snapshot_downloads_are_limited_and_freed_on_disconnect(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:

@@ -38,6 +38,7 @@ PLAIN: st.SearchStrategy[Any] = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(key=st.text(), value=st.binary(), old=st.none() | st.binary())
 def test_bytes_round_trip_through_json(key: str, value: bytes, old: bytes | None) -> None:
     put = Put(key, value, old)

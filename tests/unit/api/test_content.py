@@ -64,6 +64,7 @@ def test_file_can_be_downloaded_whole_and_by_range(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_large_upload_spans_several_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A segment may end between chunks that would be claimed together."""
     monkeypatch.setattr(files, "MAX_CHUNKS", 6)  # Only for the receiver: the real 400 would need 1.6 GB.
@@ -143,6 +144,7 @@ def test_conditional_writes_and_deletes_check_the_etag(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "headers", "status"),
     [

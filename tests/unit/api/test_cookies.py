@@ -33,6 +33,7 @@ async def page(api: Api, path: str = "/v1/login/enter", wanted: Any = None) -> d
     return {"cookie": cookie_of(answer), "authorization": f"Bearer {answer.json['token']}"}
 
 
+@pytest.mark.slow
 def test_only_matching_cookie_and_token_halves_authenticate(tmp_path: Path) -> None:
     """The two halves work at any member."""
 

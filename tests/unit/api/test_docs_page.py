@@ -17,6 +17,7 @@ from tests.unit.api.harness import Api, run
 LARGE = "/docs/swagger-ui-bundle.js"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", swagger.FILES)
 def test_docs_files_are_open_and_have_a_strict_policy(tmp_path: Path, path: str) -> None:
 
@@ -40,6 +41,7 @@ def test_page_references_only_served_files() -> None:
     assert wanted == {*swagger.FILES, "/openapi.json"} - {"/docs"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [LARGE, "/openapi.json"])
 def test_gzipped_and_plain_responses_have_the_same_content(tmp_path: Path, path: str) -> None:
 
@@ -65,6 +67,7 @@ def test_foreign_host_or_origin_is_denied(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [
@@ -85,6 +88,7 @@ def test_unlisted_paths_are_not_found(tmp_path: Path, path: str) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_files_are_not_cached_in_memory(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:

@@ -18,6 +18,7 @@ WRONG = f"sha-256=:{'A' * 43}=:"
 """A digest that makes an upload fail once its chunks are stored, so that they are released."""
 
 
+@pytest.mark.slow
 def test_gc_never_deletes_a_referenced_chunk(tmp_path: Path) -> None:
     """Three contents are repeatedly uploaded and released while the collector runs continuously."""
     contents = [random.Random(seed).randbytes(size) for seed, size in enumerate((100, 70_000, 80_000))]

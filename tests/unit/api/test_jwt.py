@@ -44,6 +44,7 @@ def test_valid_jwt_is_accepted() -> None:
     assert SIGNER.read(SIGNED) == CLAIMS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong",
     [

@@ -68,6 +68,7 @@ def test_new_disk_is_filled_before_its_member_is_ready(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_lost_chunks_do_not_block_the_repair_of_others(tmp_path: Path) -> None:
     """Small chunks are fetched in batches, and the first batch may contain only lost ones."""
     contents = [random.Random(seed).randbytes(60_000) for seed in range(60)]
@@ -93,6 +94,7 @@ def test_lost_chunks_do_not_block_the_repair_of_others(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size_bytes", "claimed_bytes"), [(70_000, 99_000), (files.CHUNK_BYTES, 10)])
 def test_chunk_is_replicated_despite_a_wrong_claimed_size(
     tmp_path: Path, size_bytes: int, claimed_bytes: int

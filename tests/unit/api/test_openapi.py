@@ -69,6 +69,7 @@ def test_document_is_valid_openapi(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_document_lists_exactly_the_served_routes(tmp_path: Path) -> None:
     """The files of `/docs` share one entry, and the dashboard has none."""
 
@@ -108,6 +109,7 @@ def test_rpc_responds_in_the_content_type_of_the_request(tmp_path: Path) -> None
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_documented_security_matches_the_api(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
@@ -204,6 +206,7 @@ def test_every_error_status_and_code_is_described() -> None:
         assert f"`{code}`" in documented[f"error_{kind.http_status}"]["description"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "valid"),
     [
@@ -247,6 +250,7 @@ def test_real_responses_match_the_document(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "target", ["/v1/status", "/v1/leader", "/v1/beacons?topic=typing", "/livez", "/readyz"]
 )

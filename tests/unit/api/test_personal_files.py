@@ -25,6 +25,7 @@ async def requests_served(api):
     )
 
 
+@pytest.mark.slow
 def test_sync_batches_small_files(tmp_path):
     (tree := tmp_path / "tree").mkdir()
     contents = {f"{number}": b"%d" % number * (number % 3) for number in range(200)} | {"edge": bytes(65_536)}

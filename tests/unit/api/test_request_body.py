@@ -116,6 +116,7 @@ def test_client_that_keeps_sending_still_receives_the_error(serve: Any) -> None:
     serve(scenario, answer)
 
 
+@pytest.mark.slow
 def test_slow_handler_applies_backpressure(serve: Any) -> None:
     go = asyncio.Event()
 

@@ -215,6 +215,7 @@ def test_stored_policy_named_personal_applies_to_every_name(tmp_path):
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cost", ["m=4194304,t=3,p=1", "m=65536,t=100000,p=1", "m=65536,t=3,p=999", "m=x"])
 def test_own_password_hash_must_be_cheap_to_verify(tmp_path, cost):
     async def scenario(api, admin):
@@ -245,6 +246,7 @@ def test_contracts_tell_the_holders_of_a_name_apart(tmp_path):
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_changed_password_ends_the_other_logins(tmp_path):
     async def scenario(api, admin):
         await admin.access.put_user("ann", "viewer", password="old")
@@ -263,6 +265,7 @@ def test_changed_password_ends_the_other_logins(tmp_path):
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_password_check_may_outlast_the_clients_attempt_timeout(tmp_path):
     async def scenario(api, admin):
         await admin.access.put_user("ann", "viewer", password="old")

@@ -41,6 +41,7 @@ def test_watch_without_since_starts_at_the_current_revision(tmp_path: Path) -> N
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("since", "expected"), [("0", "abcd"), ("2", "cd"), ("-3", "bcd"), ("-99", "abcd"), ("4", "")]
 )
@@ -59,6 +60,7 @@ def test_watcher_resumes_after_a_revision(tmp_path: Path, since: str, expected: 
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_replay_and_live_events_have_no_gaps_or_duplicates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,6 +140,7 @@ def test_values_are_included_only_on_request(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parameters", "sentence"),
     [
@@ -213,6 +216,7 @@ def test_counting_back_stops_at_the_revisions_that_a_recovery_skipped(tmp_path: 
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.real_time  # Deliveries pause in proportion to the CPU time that they took.
 def test_slow_watcher_is_disconnected_and_resumes_without_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -114,6 +114,7 @@ def test_flipped_bit_is_detected_and_the_replica_set_aside(
     assert not disk.damaged()
 
 
+@pytest.mark.slow
 def test_flipped_bits_lose_only_the_affected_small_chunks(tmp_path: Path) -> None:
     """Whichever page is hit, each chunk reads correctly or raises, and can be stored again."""
     rng = random.Random(7)
@@ -210,6 +211,7 @@ def test_damaged_replica_counts_as_missing_on_a_full_disk(disk: Disk) -> None:
 STEPS = ["open", "pwrite", "ftruncate", "fdatasync", "replace", "fsync"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.filterwarnings("ignore:.* use of fork")  # The child needs none of the other threads.

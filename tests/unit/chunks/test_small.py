@@ -55,6 +55,7 @@ HEADER_DAMAGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize("kind", HEADER_DAMAGE)
 def test_damaged_header_or_schema_loses_no_chunk(tmp_path, kind, is_released):
@@ -123,6 +124,7 @@ def test_restart_after_a_salvage_needs_no_room_to_finish(tmp_path):
         assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commits", [0, 1, 2])
 @pytest.mark.filterwarnings("ignore:.* use of fork")  # The child needs none of the other threads.
 def test_kill_during_a_salvage_loses_nothing(tmp_path, commits):

@@ -91,6 +91,7 @@ def crash_at(patch, step):
         patch.setattr(os, name, guarded(getattr(os, name)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("move", ["demote", "warm"])
 def test_crash_at_any_step_of_a_move_loses_nothing(tmp_path, move):
     outcomes = set()

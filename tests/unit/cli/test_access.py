@@ -54,6 +54,7 @@ def test_each_token_has_its_own_stable_s3_keys(raftos: Raftos, cluster: list[str
     assert raftos("token", "create", "--role", "member", "--s3").exit_code == 2
 
 
+@pytest.mark.slow
 def test_password_login_creates_a_context_and_logout_removes_it(raftos: Raftos, cluster: list[str]) -> None:
     """The password must not appear in the output."""
     assert raftos("user", "put", "ann", "--role", "operator", stdin=b"correct horse\n").exit_code == 0

@@ -339,6 +339,7 @@ def test_untrusted_text_is_sanitized(text: str, shown: str) -> None:
     assert wrapped(Text(looks.clean(text)), 200)[0].plain == shown.split("\n", maxsplit=1)[0]
 
 
+@pytest.mark.slow
 @given(st.text(max_size=300), st.integers(20, 80))
 def test_every_line_is_printable_and_fits_the_width(text: str, width: int) -> None:
     model = model_with_room(1, 1)

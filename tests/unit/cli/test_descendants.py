@@ -52,6 +52,7 @@ def test_lost_lock_stops_children_and_orphans(start):
     assert not any(map(is_alive, programs))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("trap", "code"), [("", 143), ("trap 'exit 0' TERM;", 0)])
 def test_termination_stops_only_the_commands_processes(start, trap, code):
     inherited = ("sh", "-c", 'sleep 100 & echo $!; exec "$@"', "sh")
@@ -70,6 +71,7 @@ def test_lock_is_held_until_a_child_that_ignores_sigterm_is_killed(start):
         assert not is_alive(program)
 
 
+@pytest.mark.slow
 def test_orphans_are_reaped_and_daemons_outlive_a_normal_exit(start):
     cli, [daemon, orphan, child] = start(LOCK, f"{DAEMON}; {DAEMON}; {CHILD}", 3)
     orphan.kill()
@@ -90,6 +92,7 @@ def test_command_reads_the_terminal_and_ctrl_c_stops_its_background_jobs():
         assert not is_alive(program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_stopped_watch_stops_its_commands_children(start, number):
     with Client() as client:

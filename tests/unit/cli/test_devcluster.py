@@ -289,6 +289,7 @@ def interrupt_within(done: list[bool]) -> None:
         done.append(True)
 
 
+@pytest.mark.slow
 def test_daemon_is_running_immediately_after_spawn(cluster: DevCluster) -> None:
     """A new process briefly has no command line, and must not be reported as dead meanwhile."""
     member = cluster.members[0]

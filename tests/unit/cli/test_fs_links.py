@@ -39,6 +39,7 @@ def sync(raftos, *arguments, code=0):
     return json.loads(done.stdout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restricted", [False, True])
 def test_links_survive_a_round_trip(raftos, restricted):
     for name, target in LINKS.items():
@@ -127,6 +128,7 @@ def test_unreadable_directory_costs_only_itself(raftos, closed, monkeypatch):
     monkeypatch.undo()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Icon\r", "caf\udce9", "bad\r/inner"])
 @pytest.mark.parametrize("options", [(), ("--dry-run",)])
 def test_unstorable_name_costs_only_itself(raftos, name, options):

@@ -26,6 +26,7 @@ sys.meta_path.insert(0, Strike())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "module"),
     [

@@ -417,6 +417,7 @@ def test_rejoin_is_rejected_while_the_daemon_runs(raftos: Raftos, cluster: list[
     assert Home(folder).plan() is None
 
 
+@pytest.mark.slow
 def test_concurrent_starts_join_exactly_one_member(
     cluster: list[str], memory_cluster: MemoryCluster, home: Path, tmp_path: Path
 ) -> None:

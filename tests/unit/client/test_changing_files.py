@@ -63,6 +63,7 @@ def put(request, file_cluster, monkeypatch):
     api._connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [SMALL, LARGE])
 def test_changed_file_is_rejected_and_appended_file_is_stored(put, tmp_path, size_bytes):
     local = tmp_path / "data"

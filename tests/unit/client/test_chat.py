@@ -219,6 +219,7 @@ async def test_follow_with_changes_delivers_edits_and_redactions() -> None:
             assert await take(all_of_it, 1) == await take(new, 1) == [(3, "three")]
 
 
+@pytest.mark.slow
 async def test_cancelled_read_loses_no_message() -> None:
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
         received: list[int] = []

@@ -216,6 +216,7 @@ def _put_many(home: str, name: str) -> None:
         contexts.put(f"{name}{number}", ONE)
 
 
+@pytest.mark.slow
 def test_concurrent_changes_lose_nothing(home: Path) -> None:
     spawning = multiprocessing.get_context("spawn")
     workers = [spawning.Process(target=_put_many, args=(str(home), name)) for name in "ab"]

@@ -66,6 +66,7 @@ async def test_retained_and_live_events_arrive_in_order() -> None:
             assert 7 <= stream.age_ms < 10_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [False, True])
 async def test_disconnect_at_any_byte_loses_and_repeats_nothing(
     monkeypatch: pytest.MonkeyPatch, silent: bool

@@ -102,6 +102,7 @@ def test_random_modes_and_calls_agree_with_the_built_in_open(files, tmp_path, ro
         assert files.cat(local) == local.read_bytes() if local.exists() else not files.version(local)
 
 
+@pytest.mark.slow
 def test_random_reads_of_a_large_file(files):
     rng = Random(1)
     files.put("/a", content := rng.randbytes(3 * CHUNK_BYTES))
@@ -192,6 +193,7 @@ def test_append_does_not_overwrite_a_file_that_took_its_path(files):
     assert files.cat("/a") == b"theirs"
 
 
+@pytest.mark.slow
 async def test_append_keeps_a_large_file_and_its_permissions(file_cluster, tmp_path):
     (local := tmp_path / "a").write_bytes(content := Random(1).randbytes(2 * CHUNK_BYTES + 5))
     local.chmod(0o700)

@@ -31,6 +31,7 @@ pytestmark = pytest.mark.usefixtures("file_cluster")
 LONG = Random(1).randbytes(3 * CHUNK_BYTES + 5)
 
 
+@pytest.mark.slow
 def test_only_changed_chunks_are_sent() -> None:
     with Client() as client:
         first = client.files.put("/a", LONG)
@@ -44,6 +45,7 @@ def test_only_changed_chunks_are_sent() -> None:
         assert client.files.cat("/a", version=1) == LONG
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size_bytes", [0, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 17 * CHUNK_BYTES + 3]
 )
@@ -61,6 +63,7 @@ def test_files_of_any_size_round_trip(tmp_path: Path, size_bytes: int) -> None:
     assert back.read_bytes() == content
 
 
+@pytest.mark.slow
 def test_distant_upload_has_more_windows_in_flight_and_reuses_no_buffer_early(monkeypatch) -> None:
     content, send, in_flight = Random(2).randbytes(18 * CHUNK_BYTES), Sender.send, [0]
 
@@ -147,6 +150,7 @@ def test_file_is_not_committed_after_a_failed_write(memory_cluster: MemoryCluste
         assert client.files.version("/a") == 0
 
 
+@pytest.mark.slow
 def test_open_reader_keeps_its_version_if_another_file_takes_its_path() -> None:
     """The new file at that path is also at version 1, so the version alone cannot detect it."""
     with Client() as client:
@@ -223,6 +227,7 @@ def test_put_many_keeps_no_small_file_open(tmp_path: Path, monkeypatch) -> None:
     assert most_open == [0] * 6
 
 
+@pytest.mark.slow
 def test_put_many_and_get_many_report_errors_per_file(tmp_path: Path) -> None:
     """Each error names its file, including a missing local file."""
     long = "ä" * 127
@@ -339,6 +344,7 @@ def test_download_preserves_symlink_mode_and_owner(tmp_path: Path) -> None:
     assert key.stat().st_uid == owner
 
 
+@pytest.mark.slow
 def test_insertion_sends_one_chunk_from_any_source():
     with Client() as client:
         client.files.put("/a", LONG)

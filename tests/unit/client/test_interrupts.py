@@ -31,6 +31,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["background.run(work())", "stream.news()"])
 def test_interrupt_does_not_block_the_event_loop(call):
     command = [sys.executable, "-c", PROGRAM.format(call=call)]

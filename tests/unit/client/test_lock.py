@@ -73,6 +73,7 @@ async def test_held_lock_is_a_key_that_names_its_holder() -> None:
         assert not held.lost
 
 
+@pytest.mark.slow
 async def test_lock_is_exclusive_and_tokens_increase() -> None:
     inside = 0
     tokens: list[int] = []

@@ -62,6 +62,7 @@ async def test_mirror_tracks_its_prefix_and_reports_changes() -> None:
         assert mirror["c/0000"] == b"2", "it was closed before"
 
 
+@pytest.mark.slow
 async def test_mirror_is_monotonic_and_converges(monkeypatch: pytest.MonkeyPatch) -> None:
     """Connections break, events are compacted, and keys are deleted and rewritten."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 20)
@@ -193,6 +194,7 @@ for use in ("client.status()", "config.age_ms", "config.revision"):
 """
 
 
+@pytest.mark.slow
 def test_any_use_resumes_the_mirrors_of_a_forked_child() -> None:
     ended = run(USED_AFTER_FORK)
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -113,6 +113,7 @@ def test_parser_matches_the_reference_algorithm(stream: bytes) -> None:
     assert found == reference(stream)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("endless", [b"x" * 65536, b"data: x\n" * 8192])
 def test_oversized_message_is_rejected(endless: bytes) -> None:
     with pytest.raises(ValueError, match="more than"):

@@ -217,6 +217,7 @@ held.release()
 """
 
 
+@pytest.mark.slow
 def test_client_reconnects_in_a_forked_child(cluster: list[str]) -> None:
     """Held locks and open streams stay with the parent."""
     ended = run(FORKING)

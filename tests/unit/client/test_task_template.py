@@ -24,6 +24,7 @@ def outputs(argv, items, **options):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", [["sh", "-c"], ["env", "-i", "bash", "-euo", "pipefail", "-c"]])
 @pytest.mark.parametrize(
     "script",

@@ -13,6 +13,7 @@ from raftos.state.domains.tasks.spec import MAX_COUNT
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
 
 
+@pytest.mark.slow
 async def test_retry_of_exactly_one_full_batch() -> None:
     """The first response sets `more`, although no task is left."""
     async with AsyncClient() as client:

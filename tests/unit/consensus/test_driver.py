@@ -196,6 +196,7 @@ def test_split_proposal_raises_no_quorum_only_if_every_part_did(
         merge_results(outcomes)
 
 
+@pytest.mark.slow
 def test_applying_a_large_backlog_does_not_block_the_event_loop(tmp_path: Path) -> None:
     """The member has lost its state and applies the whole log again."""
 
@@ -255,6 +256,7 @@ def test_tick_that_is_overdue_when_scheduled_is_kept(tmp_path):
     uvloop.run(scenario(), loop_factory=PreemptedLoop)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [RuntimeError("half way"), msgspec.ValidationError("half way")])
 def test_error_while_handling_a_message_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: Exception

@@ -280,6 +280,7 @@ def flush_all(journal: Journal, *mutations: Callable[[], None]) -> None:
 JOURNALS = [trimmed_journal, journal_behind_a_snapshot]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", JOURNALS)
 def test_flipped_bit_is_always_detected(make: Callable[[], ForgetfulStorage]) -> None:
     """Flips every bit of every record, including the first remaining header. No file is modified."""

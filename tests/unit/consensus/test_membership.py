@@ -106,6 +106,7 @@ def test_joining_member_is_promoted_once_it_has_caught_up() -> None:
     assert not wire.leaders(), "two of four are no majority"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("entries", "entry_bytes"), [(MAX_LAG_ENTRIES + 10, 10), (MAX_LAG_BYTES // 2**20 + 1, 2**20)]
 )

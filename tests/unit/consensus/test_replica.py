@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftos.consensus.base import Role
 from raftos.consensus.journal import Identity, Journal
 from raftos.consensus.raft.core import Timings
@@ -198,6 +200,7 @@ def test_long_conflicting_tail_is_replaced() -> None:
     assert set(wire.members["c"].requests) <= {request("x"), request("y")}
 
 
+@pytest.mark.slow
 def test_restart_at_any_point_loses_no_acknowledged_write() -> None:
     """Each member is restarted after each number of delivered messages."""
     for place in range(12):

@@ -73,6 +73,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(scenario)
 
 
+@pytest.mark.slow
 def test_log_growth_triggers_a_snapshot_and_compaction(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:

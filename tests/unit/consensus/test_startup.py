@@ -141,6 +141,7 @@ class Interrupted(Machine):
         raise PowerCut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_log_is_reset_only_after_the_snapshot_name_is_durable(tmp_path: Path, seed: int) -> None:
     """A process is killed between the rename and the directory sync, and the next one loses power."""

@@ -127,6 +127,7 @@ def test_frames_are_encrypted_on_the_wire(run: Run, encrypted: bool) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dialler", "acceptor", "reason"),
     [
@@ -168,6 +169,7 @@ def test_wrong_clock_does_not_prevent_links(run: Run, off: timedelta) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_secret_is_rotated_in_three_rounds(run: Run) -> None:
     """Members one round apart can link in both directions; those in the first and last rounds cannot."""
     old, new = SECRET, b"new" * 11

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 import msgspec
+import pytest
 
 from raftos.control import chunk_placement
 from raftos.control.view import Liveness, View
@@ -115,6 +116,7 @@ def test_replicas_are_in_different_zones() -> None:
         assert len(zones) == min(3, group.copies)
 
 
+@pytest.mark.slow
 def test_silent_member_is_replaced_only_after_the_grace_period() -> None:
     """The grace period is 10 s plus 1 s per GB. A member that returns regains exactly its old groups."""
     cluster = Cluster(4)
@@ -142,6 +144,7 @@ def test_without_a_replacement_a_silent_member_keeps_its_groups() -> None:
     assert all("m1" in group.holders for group in cluster.groups.values() if group.copies >= 3)
 
 
+@pytest.mark.slow
 def test_a_new_member_takes_no_more_than_its_share() -> None:
     """Each move takes three changes: add a holder, drop one, and forget the former holder."""
     cluster = Cluster(5)
@@ -151,6 +154,7 @@ def test_a_new_member_takes_no_more_than_its_share() -> None:
     assert cluster.is_whole()
 
 
+@pytest.mark.slow
 def test_leaving_member_is_drained_of_all_groups() -> None:
     """Once the member is removed, its store is withdrawn."""
     cluster = Cluster(4)

@@ -66,6 +66,7 @@ async def resume(api, peer: Peer, method, _target, content):
     assert (await api.get(f"{URL}/long")).body == LONG
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 def test_stalled_clients_hold_no_buffer_and_can_resume(tmp_path, route):
     async def scenario(api):
@@ -80,6 +81,7 @@ def test_stalled_clients_hold_no_buffer_and_can_resume(tmp_path, route):
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ["get file", "put file"])
 def test_slow_transfer_completes_without_a_spool_file(tmp_path, monkeypatch, route):
     refused = []

@@ -74,6 +74,7 @@ def test_srv_target_is_not_compressed():
     assert b"\x08c0000201\x04addr\x06raftos\0" in respond(query, find, is_tcp=False)
 
 
+@pytest.mark.slow
 def test_damaged_query_gets_a_response_or_is_dropped():
     rng, query = random.Random(1), message.make_query("web.service.raftos", "SRV", use_edns=0, id=7).to_wire()
     for _ in range(1000):

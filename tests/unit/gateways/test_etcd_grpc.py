@@ -65,6 +65,7 @@ def test_large_values_and_paged_ranges(served, monkeypatch):
     served(scenario)
 
 
+@pytest.mark.slow
 def test_sorted_range_may_exceed_the_response_limit(served, monkeypatch):
     requests = [
         {"key": b"0", "range_end": b"9", "sort_target": target, "sort_order": order, **options}
@@ -225,6 +226,7 @@ def test_bad_calls_are_rejected_before_their_body(served):
     served(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "flood",
     [
@@ -325,6 +327,7 @@ def damaged(random, data):
     return bytes(data)
 
 
+@pytest.mark.slow
 def test_malformed_and_truncated_frames_affect_no_other_client(served, capsys, caplog):
     async def scenario(client, listener, _):
         random, conversation = Random(1), valid_conversation()

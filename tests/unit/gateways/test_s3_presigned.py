@@ -164,6 +164,7 @@ def test_form_has_the_grants_of_its_signer(served, s3):
         assert post(form["url"], encode(form["fields"], b"x")).status == status
 
 
+@pytest.mark.slow
 def test_unsupported_requests_get_s3_errors(served, s3, v2, bucket):
     assert code_of(v2.list_objects, Bucket=bucket) == (400, "AuthorizationHeaderMalformed")
     anonymous = served.client(signature_version=UNSIGNED)

@@ -16,6 +16,7 @@ from raftos.node.scan import Scanner
 from tests.unit.api.harness import Api, run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "trouble", [NoQuorum("nobody"), Expired("too old"), Conflict("the name is taken"), ValueError("a bug")]
 )
@@ -70,6 +71,7 @@ def test_running_scan_does_not_delay_shutdown(tmp_path: Path, monkeypatch: pytes
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_failing_job_shows_in_the_metrics(tmp_path, monkeypatch):
     monkeypatch.setattr(background, "REFUSED_RETRY_S", 0.01)
 

@@ -68,6 +68,7 @@ def test_agent_ignores_member_settings():
     assert apply_overrides(agent, {"RAFTOS_LABELS": "a=b", "RAFTOS_HEARTBEAT_MS": "50"}).labels == {"a": "b"}
 
 
+@pytest.mark.slow
 def test_zone_label_reaches_file_placement(tmp_path, monkeypatch):
     config = configured(tmp_path, tasks=False)
     for zone in ("a", "b"):
@@ -120,6 +121,7 @@ def seed_environment(folder, port, **more):
     return {**os.environ, **{f"RAFTOS_{name}": value for name, value in variables.items()}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "text"), [("HEARTBEAT_MS", "900"), ("TASKS", "maybe"), ("SERVICE", "a b")])
 def test_invalid_variable_stops_the_start_before_any_write(name, text, tmp_path):
     environment = seed_environment(tmp_path, free_port(), **{name: text})
@@ -138,6 +140,7 @@ def free_port_pair():
     raise AssertionError("no two adjacent ports are free")
 
 
+@pytest.mark.slow
 def test_port_stays_open_from_bootstrap_to_serving(tmp_path):
     port, log = free_port_pair(), tmp_path / "log"
     environment = seed_environment(tmp_path, port, NAMES="db.example")

@@ -117,6 +117,7 @@ class Hosts:
         self.begun += isinstance(step, Begin)
 
 
+@pytest.mark.slow
 def test_no_bootstrap_while_a_disk_has_another_clusters_data() -> None:
     """200 random histories of 400 steps, with stops, unreachable hosts and lost disks."""
     for number in range(200):

@@ -95,6 +95,7 @@ def test_distant_time_limit_does_not_starve_a_large_task(cluster):
     assert started(cluster) == [f"{large}.1", f"{large}.2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_first_group_starts_by_the_named_time(cluster, seed):
     found = run_mix(cluster, seed, nodes=4, waiting=20, count=300)

@@ -24,6 +24,7 @@ def commands_run(world):
     return [work.spec.argv[-1] for work in world.sent]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lives_s", "stop_s"), [(8, 0), (20, 25)], ids=["within 10 s", "before the old is gone"]
 )
@@ -37,6 +38,7 @@ def test_version_that_dies_early_is_rolled_back(world, lives_s, stop_s):
     assert (final.version, final.rollout.state, final.healthy) == (1, "rolled_back", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_worker_that_exits_regularly_can_be_updated(world, replicas):
     for version, program in enumerate(("poll", "poll faster"), 1):
@@ -47,6 +49,7 @@ def test_worker_that_exits_regularly_can_be_updated(world, replicas):
         assert seen[-1].version == version
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_healthy", [True, False])
 def test_exit_with_0_before_min_healthy_is_rolled_back(world, is_healthy):
     world.behaviours["quits"] = lambda age_s: 0 if age_s >= 3 else {"healthy": is_healthy}
@@ -57,6 +60,7 @@ def test_exit_with_0_before_min_healthy_is_rolled_back(world, is_healthy):
     assert world.run(20)[-1].rollout.state == "rolled_back"
 
 
+@pytest.mark.slow
 def test_check_host_reaches_the_instance_and_survives_an_update_without_it(world):
     check = {"check": services.HealthCheck("http")}
     for program, given in (("a", {"check_host": "a.test:80"}), ("b", {}), ("c", {"check_host": ""})):
@@ -82,6 +86,7 @@ def test_download_counts_neither_as_healthy_time_nor_against_the_deadline(world)
     assert (states[-1], commands_run(world)) == ("complete", ["slow"])
 
 
+@pytest.mark.slow
 def test_before_runs_once_and_ahead_of_the_first_instance(world):
     world.behaviours["migrate"] = lambda age_s: 0 if age_s >= 30 else None
     world.put("old", replicas=2)
@@ -156,6 +161,7 @@ def test_removal_cancels_before(world):
     assert world.run(4)[-1] is None
 
 
+@pytest.mark.slow
 def test_version_pins_the_image_of_its_first_instance(world):
     def pins_after(**options):
         world.sent.clear()
@@ -209,6 +215,7 @@ def test_drain_keeps_a_singleton_whose_successor_would_have_to_wait(world):
     assert world.run(10)[-1].instances == [instance]
 
 
+@pytest.mark.slow
 def test_crash_loop_counts_as_down_until_an_instance_lasts(world):
     def down_after(seconds):
         for _ in range(seconds):

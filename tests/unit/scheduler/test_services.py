@@ -57,6 +57,7 @@ def test_instances_spread_over_zones_and_are_found_nearest_first(world):
     assert [each.node for each in found] == ["n2", "n1", "n3", "n3"]
 
 
+@pytest.mark.slow
 def test_crash_loop_backs_off(world):
     world.put("crashes")
     final = world.run(100)[-1]

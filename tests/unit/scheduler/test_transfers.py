@@ -73,6 +73,7 @@ def test_move_from_a_draining_node_takes_all_volumes_and_the_service(database):
     ] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
 def test_aborted_move_leaves_the_source(database, step):
     old = places(database)
@@ -104,6 +105,7 @@ def test_state_keeps_instances_and_the_last_copy_apart(database):
     assert rejection_code(state, StartTransfer("export", "wal", path="/a")) == "conflict"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_service", [False, True])
 def test_full_target_is_refused_before_the_service_stops(database, by_service):
     spec = {"needs": {"cpu": 600}, "where": {"node": "n2"}}
@@ -116,6 +118,7 @@ def test_full_target_is_refused_before_the_service_stops(database, by_service):
     assert database.run(1)[-1].instances == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("exit_code", "node"), [(0, "n2"), (1, "n1")])
 def test_room_is_held_on_both_nodes_while_the_service_is_stopped(database, exit_code, node):
     database.keep_leader()
@@ -248,6 +251,7 @@ def test_export_to_a_folder_is_rejected_before_the_service_stops(database):
 REPLACE = StartTransfer("import", "data", "/a", replace=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [MOVE, REPLACE, StartTransfer("export", "data", "/a", stop=True)])
 def test_service_returns_to_its_drained_node(database, command):
     database.state.ok(agents.Drain("n1"))
@@ -258,6 +262,7 @@ def test_service_returns_to_its_drained_node(database, command):
     assert serving(database) == ["n1"]
 
 
+@pytest.mark.slow
 def test_every_copy_gets_the_first_path(database):
     previous = first = f"/n1/volumes/{database.sent[0].service.volumes[0].directory}"
     for command in (MOVE, REPLACE, StartTransfer("move", "data", "", "n1")):

@@ -155,6 +155,7 @@ def test_alarm_fires_once_per_node_until_it_clears(world):
         )
 
 
+@pytest.mark.slow
 def test_idle_triggers_add_no_log_entries(world):
     sources = [{"cron": "@yearly"}, {"event": "kv"}, {"alarm": "DOWN"}] * 334
     for number, source in enumerate(sources):
@@ -186,6 +187,7 @@ def fired_at(world, later_s, alarms=()):
     return world.ask(triggers.ShowTrigger("job")).fired
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("jump_s", "runs"), [(3_600, 2), (150_000_000, 2), (150_000_000, 30)])
 def test_schedule_continues_once_the_clock_is_corrected(world, jump_s, runs):
     world.add(cron="* * * * *", catch_up="last")
@@ -207,6 +209,7 @@ def test_schedule_that_had_not_run_before_a_jump_continues(world, catch_up):
         assert fired_at(world, later_s) + world.ask(triggers.ShowTrigger("job")).queued == early + new
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("runs", "wrong_hour"), [(3, -1000), (60, -1000), (60, 5), (60, 50)])
 def test_clock_that_is_behind_fires_no_old_time(world, runs, wrong_hour):
     world.add(cron="0 * * * *", catch_up="last")

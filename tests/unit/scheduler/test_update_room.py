@@ -42,6 +42,7 @@ def test_update_without_room_leaves_the_instance_running(world, options):
     assert world.state.ask(tasks.Show(fill(world, 100) + ".1")).state == "running"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ONE_WRITER)
 def test_room_is_collected_and_held_while_the_instance_stops(world, options):
     put(world, "v1", 200, **options)
@@ -57,6 +58,7 @@ def test_room_is_collected_and_held_while_the_instance_stops(world, options):
     assert world.state.ask(tasks.Show(array)).states["running"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("max_unavailable", "version"), [(0, 1), (1, 2)])
 def test_rolling_update_on_a_full_node_reuses_the_old_share(world, max_unavailable, version):
 

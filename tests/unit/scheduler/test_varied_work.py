@@ -199,6 +199,7 @@ def test_work_follows_what_changed(cluster, count):
     assert calls[0] < 1_000
 
 
+@pytest.mark.slow
 def test_task_starts_behind_thousands_that_never_fit(cluster):
     lab = Lab(cluster, 2, nodes=5, owners=1, impossible=1)
     lab.submit(2_000)
@@ -214,6 +215,7 @@ def test_task_starts_behind_thousands_that_never_fit(cluster):
     assert len(list(cluster.cache.ready.pages())) == 2
 
 
+@pytest.mark.slow
 def test_explanations_settle_and_reach_every_owner(cluster, monkeypatch):
     monkeypatch.setattr(waiting, "MAX_OBSTRUCTED", 40)
     monkeypatch.setattr(waiting, "MAX_POSITION", 40)

@@ -25,6 +25,7 @@ def database(world):
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", ["good", "crashes"])
 def test_update_stops_first_and_stays_on_the_node(database, program):
     node, database.stop_s = volume(database).node, 5

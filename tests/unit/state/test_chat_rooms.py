@@ -69,6 +69,7 @@ def test_deleting_a_room_frees_its_name_and_space(latest):
     assert latest.machine.tallies["state.bytes"] == size_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["released", "latest", "upgrading"])
 def test_copy_lacks_removed_text(feeder, tmp_path, level):
     if level == "latest":

@@ -54,6 +54,7 @@ def latest(feeder):
     return feeder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "hits", "misses"), CASES)
 def test_word_is_found_before_and_after_indexing(latest, monkeypatch, text, hits, misses):
     latest.ok(post(text))
@@ -125,6 +126,7 @@ def test_table_matches_unicode_14():
         assert unicode14.kind_of(code_point) == expected
 
 
+@pytest.mark.slow
 def test_terms_are_the_same_on_every_python():
     """The digest is part of the storage format. Each character is tested alone and beside random others."""
     characters = [

@@ -21,6 +21,7 @@ def found(feeder: Feeder, text: str, room: str | None = None) -> list[tuple[str,
     return [(each.room, each.sequence) for each in feeder.ask(Search(text, room, limit=100)).items]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newest", [0, 1, 3, 2_000])
 def test_search_finds_words_phrases_and_prefixes_newest_first(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, newest: int

@@ -205,6 +205,7 @@ def test_branch_cannot_be_referenced_twice(feeder: Feeder) -> None:
     assert isinstance(rejected, Rejected)
 
 
+@pytest.mark.slow
 def test_trimming_keeps_up_with_writes(feeder: Feeder) -> None:
     """The leader calls `due` twice a second; one trim per call would let the state fill up."""
     for _ in range(10):

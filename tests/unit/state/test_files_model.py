@@ -146,6 +146,7 @@ def walk(reader: Reader, path: str = "") -> dict[str, str]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_file_tree_matches_the_model(tmp_path: Path, seed: int) -> None:
     """Finally everything is deleted, and only the root folder remains after the retention period."""

@@ -107,6 +107,7 @@ def test_loosened_folder_is_deleted_when_empty(cluster: Feeder) -> None:
     assert not cluster.ask(files.List("/b")).items
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_walk_returns_sorted_names_for_any_prefix_and_cursor(cluster: Feeder, seed: int) -> None:
     random = Random(seed)

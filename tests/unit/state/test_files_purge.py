@@ -38,6 +38,7 @@ def history(cluster):
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_rows", [1, purging.STEP_ROWS])
 @pytest.mark.parametrize(
     ("path", "erased"),

@@ -32,6 +32,7 @@ def bounded(cluster, command):
     assert cluster.machine._db.total_changes - before <= MAX_ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_multipart", [False, True])
 @pytest.mark.parametrize("command", [files.Move, files.Copy, lambda path, to: files.Restore(path, 1, to)])
 def test_large_file_gains_copies_and_never_loses_them(cluster, command, is_multipart):

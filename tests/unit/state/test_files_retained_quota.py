@@ -90,6 +90,7 @@ def test_quota_can_be_changed_and_removed(cluster):
     assert used(cluster) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_nested_charges_end_with_their_retention(cluster, seed):
     random, tree, reader, paths = Random(seed), Tree(), cluster.machine.reader(), ("/", "/a", "/a/b")

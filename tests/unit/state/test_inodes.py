@@ -150,6 +150,7 @@ def test_locks_of_one_file_are_bounded(feeder):
     assert "token" in feeder.ok(third)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_random_commands_keep_the_invariants_and_leak_nothing(feeder, seed):
     rng = random.Random(seed)

@@ -193,6 +193,7 @@ def test_hashes_follow_the_documented_layout_across_pages(state):
     assert state.ask(ledger.GetHead()) == ledger.LedgerHead(16, previous)
 
 
+@pytest.mark.slow
 def test_budget_carries_fractions_posts_hourly_and_refuses_work_when_exhausted(state):
     state.do(move("mint", "a", 20), usage.SetPrices("c", cpu=10, memory=1), usage.SetBudget("dev", "a"))
     submit = tasks.Submit(tasks.Spec(("x",), needs={"cpu": 500, "memory": 2 << 30}), owner="dev", origin=USER)

@@ -118,6 +118,7 @@ def die_while_migrating(folder):
     enable(feeder, LEVEL + 2)
 
 
+@pytest.mark.slow
 def test_killed_migration_leaves_the_old_format(feeder):
     register(feeder, LEVEL)
     before = schema(feeder)

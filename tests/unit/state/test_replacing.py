@@ -357,6 +357,7 @@ def repeated(*works: Callable[[], object]) -> Iterator[list[Exception]]:
     assert not any(thread.is_alive() for thread in threads)
 
 
+@pytest.mark.slow
 def test_concurrent_copies_checkpoints_and_syncs_survive_replacements(ahead: Feeder, behind: Feeder) -> None:
     copies: list[Copied] = []
     reader = behind.machine.reader()

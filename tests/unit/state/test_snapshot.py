@@ -50,6 +50,7 @@ def extracted(path: Path, found: Copied, folder: Path) -> Path:
     return restore_file(pieces(path), folder, index=found.applied_index, state_hash=found.state_hash)
 
 
+@pytest.mark.slow
 def test_copy_made_during_apply_equals_a_replay(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
     feeder = feeders()
     made: list[tuple[Path, Copied]] = []

@@ -57,6 +57,7 @@ def pages(cluster, query, **filters):
             return items
 
 
+@pytest.mark.slow
 def test_filters_match_a_scan_before_and_after_the_migration(feeder, monkeypatch):
     generator = random.Random(5)
     for level in (NAMES_SINCE - 1, NAMES_SINCE):
