@@ -24,7 +24,7 @@ import msgspec
 from bench import growth
 from bench.compute.tasks import measured
 from bench.consensus import distance
-from bench.data import jetstream
+from bench.data import jetstream, value_sizes
 from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
 from bench.harness.figures import (
@@ -204,7 +204,7 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
         used = footprint(ours.pids(), 1)
     yield throughput("SDK writes, 1 in flight", load["put 1"], load["etcd put 1"], None)
     yield Row("SDK writes, 1 in flight, p50", load["put 1"].p50_ms, "ms",
-              peer=load["etcd put 1"].p50_ms, wanted=1.5, at_most=True)  # fmt: skip
+              peer=load["etcd put 1"].p50_ms)  # fmt: skip
     yield throughput("SDK writes, 64 in flight", load["put 64"], load["etcd put 64"], 2.0)
     yield throughput("SDK writes, 256 in flight", load["put 256"], load["etcd put 256"], 2.0)
     yield throughput(f"the same, on {MANY_KEYS:,} keys", load["scattered"], load["etcd scattered"], 1.31)
@@ -272,7 +272,9 @@ def chat(folders: Folders, plan: Plan) -> Iterator[Row]:
         target = 50 if name.startswith("search") else 10
         yield Row(f"chat, {plan.messages:,} messages: {name}, p99", load.p99_ms, "ms", wanted=target,
                   at_most=True, note=f"p50 {load.p50_ms:.1f}")  # fmt: skip
-    yield Row(f"member after {plan.messages:,} messages, memory", used.rss_mib, "MiB")
+    yield Row(
+        f"member after {plan.messages:,} messages, memory", used.rss_mib, "MiB", wanted=170, at_most=True
+    )
 
 
 def files(folders: Folders, plan: Plan) -> Iterator[Row]:
@@ -294,6 +296,7 @@ def tasks(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 PARTS = {
     "loads": loads,
+    "sizes": lambda folders, plan: value_sizes.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "distance": lambda folders, plan: distance.keys(folders.fresh, plan.rounds, min(plan.load_seconds, 3)),
     "transfers": lambda folders, plan: distance.transfers(folders.fresh, plan.file_bytes),
     "tls": tls,

@@ -17,8 +17,8 @@ from tests.compat.releases import SECOND, build
 ROUNDS, ROUND_S = 16, 2.0
 
 
-def rate(op: str, in_flight: int, cluster: Raftos) -> float:
-    return cluster.load(op, in_flight, ROUND_S).check().ops_per_s
+def rate(op: str, in_flight: int, cluster: Raftos, keys: int = 1_000, size: int = 256) -> float:
+    return cluster.load(op, in_flight, ROUND_S, keys=keys, value_bytes=size).check().ops_per_s
 
 
 def task_rate(cluster: Raftos) -> float:
@@ -39,6 +39,8 @@ def restart_s(cluster: Raftos) -> float:
 
 MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
+    "writes of 2 KiB": partial(rate, "put", 64, keys=10_000, size=2_048),
+    "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
     "chat posts, 64 in flight": partial(rate, "post", 64),
     "short tasks": task_rate,
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),

@@ -300,6 +300,9 @@ USAGE_DATES_SINCE = 7
 SCHEDULE_REWIND_SINCE = 7
 """A schedule continues after the clock is set back, and records the times that ran early."""
 
+LARGE_VALUES_SINCE = 7
+"""Large values are stored outside the tree of keys."""
+
 QUEUE_COUNTS_SINCE = 7
 """The state counts each principal's queued tasks, so that checking their limit reads one row."""
 

@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
+import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 
 import msgspec
@@ -33,6 +35,11 @@ Call = Callable[[str], Awaitable[object]]
 
 def key(number: int) -> str:
     return f"key-{number:012d}"
+
+
+def values_of(size_bytes: int) -> Iterator[bytes]:
+    """Values of other sizes are random and differ, so that neither compression nor unchanged pages help."""
+    return itertools.cycle([VALUE] if size_bytes == len(VALUE) else map(os.urandom, [size_bytes] * 101))
 
 
 def room(number: int) -> str:
@@ -61,13 +68,13 @@ async def closed_loop(call: Call, in_flight: int, seconds: float, keys: int = KE
     return load_of(latencies_s, time.perf_counter() - began_s, errors)
 
 
-async def fill(client: AsyncClient, keys: int) -> None:
+async def fill(client: AsyncClient, keys: int, size_bytes: int = len(VALUE)) -> None:
     """Write `keys` new keys."""
-    numbers = iter(range(keys))
+    numbers, values = iter(range(keys)), values_of(size_bytes)
 
     async def one() -> None:
         for number in numbers:
-            await client.kv.put(f"fill-{key(number)}", VALUE)
+            await client.kv.put(f"fill-{key(number)}", next(values))
 
     await asyncio.gather(*(one() for _ in range(FILL_IN_FLIGHT)))
 
@@ -118,9 +125,14 @@ async def open_rooms(client: AsyncClient) -> None:
 
 async def run(arguments: argparse.Namespace) -> object:
     async with AsyncClient(endpoints=arguments.endpoint) as client:
+        values, idle = values_of(arguments.value_bytes), []
 
         async def put(name: str) -> object:
-            return await client.kv.put(name, VALUE)
+            return await client.kv.put(name, next(values))
+
+        async def put_if_unchanged(_name: str) -> None:
+            last = idle.pop()
+            idle.append(await client.kv.put(last.key, VALUE, expect_version=last.version))
 
         async def post(name: str) -> object:
             return await client.chat.send(room(int(name[4:]) % ROOMS), TEXT, sender="bench")
@@ -132,6 +144,10 @@ async def run(arguments: argparse.Namespace) -> object:
             case "put":
                 await client.kv.put(key(0), VALUE)
                 return await closed_loop(put, arguments.in_flight, arguments.seconds, arguments.keys)
+            case "cas":
+                idle += await asyncio.gather(*(put(key(number)) for number in range(KEYS)))
+                idle.reverse()
+                return await closed_loop(put_if_unchanged, arguments.in_flight, arguments.seconds)
             case "get":
                 await asyncio.gather(*(client.kv.put(key(number), VALUE) for number in range(KEYS)))
                 return await closed_loop(get, arguments.in_flight, arguments.seconds)
@@ -141,7 +157,7 @@ async def run(arguments: argparse.Namespace) -> object:
                 await open_rooms(client)
                 return await closed_loop(post, arguments.in_flight, arguments.seconds)
             case "fill":
-                await fill(client, arguments.keys)
+                await fill(client, arguments.keys, arguments.value_bytes)
                 return {"keys": arguments.keys}
         return {"gap_ms": await failover(client, arguments.seconds)}
 
@@ -150,11 +166,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("op", choices=["put", "get", "post", "fill", "failover", "watch"])
+    parser.add_argument("op", choices=["put", "cas", "get", "post", "fill", "failover", "watch"])
     parser.add_argument("--endpoint", action="append", required=True)
     parser.add_argument("--watch", help="the member to watch at")
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=4.0)
+    parser.add_argument("--value-bytes", type=int, default=len(VALUE))
     parser.add_argument("--keys", type=int, default=KEYS)
     print(msgspec.json.encode(uvloop.run(run(parser.parse_args()))).decode(), flush=True)
 

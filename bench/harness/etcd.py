@@ -61,6 +61,7 @@ class Etcd:
         command = ["etcd", "--name", name, "--data-dir", str(self._folder / name),
                    "--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,
                    "--listen-peer-urls", self._listeners[number], "--initial-advertise-peer-urls", peer,
+                   "--quota-backend-bytes", str(8 << 30),
                    "--initial-cluster", cluster, "--logger", "zap", "--log-level", "warn"]  # fmt: skip
         if self._network:
             command = self._network.with_slow_syncs(command)
@@ -105,10 +106,12 @@ class Etcd:
             subprocess.run([PEERS / "build.sh", self._generator], check=True)
         return [str(self._generator), "-op", op, "-endpoints", ",".join(endpoints), *options]
 
-    def load(self, op: str, in_flight: int, seconds: float, *, keys: int = 1_000) -> Load:
+    def load(
+        self, op: str, in_flight: int, seconds: float, *, keys: int = 1_000, value_bytes: int = 256
+    ) -> Load:
         """Run a closed-loop load of `put` or `get` against the leader."""
         options = ("-in-flight", str(in_flight), "-keys", str(keys), "-duration", f"{seconds}s")
-        command = self._generate([self.endpoints[self.leader()]], op, *options)
+        command = self._generate([self.endpoints[self.leader()]], op, *options, f"-value-bytes={value_bytes}")
         return msgspec.json.decode(subprocess.run(command, check=True, capture_output=True).stdout, type=Load)
 
     def watch(self, seconds: float) -> Load:

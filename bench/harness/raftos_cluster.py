@@ -99,13 +99,21 @@ class Raftos:
         return msgspec.json.decode(done.stdout.splitlines()[-1], type=Load)
 
     def load(
-        self, op: str, in_flight: int, seconds: float, *, follower: bool = False, keys: int = 1_000
+        self,
+        op: str,
+        in_flight: int,
+        seconds: float,
+        *,
+        follower: bool = False,
+        keys: int = 1_000,
+        value_bytes: int = 256,
     ) -> Load:
         """Run a closed-loop load of `put` or `get` through the SDK, against the leader or a follower."""
         node = self.nodes()[1 if follower else 0]
         command = self._client(
             op,
             f"--keys={keys}",
+            f"--value-bytes={value_bytes}",
             "--endpoint",
             node.endpoint,
             "--in-flight",
@@ -181,8 +189,15 @@ class Raftos:
             yield
             process.stdin.close()
 
-    def fill(self, keys: int) -> None:
-        command = self._client("fill", "--endpoint", self.nodes()[0].endpoint, "--keys", str(keys))
+    def fill(self, keys: int, value_bytes: int = 256) -> None:
+        command = self._client(
+            "fill",
+            "--endpoint",
+            self.nodes()[0].endpoint,
+            "--keys",
+            str(keys),
+            f"--value-bytes={value_bytes}",
+        )
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=self._environment)
 
     def failover_gap_ms(self, seconds: float, *, pause: bool = False) -> float:

@@ -27,7 +27,15 @@ def _count_queued_tasks(db: sqlite3.Connection) -> None:
         db.execute(statement)
 
 
+def _begin_moving_values(db: sqlite3.Connection) -> None:
+    if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'kv'").fetchone():
+        db.execute("INSERT INTO kv_unmoved SELECT '' FROM kv LIMIT 1")
+
+
 ACTIONS = (
+    "CREATE TABLE kv_values (key TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT",
+    "CREATE TABLE kv_unmoved (first TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
+    _begin_moving_values,
     _count_queued_tasks,
     """CREATE TABLE volume_paths (directory TEXT PRIMARY KEY, path TEXT NOT NULL, replaces TEXT NOT NULL)
     STRICT, WITHOUT ROWID""",

@@ -49,6 +49,11 @@ class DiskSpace(msgspec.Struct, frozen=True):
     def is_low(self) -> bool:
         return self.free_bytes < self.reserve_bytes + margin_bytes(self.capacity_bytes)
 
+    @property
+    def spare_bytes(self) -> int:
+        """What the log and older snapshots may still take: up to one margin before the alarm."""
+        return self.free_bytes - self.reserve_bytes - 2 * margin_bytes(self.capacity_bytes)
+
 
 class SpaceMeter:
     """Measures the disk of one state. The snapshot manager reports its use of the disk here."""
@@ -65,9 +70,7 @@ class SpaceMeter:
     @property
     def should_reclaim(self) -> bool:
         """Whether spare snapshots and log entries should be deleted: one margin before the alarm."""
-        space = self.latest
-        is_tight = space and space.free_bytes < space.reserve_bytes + 2 * margin_bytes(space.capacity_bytes)
-        return self.is_compacting or bool(is_tight)
+        return self.is_compacting or bool(self.latest and self.latest.spare_bytes < 0)
 
     def measure(self, db: sqlite3.Connection) -> DiskSpace:
         """Raises OSError, sqlite3.Error."""

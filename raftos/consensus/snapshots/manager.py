@@ -50,6 +50,10 @@ RETRY_REST_SHARE = 4
 """A failed snapshot is retried no sooner than this many times the duration of its attempt."""
 RECLAIM_SHARE = 64
 """On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk's capacity."""
+REST_SHARE, CHEAP_S = 19, 0.25
+"""A snapshot that took longer than `CHEAP_S` is followed by a pause of this many times its duration."""
+MAX_LOG_SHARE = 16
+"""That pause ends once the log has this many times the state's size, or half of the spare disk space."""
 NEARLY_DUE_SHARE = 0.5
 _REMEDY = "run a version that can, or stop this member and remove that file"
 
@@ -192,6 +196,7 @@ class SnapshotManager:
         """The encoded bootstrap configuration; None on a member that joined an existing cluster."""
         self._version = version
         self._creating = False
+        self._took_s = 0.0
         self._waiting: list[_SnapshotRequest] = []
         self._deferred_trim_index: int | None = None
         """The index up to which a postponed log compaction may delete entries; None if none is postponed.
@@ -308,6 +313,9 @@ class SnapshotManager:
         if (space := self._machine.space.latest) and self._machine.space.should_reclaim:
             enough_bytes = min(enough_bytes, max(space.capacity_bytes // RECLAIM_SHARE, size_bytes // 4))
             late = late or (newest is not None and 2 * space.live_bytes < newest.header.raw_bytes)
+        elif space and self._took_s > CHEAP_S and now < self._created_at + share * REST_SHARE * self._took_s:
+            # The spare space shrinks as the log grows, so they meet at half of it.
+            enough_bytes = max(enough_bytes, min(MAX_LOG_SHARE * space.live_bytes, space.spare_bytes))
         return late or self._journal.bytes_since(index) >= share * enough_bytes
 
     def _configuration_at(self, index: int) -> bytes | None:
@@ -390,6 +398,7 @@ class SnapshotManager:
             )
             return
         log.info("made a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
+        self._took_s = self._io.now() - self._began_at
         self._notify_replica(stored)
         self._complete_requests(stored)
         self._compact()

@@ -24,7 +24,7 @@ from tests.unit.state import (
 DUE = "the test applies it when the domain reports it as due"
 WRITE_BEHIND = [test_write_behind.any_command, test_write_behind.any_chat_command]
 MODELS = [
-    ("kv", WRITE_BEHIND, {"Expire": DUE}),
+    ("kv", WRITE_BEHIND, {"Expire MoveValues": DUE}),
     ("chat", WRITE_BEHIND, {"Index Sweep": DUE}),
     ("chat", [test_chat_model], {"Index Sweep": DUE}),
     (
@@ -32,6 +32,7 @@ MODELS = [
         [test_model],
         {
             "Increment": "this model runs at an early level; test_write_behind.py draws it",
+            "MoveValues": "it follows an upgrade, which test_large_values.py has",
             "Lock Renew Unlock": "the model has no locks; test_write_behind.py draws them",
         },
     ),

@@ -44,13 +44,15 @@ def any_chat_command(rng, text):
 
 
 def any_command(rng, reader, now_ms):
-    key, value = rng.choice(["a", "é", "lock/a"]), rng.randbytes(rng.randrange(4))
+    key, value = rng.choice(["a", "é", "lock/a"]), rng.randbytes(rng.choice([0, 2, 800, 801, 5_000]))
     if rng.random() < 0.1 and (due := reader.due(now_ms)):
         return rng.choice(due)
     if rng.random() < 0.5:
         return any_chat_command(rng, key)
     if rng.random() < 0.3:
-        return rng.choice([kv.Increment("a", rng.randrange(-99, 99)), kv.Put("a", b"9", ttl_ms=50)])
+        return rng.choice(
+            [kv.Increment("a", rng.randrange(-99, 99)), kv.Put("a", b"9".rjust(len(value)), ttl_ms=50)]
+        )
     if rng.random() < 0.5:
         return kv.Put(key, value, ttl_ms=rng.choice([None, 50]))
     token = next((each.revision for each in reader.query(kv.List("lock/")).items), 1)

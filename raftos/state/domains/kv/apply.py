@@ -6,10 +6,12 @@ import re
 import sqlite3
 from collections.abc import Sequence
 
-from raftos.levels import INCREMENT_SINCE
+from raftos.levels import INCREMENT_SINCE, LARGE_VALUES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
+from raftos.state.domains.kv import contents
+from raftos.state.domains.kv.contents import MAX_INLINE_BYTES
 from raftos.state.domains.kv.types import (
     KEYS,
     LOCKED,
@@ -66,7 +68,6 @@ _REWRITE = "UPDATE kv SET version = ?2, revision = ?3, expires_ms = ?4, value = 
 _ROW = "SELECT key, version, revision, expires_ms, value FROM kv WHERE key = ?"
 _TOUCH = "UPDATE kv SET expires_ms = ? WHERE key = ?"
 _DELETE = "DELETE FROM kv WHERE key = ?"
-_HAS_VALUE = "SELECT value = ? FROM kv WHERE key = ?"
 _DUE = """
     SELECT length(key) + length(value) FROM kv
     WHERE key = ? AND revision = ifnull(?, revision) AND expires_ms <= ?
@@ -94,6 +95,10 @@ def missing(key: str) -> Rejected:
     return Rejected("not_found", f"key {shown(key)} does not exist")
 
 
+def _value_of(db: sqlite3.Connection, key: str) -> bytes:
+    return db.execute(_ROW, (key,)).fetchone()[-1] or contents.read(db, key)
+
+
 def _check_expected(
     db: sqlite3.Connection,
     key: str,
@@ -109,7 +114,7 @@ def _check_expected(
     elif revision is not None and revision != at_revision:
         now = f"is of revision {at_revision}"
         expected = f"not of revision {revision}"
-    elif value is not None and db.execute(_HAS_VALUE, (value, key)).fetchone() != (1,):
+    elif value is not None and (not at_version or _value_of(db, key) != value):
         return Rejected("conflict", f"key {shown(key)} does not have the value it was compared with")
     else:
         return None
@@ -143,13 +148,18 @@ def _check_key_quota(db: sqlite3.Connection, context: Context, keys: Sequence[st
 def _write(context: Context, put: Put | TxnPut) -> int:
     """Store `put.value` under `put.key`, update the usage counters, and return the key's new version."""
     expires_ms = None if put.ttl_ms is None else context.time_ms + put.ttl_ms
-    context.run(_WRITE, (put.key, context.revision, expires_ms, put.value))
+    large = put.value if len(put.value) > MAX_INLINE_BYTES and context.level >= LARGE_VALUES_SINCE else None
+    context.run(_WRITE, (put.key, context.revision, expires_ms, b"" if large else put.value))
     if context.noted:
         noted = context.noted.pop()
-        version = noted >> 21
-        context.counts[STATE_BYTES] += len(put.value) - (noted & 0x1F_FFFF)
+        version, replaced_bytes = noted >> 21, noted & 0x1F_FFFF
+        if large or not replaced_bytes:
+            replaced_bytes += contents.replace(context, put.key, large)
+        context.counts[STATE_BYTES] += len(put.value) - replaced_bytes
     else:
         version = 1
+        if large:
+            contents.replace(context, put.key, large)
         context.counts[STATE_BYTES] += ROW_BYTES + len(put.key) + len(put.value)
         if put.key.startswith(LOCKED):
             context.counts[LOCKS] += 1
@@ -161,7 +171,9 @@ def _write(context: Context, put: Put | TxnPut) -> int:
 
 
 def _record_deletion(context: Context, key: str, size_bytes: int, *, expired: bool = False) -> None:
-    """Update the usage counters and emit the event for a deleted key, which may be a lock."""
+    """Finish the deletion of a key or lock, whose row in `kv` had `size_bytes`."""
+    if size_bytes <= len(key):
+        size_bytes += contents.replace(context, key, None)
     context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
     if key.startswith(LOCKED):
         context.counts[LOCKS] -= 1
@@ -197,7 +209,13 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
     else:
         _, version, _, _, replaced = row
         version += 1
-        known[key] = rows.dirty[_REWRITE][key] = key, version, revision, expires_ms, value
+        row = stored = key, version, revision, expires_ms, value
+        is_large, was_large = len(value) > MAX_INLINE_BYTES, len(replaced) > MAX_INLINE_BYTES
+        if (is_large or was_large) and context.level >= LARGE_VALUES_SINCE:
+            if is_large != was_large:
+                return None
+            stored, rows.dirty[contents.REWRITE][key] = (*row[:-1], b""), (key, value)
+        known[key], rows.dirty[_REWRITE][key] = row, stored
         counts[STATE_BYTES] += len(value) - len(replaced)
         context.emit(KeyWritten(key, version), value)
     return Ok(Written(key, version, revision))
@@ -214,6 +232,7 @@ def apply_increment(db: sqlite3.Connection, command: Increment, context: Context
     key = command.key
     new_expires_ms = context.time_ms + command.ttl_ms if command.ttl_ms else None
     *_, expires_ms, value = db.execute(_ROW, (key,)).fetchone() or (new_expires_ms, b"0")
+    value = value or contents.read(db, key)
     if (number := _sum(value, command.by)) is None:
         problem = "would not fit 64 bits" if _INTEGER.fullmatch(value) else "is not a 64-bit integer"
         return Rejected("conflict", f"the value of key {shown(key)} {problem}; it was not changed")
@@ -228,7 +247,7 @@ def buffer_increment(rows: RowBuffer, command: Increment, context: Context) -> O
     if (row := known.get(key) or context.run(_ROW, (key,)).fetchone()) is None:
         return None
     _, version, _, expires_ms, replaced = row
-    if (number := _sum(replaced, command.by)) is None:
+    if len(replaced) > MAX_INLINE_BYTES or (number := _sum(replaced, command.by)) is None:
         return None
     version, value = version + 1, b"%d" % number
     known[key] = rows.dirty[_REWRITE][key] = key, version, revision, expires_ms, value

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from raftos.errors import InvalidInput
 from raftos.state.domain import Domain
+from raftos.state.domains.kv import contents
 from raftos.state.domains.kv.apply import (
     apply_delete,
     apply_delete_prefix,
@@ -41,6 +42,7 @@ from raftos.state.domains.kv.types import (
     Lock,
     LockFreed,
     LockTaken,
+    MoveValues,
     Put,
     Renew,
     Touch,
@@ -62,11 +64,14 @@ CREATE TABLE IF NOT EXISTS kv (
 CREATE INDEX IF NOT EXISTS kv_expiry ON kv (expires_ms) WHERE expires_ms IS NOT NULL;
 """
 
+_STRAY = "SELECT key FROM kv_values LEFT JOIN kv USING (key) WHERE kv.value IS NOT x''"
 _KEPT_BYTES = "SELECT ifnull(sum(? + length(key) + length(value)), 0) FROM kv"
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
     (size_bytes,) = db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()
+    if contents.are_separate(db):
+        size_bytes += db.execute("SELECT ifnull(sum(length(value)), 0) FROM kv_values").fetchone()[0]
     return int(size_bytes)
 
 
@@ -86,6 +91,8 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
             yield f"{key!r} is at version {version} of revision {revision}"
         if expires_ms is not None and expires_ms < 1:
             yield f"{key!r} expires at {expires_ms}"
+    for (key,) in db.execute(_STRAY) if contents.are_separate(db) else ():
+        yield f"the large value of {key!r} is not in use"
     for name, count in counts.items():
         [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (name,))
         if count != tallied:
@@ -110,6 +117,7 @@ DOMAIN = Domain(
         Renew: apply_renew,
         Unlock: apply_unlock,
         Expire: apply_expire,
+        MoveValues: contents.apply_move,
     },
     buffered={apply_put: buffer_put, apply_increment: buffer_increment},
     queries={Get: get, List: list_keys},

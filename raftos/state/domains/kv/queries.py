@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sqlite3
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.compat.messages import reworded
+from raftos.state.domains.kv import contents
 from raftos.state.domains.kv.apply import NO_LOCK, after, missing
 from raftos.state.domains.kv.types import (
     LOCKED,
@@ -30,7 +32,7 @@ from raftos.state.domains.kv.types import (
 _EXPIRES = wall_of("expires_ms")
 # Only constants are interpolated into this SQL, so injection is impossible.
 _GET = f"SELECT key, version, revision, value, {_EXPIRES} FROM kv WHERE key = ?"  # noqa: S608
-_VALUE = "SELECT value FROM kv WHERE key = ? AND revision = ?"
+_IS_CURRENT = "SELECT 1 FROM kv WHERE key = ? AND revision = ?"
 # The first row of this query's result holds the state machine's revision; reading it in the same statement
 # keeps it consistent with the listed keys.
 _PAGE = f"""
@@ -58,8 +60,29 @@ def _key_of(cursor: str, prefix: str) -> str:
     return key
 
 
+@contextmanager
+def _one_view(db: sqlite3.Connection) -> Iterator[None]:
+    """Let several statements see the same state."""
+    if is_own := not db.in_transaction:
+        db.execute("BEGIN")
+    try:
+        yield
+    finally:
+        if is_own and db.in_transaction:
+            db.execute("ROLLBACK")
+
+
+def _row_of(db: sqlite3.Connection, key: str) -> Any:
+    if (row := db.execute(_GET, (key,)).fetchone()) is None or row[3]:
+        return row
+    if db.in_transaction:
+        return *row[:3], contents.read(db, key), row[4]
+    with _one_view(db):
+        return _row_of(db, key)
+
+
 def get(db: sqlite3.Connection, query: Get) -> Item:
-    row = db.execute(_GET, (query.key,)).fetchone()
+    row = _row_of(db, query.key)
     if row is None:
         raise NotFound(missing(query.key).message)
     return Item(*row)
@@ -68,8 +91,11 @@ def get(db: sqlite3.Connection, query: Get) -> Item:
 def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ()) -> Page:
     """Return a page of keys, limited to `prefixes` if any are given.
 
-    `prefixes` must be sorted and disjoint. With several, the caller must hold a read transaction.
+    `prefixes` must be sorted and disjoint.
     """
+    if not db.in_transaction:
+        with _one_view(db):
+            return list_keys(db, query, prefixes)
     value = "NULL" if query.keys_only else "value"
     last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
     condition = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK
@@ -82,16 +108,17 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
         for key, version, revision, content, expires_ms in rows:
             if len(items) == query.limit or size_bytes >= MAX_PAGE_BYTES:
                 return Page(items, _cursor_of(items[-1].key), at_revision)
-            shown = msgspec.UNSET if content is None else content
+            shown = msgspec.UNSET if content is None else content or contents.read(db, key)
             items.append(Item(key, version, revision, shown, expires_ms))
-            size_bytes += len(content or b"")
+            size_bytes += len(shown or b"")
     return Page(items, None, at_revision)
 
 
 def value_of(db: sqlite3.Connection, written: Mapping[str, Any], revision: int) -> bytes | None:
     """Return the value that a key was given at `revision`, or None if it has changed since."""
-    found: tuple[bytes] | None = db.execute(_VALUE, (written["key"], revision)).fetchone()
-    return found and found[0]
+    key = written["key"]
+    row = db.execute(_IS_CURRENT, (key, revision)).fetchone() and _row_of(db, key)
+    return row[3] if row and row[2] == revision else None
 
 
 def holder_of(db: sqlite3.Connection, taken: Mapping[str, Any], revision: int) -> bytes | None:
@@ -100,6 +127,7 @@ def holder_of(db: sqlite3.Connection, taken: Mapping[str, Any], revision: int) -
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return the commands that delete the keys whose TTL has passed."""
+    """Return the commands that delete the keys whose TTL has passed, and move large values."""
     keys = [Seen(*row) for row in db.execute(_EXPIRED, (now_ms, MAX_EXPIRING_AT_ONCE))]
-    return [Expire(tuple(keys[at : at + MAX_EXPIRING])) for at in range(0, len(keys), MAX_EXPIRING)]
+    expiries = (Expire(tuple(keys[at : at + MAX_EXPIRING])) for at in range(0, len(keys), MAX_EXPIRING))
+    return [*expiries, *contents.due(db)]

@@ -26,7 +26,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import COUNTER_TTL_SINCE, FIRST_LEVEL, INCREMENT_SINCE, LOCK_KEYS_SINCE
+from raftos.levels import COUNTER_TTL_SINCE, FIRST_LEVEL, INCREMENT_SINCE, LARGE_VALUES_SINCE, LOCK_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.features import since as since_level
@@ -367,6 +367,17 @@ class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     revision: Revision
 
 
+class MoveValues(Command, frozen=True, tag="kv.move_values"):
+    """Move the next large values that an earlier level stored in the tree of keys. The leader proposes it."""
+
+    since: ClassVar[int] = LARGE_VALUES_SINCE
+    internal: ClassVar[bool] = True
+
+
+class MovedValues(msgspec.Struct, frozen=True):
+    count: int
+
+
 class Expire(Command, frozen=True, tag="kv.expire"):
     """Delete keys whose TTL has passed and that are still at the observed revision.
 
@@ -558,6 +569,7 @@ ANSWERS: Answers = {
     Renew: Locked,
     Unlock: Unlocked,
     Expire: Expired,
+    MoveValues: MovedValues,
     Get: Item,
     List: Page,
 }

@@ -1,0 +1,48 @@
+"""Puts of larger values beside etcd, and their effect on other keys: `tox -e bench -- --only sizes`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+from bench.harness.etcd import Etcd
+from bench.harness.figures import Load, Row, median
+from bench.harness.raftos_cluster import Raftos
+
+
+def in_turns(rounds: int, *runs: Callable[[], Load]) -> list[float]:
+    rates: dict[Callable[[], Load], list[float]] = {run: [] for run in runs}
+    for number in range(rounds):
+        for run in runs[:: -1 if number % 2 else 1]:
+            rates[run].append(run().check().ops_per_s)
+    return [median(rates[run]) for run in runs]
+
+
+def beside_etcd(
+    fresh: Callable[[], Path], rounds: int, in_flight: int, seconds: float, keys: int, size: int
+) -> list[float]:
+    """Each run has a new cluster, so that no snapshot of one run slows the next."""
+
+    def run(cluster: Raftos | Etcd) -> Load:
+        with closing(cluster):
+            cluster.start()
+            return cluster.load("put", in_flight, seconds, keys=keys, value_bytes=size)
+
+    return in_turns(rounds, lambda: run(Raftos(fresh())), lambda: run(Etcd(fresh())))
+
+
+def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
+    with closing(Raftos(fresh())) as crowded, closing(Raftos(fresh())) as plain:
+        crowded.start()
+        plain.start()
+        crowded.fill(100, value_bytes=500_000)
+        crowded.settle()
+        ours, peer = in_turns(
+            rounds, lambda: crowded.load("cas", 64, seconds), lambda: plain.load("cas", 64, seconds)
+        )
+    yield Row("conditional puts beside 100 values of 500 kB, against none", ours, "/s", peer, 0.9)
+    ours, peer = beside_etcd(fresh, rounds, 64, 2 * seconds, 10_000, 2_048)
+    yield Row("SDK writes of 2 KiB on 10,000 keys, 64 in flight", ours, "/s", peer)
+    ours, peer = beside_etcd(fresh, 1, 16, 15 * seconds, 1_000, 65_536)
+    yield Row(f"SDK writes of 64 KiB for {15 * seconds:.0f} s, 16 in flight", ours, "/s", peer, 0.7)
