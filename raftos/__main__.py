@@ -9,6 +9,8 @@ import gc
 import os
 import sys
 
+from raftos.common.system import describe_missing_module, limit_malloc_arenas
+
 
 def main() -> int:
     try:
@@ -24,6 +26,7 @@ def main() -> int:
         os.environ.setdefault("UV_THREADPOOL_SIZE", "32")
         # structlog imports rich if it can, for tracebacks that the daemon never prints. That costs 5 MiB.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
+        limit_malloc_arenas()
         gc.disable()  # Imports create almost no garbage, so collecting during them only slows startup.
         from raftos.node.main import main as run
 
@@ -33,8 +36,6 @@ def main() -> int:
     except KeyboardInterrupt:
         return 130
     except ModuleNotFoundError as error:
-        from raftos.common.system import describe_missing_module
-
         if (message := describe_missing_module(error)) is None:
             raise
         sys.stderr.write(f"raftos: {message}\n")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
+M_ARENA_MAX = -8
 TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"
 
 _OPTIONAL_MODULES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
@@ -32,6 +34,15 @@ def has_trust_store() -> bool:
         )
     except OSError:
         return False
+
+
+def limit_malloc_arenas() -> None:
+    """Stop glibc from keeping freed memory for each thread. Programs that this one starts are unaffected."""
+    if not os.environ.get("MALLOC_ARENA_MAX") and "arena_max" not in os.environ.get("GLIBC_TUNABLES", ""):
+        with suppress(ImportError, OSError, AttributeError):  # No ctypes, a static build, or no glibc.
+            import ctypes
+
+            ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
 
 
 def memfd_create(name: str) -> int:

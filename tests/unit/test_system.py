@@ -1,6 +1,8 @@
 """Python builds and hosts that lack a feature."""
 
+import ctypes
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -9,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftos.agent.supervisor import procfs
-from raftos.common.system import has_trust_store, memfd_create
+from raftos.common.system import has_trust_store, limit_malloc_arenas, memfd_create
 
 
 def test_memfd_without_python_support(monkeypatch):
@@ -51,6 +53,9 @@ def test_missing_trust_store_is_named(monkeypatch, tmp_path):
     ("module", "library", "entry"),
     [
         ("_sqlite3", "SQLite", "from raftos.__main__ import main; sys.exit(main())"),
+        pytest.param(
+            "_ctypes", "libffi", "from raftos.__main__ import main; sys.exit(main())", marks=pytest.mark.slow
+        ),
         ("_ssl", "OpenSSL", "from raftos_cli.entry import main; sys.argv[1:] = ['status']; main()"),
     ],
 )
@@ -61,3 +66,52 @@ def test_incomplete_python_is_named(tmp_path, module, library, entry):
     assert done.returncode == 1
     assert f"built without {library}".encode() in done.stderr
     assert b"Traceback" not in done.stderr
+
+
+COUNT_ARENAS = """
+import ctypes, sys, threading, types
+def serve():
+    barrier = threading.Barrier(5)
+    for _ in range(4):
+        threading.Thread(target=lambda: (bytearray(9_999), barrier.wait())).start()
+    barrier.wait()
+    ctypes.CDLL(None).malloc_stats()
+sys.modules["raftos.node.main"] = types.SimpleNamespace(main=serve)
+from raftos.__main__ import main
+main()
+"""
+
+
+@pytest.mark.parametrize(
+    ("variables", "arenas"),
+    [({}, 1), ({"MALLOC_ARENA_MAX": "3"}, 3), ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=2"}, 2)],
+)
+def test_daemon_has_one_arena_unless_the_operator_chose_more(variables, arenas):
+    done = subprocess.run(
+        [sys.executable, "-c", COUNT_ARENAS], env=variables, capture_output=True, check=True
+    )
+    assert done.stderr.count(b"Arena ") == arenas
+
+
+def test_arena_limit_needs_neither_glibc_nor_ctypes_and_is_not_inherited(monkeypatch):
+    monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
+    monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
+    limit_malloc_arenas()
+    monkeypatch.setitem(sys.modules, "ctypes", None)
+    limit_malloc_arenas()
+    assert "MALLOC_ARENA_MAX" not in os.environ
+
+
+@pytest.mark.parametrize(
+    ("file", "column"),
+    [
+        ("kubernetes/base/members", 0),
+        ("kubernetes/overlays/production/members", 1),
+        ("helm/raftos/values", 1),
+    ],
+)
+def test_memory_of_pods_matches_the_sizing_table(file, column):
+    root = Path(__file__).parents[2]
+    rows = re.findall(r"(?m)^\| memory.*", (root / "docs/operations/install.md").read_text())
+    sizes = ["".join(re.findall(r"(\d+) (.i)B", row)[column]) for row in rows]
+    assert re.findall(r"memory: (\w+)", (root / f"deploy/{file}.yaml").read_text())[:2] == sizes

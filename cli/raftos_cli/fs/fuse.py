@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import errno
 import os
 import shutil
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftos.client.core import Core
+from raftos.common.system import limit_malloc_arenas
 from raftos.errors import InvalidInput, NotEnabled, NotFound, RaftosError
 from raftos.mount.blocks import Blocks, DiskCache
 from raftos.mount.buffers import BufferDirectory
@@ -33,7 +33,6 @@ assert sys.platform == "linux"
 
 FUSE_DEVICE = Path("/dev/fuse")
 FUSERMOUNT_TIMEOUT_S = 30.0
-M_ARENA_MAX = -8
 
 
 class Options(NamedTuple):
@@ -120,9 +119,7 @@ async def serve(
     warn: Callable[[str], None],
 ) -> int:
     """Serve until an unmount, SIGINT, SIGTERM or SIGHUP, and return `FileSystem.lost`. Raises RaftosError."""
-    # glibc would keep freed blocks and chunks in a separate arena for each thread.
-    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
-        mallopt(M_ARENA_MAX, 1)
+    limit_malloc_arenas()
     async with AsyncExitStack() as stack:
         stack.push_async_callback(core.close)
         store, cache = (
