@@ -15,8 +15,8 @@ from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import facts_text
-from raftos_cli.common.sizes import readable_size
-from raftos_cli.status import fetch_status, skew
+from raftos_cli.common.sizes import listed, readable_size
+from raftos_cli.status import fetch_status, node_order, skew
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -64,7 +64,8 @@ def ls(run: Invocation) -> None:
 
     def table() -> None:
         names = ("name", "id", "role", "state", "endpoint", "version", "level")
-        print_table(COLUMNS, [[each[name] for name in names] for each in value["nodes"]])
+        ordered = sorted(value["nodes"], key=node_order)
+        print_table(COLUMNS, [[each[name] for name in names] for each in ordered])
 
     run.output.data({"nodes": value["nodes"]}, table)
     if error is not None:
@@ -87,7 +88,7 @@ def show(run: Invocation, name: str) -> None:
         raise error
     found = next((each for each in value["nodes"] if name in {each["name"], each["id"]}), None)
     if found is None:
-        names = ", ".join(each["name"] for each in value["nodes"])
+        names = listed(each["name"] for each in value["nodes"])
         raise NotFound(f"the cluster has no member {name!r}; it has {names}")
     found = {**found, **_scheduling_info(run, found["name"])}
     run.output.record(found, found["name"], lambda: facts_text(found))

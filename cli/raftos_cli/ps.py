@@ -12,7 +12,7 @@ import click
 from raftos_cli.common.base import Command, Duration, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import machines
 from raftos_cli.common.output import Column, print_table, table_lines
-from raftos_cli.common.sizes import readable_size
+from raftos_cli.common.sizes import listed, readable_size
 
 if TYPE_CHECKING:
     from raftos.rpc.cluster import Status
@@ -69,7 +69,7 @@ def ps(run: Invocation, node: str | None, sort: str, limit: int) -> None:
         {"items": items, "silent": found.silent}, lambda: print_table(COLUMNS, [_row(each) for each in items])
     )
     if found.silent:
-        run.output.say(f"No response from {', '.join(found.silent)}.")
+        run.output.say(f"No response from {listed(found.silent)}.")
 
 
 def in_order(items: Sequence[Process], sort: str) -> list[Process]:

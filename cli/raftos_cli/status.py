@@ -25,7 +25,7 @@ from raftos.levels import FIRST_LEVEL
 from raftos_cli.common.base import Command, Duration, Invocation, pass_invocation
 from raftos_cli.common.output import Column, table_lines
 from raftos_cli.common.sanitizer import one_line
-from raftos_cli.common.sizes import readable_size
+from raftos_cli.common.sizes import listed, natural_order, readable_size
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -168,7 +168,7 @@ def status_lines(value: Value) -> list[str]:
         f"term {value['term']}, commit index {value['commit_index']}"
     )
     above = [] if value["term"] is None else [one_line(title), ""]
-    nodes = value["nodes"]
+    nodes = sorted(value["nodes"], key=node_order)
     columns, rows = list(COLUMNS), [list(_row(node)) for node in nodes]
     for field, title, text_of in (
         ("encrypted", "ENCRYPTED", encryption_of),
@@ -225,7 +225,7 @@ def skew(value: Value) -> list[str]:
         if node["version"] is not None:
             versions.setdefault(node["version"], []).append(node["name"])
     if len(versions) > 1:
-        parts = [f"{version} on {', '.join(names)}" for version, names in sorted(versions.items())]
+        parts = [f"{version} on {listed(names)}" for version, names in sorted(versions.items())]
         messages.append(f"The members run different versions: {'; '.join(parts)}.")
     enabled = value.get("level")
     members = [node for node in value["nodes"] if node.get("role") != "agent"]
@@ -234,12 +234,16 @@ def skew(value: Value) -> list[str]:
     behind = sorted(name for name, level in levels.items() if level < highest)
     if enabled is not None and behind and enabled < highest:
         messages.append(
-            f"The cluster stays at level {enabled} of {highest} until {', '.join(behind)} "
+            f"The cluster stays at level {enabled} of {highest} until {listed(behind)} "
             f"{'are' if len(behind) > 1 else 'is'} upgraded."
         )
     elif enabled and enabled < highest:
         messages.append(f"Level {highest} is not enabled yet; `raftos level show` says why.")
     return messages
+
+
+def node_order(node: Value) -> tuple[bool, str]:
+    return node["role"] == "agent", natural_order(node["name"] or "")
 
 
 def _row(node: Value) -> list[Any]:

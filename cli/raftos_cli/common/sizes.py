@@ -1,9 +1,10 @@
-"""Parsing and formatting of byte sizes, and a progress bar for transfers."""
+"""Parsing and formatting of byte sizes and counts, and a progress bar for transfers."""
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from raftos_cli.common.base import Parsed, parsers
@@ -31,6 +32,17 @@ def amount_text(resource: str, amount: int) -> str:
 def counted(number: int, thing: str) -> str:
     """Format a count with its noun, such as `1 file` or `2 files`."""
     return f"{number} {thing}" if number == 1 else f"{number} {thing}s"
+
+
+def natural_order(name: str) -> str:
+    """A sort key that puts `x2` before `x10`."""
+    return re.sub("[0-9]+", lambda number: number[0].zfill(20), name)
+
+
+def listed(names: Iterable[str], limit: int = 7) -> str:
+    """Format the first names, such as `x1, x2 and 98 more`."""
+    ordered = sorted(names, key=natural_order)
+    return ", ".join(ordered[:limit]) + (f" and {len(ordered) - limit} more" if ordered[limit:] else "")
 
 
 class Size(Parsed):

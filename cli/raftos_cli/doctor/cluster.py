@@ -33,7 +33,7 @@ from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, PRIVATE_TMP, PRIVA
 from raftos.state.domains.cluster import BackupStatus
 from raftos.state.domains.tasks import SubmissionRow
 from raftos_cli.common.follow import local_time
-from raftos_cli.common.sizes import counted
+from raftos_cli.common.sizes import counted, listed
 from raftos_cli.doctor.finding import Finding
 from raftos_cli.doctor.host import CGROUP_REMEDY
 from raftos_cli.level import next_level
@@ -42,6 +42,7 @@ from raftos_cli.task.display import age_text
 
 MAX_SKEW_MS = 2_000
 MAX_BACKUP_AGE_MS = 7 * 86_400_000
+MAX_VOTERS = 7
 MAX_WORK = 5
 """How many waiting submissions, and how many failed ones, are named."""
 PAGE = 1_000
@@ -79,7 +80,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
     alive = [node for node in status.nodes if node.state == "alive" and node.role != "agent"]
     reached = await asyncio.gather(*(can_connect(node.endpoint, timeout_s) for node in alive))
     if missed := [node.endpoint for node, is_reached in zip(alive, reached, strict=True) if not is_reached]:
-        text = f"this host cannot connect to {', '.join(missed)}, so it cannot fail over there"
+        text = f"this host cannot connect to {listed(missed)}, so it cannot fail over there"
         remedy = "unless you use a forwarded port or a proxy, check the firewall and the advertised addresses"
         yield Finding("note", "members", text, remedy)
     checks: dict[str, Check] = {
@@ -111,6 +112,9 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
         yield Finding("problem", "cluster", f"{text}, and no quorum", "start a majority of the members")
     else:
         yield Finding("ok", "cluster", f"{text}, leader {status.leader}")
+    if (voters := sum(node.role in {"leader", "follower"} for node in status.nodes)) > MAX_VOTERS:
+        remedy = "keep three, five or seven members, and run the other hosts as agents"
+        yield Finding("note", "members", f"{voters} members vote, and each one slows every write", remedy)
     for node in status.nodes:
         if node.state in {"down", "unreachable"}:
             remedy = f"start it, or if its host is gone run `raftos node remove {shlex.quote(node.name)}`"
@@ -148,11 +152,11 @@ async def _nodes(core: Core) -> AsyncIterator[Finding]:
             text = f"it cannot run jobs: {launcher.removeprefix('no: ')}"
             yield Finding("problem", f"node {node.name}", text, "install python3 there, and restart the node")
     if unlimited := [node.name for node in nodes if node.labels.get(ENFORCES) != ALL_LIMITS]:
-        yield Finding("note", "limits", f"not all are enforced on {', '.join(unlimited)}", CGROUP_REMEDY)
+        yield Finding("note", "limits", f"not all are enforced on {listed(unlimited)}", CGROUP_REMEDY)
     if shared := [
         node.name for node in nodes if PRIVATE_UIDS in node.labels and PRIVATE_TMP not in node.labels
     ]:
-        text = f"the tasks of all users share /tmp on {', '.join(shared)}"
+        text = f"the tasks of all users share /tmp on {listed(shared)}"
         yield Finding("note", "temporary files", text, "set task_private_tmp there, and restart the node")
 
 

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
-from raftos_cli.status import members_verdict, remarks, skew, verdict
+from raftos.rpc.cluster import Node, Status
+from raftos_cli.doctor.cluster import _members
+from raftos_cli.status import members_verdict, remarks, skew, status_lines, verdict
 
 NODE = {"name": "n1", "version": "0.2", "level": 2}
 
@@ -100,3 +103,24 @@ def test_member_check_ignores_the_work_of_users(node, alarm, code):
     member = {"role": "follower", "state": "alive", "applied_index": 5_000}
     value = status(member, member | node, alarms=({"alarm": alarm},)) | {"commit_index": 5_001}
     assert members_verdict(value) == code
+
+
+def fleet(voters: int) -> Status:
+    members = [Node(f"m{n}", f"x{n}", "follower", "alive", "", version="0.6") for n in range(voters)]
+    agents = [Node(f"a{n}", f"a{n}", "agent", "alive", "", version="0.5") for n in range(100)]
+    nodes = sorted(members + agents, key=lambda node: node.name)
+    return Status(cluster="c", leader="x0", term=1, commit_index=1, nodes=nodes, alarms=[])
+
+
+def test_many_nodes_are_in_numeric_order_and_summarised() -> None:
+    value = msgspec.to_builtins(fleet(12))
+    names = [line.split()[0] for line in status_lines(value) if "alive" in line]
+    assert names == [*(f"x{n}" for n in range(12)), *(f"a{n}" for n in range(100))]
+    assert "0.5 on a0, a1, a2, a3, a4, a5, a6 and 93 more;" in skew(value)[0]
+
+
+@pytest.mark.parametrize("voters", [3, 7, 8, 15])
+def test_doctor_advises_agents_beyond_seven_voters_in_a_note(voters: int) -> None:
+    findings = list(map(repr, _members(fleet(voters), 0)))
+    assert any("as agents" in each for each in findings) == (voters > 7)
+    assert not any("problem" in each for each in findings)
