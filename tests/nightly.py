@@ -78,8 +78,8 @@ def choose(arguments: argparse.Namespace) -> dict[str, Part]:
     if arguments.commits is not None or arguments.changed:
         files = selection.changed_files(arguments.commits or "main..HEAD")
         if arguments.changed and (files := files | selection.uncommitted_files()):
-            command = [*GATE_TESTS, *selection.select_gate_tests(files)]
-            first = {GATE: Part("the tests of `tox` for these changes", 0, modules=[command])} | first
+            paths = selection.select_gate_tests(files)
+            first = {GATE: Part(" ".join(["pytest", *paths]), 0, modules=[[*GATE_TESTS, *paths]])} | first
         parts = {name: part for name, part in selection.select_parts(files).items() if name in parts}
     return first | {name: part for name, part in parts.items() if name not in first}
 

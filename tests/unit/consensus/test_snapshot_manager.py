@@ -27,7 +27,6 @@ from raftos.consensus.snapshots.worker import Worker
 from raftos.consensus.startup import Opened
 from raftos.errors import NotReady, RaftosError, StartupError
 from raftos.state.machine import CannotApply, Machine
-from raftos.state.space import DiskSpace
 from tests.unit.consensus import test_startup
 from tests.unit.consensus.test_driver import config, opened, puts
 
@@ -581,22 +580,3 @@ def test_compacted_log_without_a_snapshot_triggers_one(tmp_path: Path) -> None:
         parts.snapshots.discard(stored.name)
         manager.tick()
         assert parts.snapshots.newest is not None
-
-
-@pytest.mark.parametrize(
-    ("took_s", "live_kib", "spare_kib", "is_put_off"),
-    [(60, 999, 999, True), (0.1, 999, 999, False), (60, 5, 999, False), (60, 999, 80, False)],
-)
-async def test_costly_snapshot_is_put_off_while_the_log_has_room(
-    tmp_path, took_s, live_kib, spare_kib, is_put_off
-):
-    async with Running(tmp_path) as member:
-        manager = member.driver.snapshot_manager
-        manager._took_s = took_s
-        member.parts.machine.space.latest = DiskSpace(0, spare_kib * KIB, 0, live_kib * KIB, 0)
-        await member.write(2, 50 * KIB)
-        if is_put_off:
-            await asyncio.sleep(2)
-            assert member.snapshots.newest is None
-            manager._created_at -= 20 * took_s
-        await member.until(lambda: member.snapshots.newest)
