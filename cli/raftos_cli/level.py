@@ -65,3 +65,7 @@ def next_level(status: LevelStatus) -> Iterator[str]:
                 yield f"level {status.newest} {reason} {', '.join(names)}"
         if status.rewritten_rows:
             yield f"enabling it pauses writes while {status.rewritten_rows:,} etcd values are moved"
+        if status.indexed_files:
+            yield f"enabling it pauses writes while {status.indexed_files:,} file versions are indexed"
+        if status.indexed_messages:
+            yield f"afterwards, {status.indexed_messages:,} chat messages are indexed again in the background"

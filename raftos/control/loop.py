@@ -32,6 +32,8 @@ PLANNERS: tuple[Planner, ...] = (
     chunk_placement.plan,
 )
 
+_HEAVY = (chat.Index, chat.Sweep)
+"""Each takes tens of milliseconds, so it is committed alone, and clients' writes run in between."""
 CATCH_UP_S = 0.05
 """The pause between rounds while search indexing lags; the normal pause caps it below 10,000 messages/s."""
 
@@ -91,8 +93,12 @@ class ControlLoop:
     async def _round(self) -> float:
         """Run one round, and return the pause before the next."""
         view = await self._view(int((asyncio.get_running_loop().time() - self._began_s) * 1000))
-        if commands := [command for planner in self._planners for command in planner(view)]:
-            await self._submit(commands)
+        commands = [command for planner in self._planners for command in planner(view)]
+        if light := [command for command in commands if not isinstance(command, _HEAVY)]:
+            await self._submit(light)
+        for command in commands:
+            if isinstance(command, _HEAVY):
+                await self._submit([command])
         steps = [command for command in commands if isinstance(command, chat.Index)]
         is_catching_up, self._previous = len(steps) == MAX_STEPS and steps != self._previous, steps
         return min(CATCH_UP_S, self._interval_s) if is_catching_up else coalesced(self._interval_s)

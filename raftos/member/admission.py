@@ -7,6 +7,7 @@
 | `writes`   | the commands on their way through the log             | an admitted write meets its deadline  |
 | `renewals` | the same, for renewals of locks and leases            | these do not wait behind other writes |
 | `scans`    | the queries on the reader thread                      | the member's own scans wait little    |
+| `logins`   | the password checks, which addresses take in turns    | a late login is rejected, not lost    |
 
 Raft, heartbeats, probes and the member's own requests pass through none of them. A forwarded write counts on
 the member that received it, which bounds the leader's queue too. See docs/decisions/admission-control.md.
@@ -18,6 +19,7 @@ import asyncio
 import time
 from collections import Counter, deque
 from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
 
 from raftos.common.fair_queue import WAIT_BUCKETS_S, FairQueue
 from raftos.common.histogram import Histogram
@@ -55,6 +57,9 @@ class AdmissionControl:
         self.writes = FairQueue(MIN_WRITES, self.rejection)
         self.renewals = FairQueue(RENEWALS, self.rejection)
         self.scans = FairQueue(SCANS, self.rejection)
+        self._load_queues = self.bodies, self.requests, self.writes, self.renewals, self.scans
+        self.logins = FairQueue(1, partial(Overloaded, "too many password checks are waiting; retry later"))
+        """It raises no alarm, because unauthenticated clients can fill it."""
         self.queues = {name: each for name, each in vars(self).items() if isinstance(each, FairQueue)}
         self.loop_lag = Histogram(WAIT_BUCKETS_S)
         self._operations: deque[Counter[str]] = deque([Counter()], maxlen=WINDOW_S + 1)
@@ -90,7 +95,7 @@ class AdmissionControl:
 
     def explain(self, error: RaftosError) -> RaftosError:
         """Report a timeout as overload if this member has a leader, and requests are queueing."""
-        if isinstance(error, NoQuorum) and any(self.queues.values()) and self._consensus.status().has_quorum:
+        if isinstance(error, NoQuorum) and any(self._load_queues) and self._consensus.status().has_quorum:
             return self.rejection()
         return error
 
@@ -124,7 +129,7 @@ class AdmissionControl:
             self.writes.resize(max(MIN_WRITES, limit // 2))
         elif self.writes:
             self.writes.resize(min(MAX_WRITES, limit + limit // 8))
-        is_delaying = any(queue.delay_s > LONG_DELAY_S for queue in self.queues.values())
+        is_delaying = any(queue.delay_s > LONG_DELAY_S for queue in self._load_queues)
         if is_delaying and self._consensus.status().has_quorum:
             self._note_overload()
 

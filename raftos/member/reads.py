@@ -14,14 +14,12 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal, TypeVar, TypeVarTuple
 
 from raftos.consensus.base import Consensus
-from raftos.errors import (
-    RaftosError,
-)
+from raftos.errors import RaftosError
 from raftos.member.admission import SCANS, AdmissionControl
 from raftos.member.health.trust import StateTrust
 from raftos.member.requests.batcher import CallBatcher
 from raftos.member.requests.freshness import Freshness
-from raftos.member.requests.queries import Admitted, answer_all
+from raftos.member.requests.queries import DEFERRED, Admitted, Metered, answer_all, answer_some
 from raftos.rpc.base import Identity
 from raftos.state import events
 from raftos.state.command import Command, Query
@@ -71,18 +69,25 @@ class StateReads:
     ) -> list[Any | RaftosError]:
         admission = self._admission
         admission.count(who, len(queries))
+        done: list[Any | RaftosError] = []
         try:
             self._trust.require()
             if not all(query.point for query in queries):
                 if consistency != "stale":
                     await self._reads.call((), deadline)
-                async with admission.scanning(who, deadline):
-                    return await self._scan(answer_all, queries)
+                halfway_s = (time.monotonic() + deadline) / 2
+                while rest := queries[len(done) :]:
+                    if done and time.monotonic() > halfway_s and isinstance(rest[0], Metered):
+                        rest[0].budget.left_bytes = 0  # Defer the rest, so that the response is in time.
+                        return done + [DEFERRED] * len(rest)
+                    async with admission.scanning(who, deadline):
+                        done += await self._scan(answer_some, rest)
+                return done
             if consistency == "stale":
                 return self._run_point_queries(queries)
             return await self._reads.call(queries, deadline)
         except RaftosError as error:
-            return [admission.explain(error)] * len(queries)
+            return done + [admission.explain(error)] * (len(queries) - len(done))
 
     async def due(self, now_ms: int) -> list[Command]:
         """Return the background commands, such as expirations, that the local state calls for at `now_ms`."""

@@ -156,6 +156,8 @@ class LevelStatus(msgspec.Struct, frozen=True):
     migrating: list[str]
     rewritten_rows: Annotated[int, described("How many rows enabling `newest` rewrites while writes wait.")]
     older_clients: list[OlderClient]
+    indexed_files: Annotated[int, described("How many file versions it indexes while writes wait.")] = 0
+    indexed_messages: Annotated[int, described("How many chat messages are indexed again afterwards.")] = 0
 
 
 SHOW_LEVEL = Verb(

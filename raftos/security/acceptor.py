@@ -23,6 +23,7 @@ from raftos.security import tls
 MAX_WAITING = 1_024
 MAX_HANDSHAKES = 256
 """Maximum concurrent TLS handshakes; each costs about a millisecond on the event loop."""
+HANDSHAKES_PER_ITERATION = 4
 BACKLOG = 1_024
 PAUSE_S = 0.1
 """How long accepting pauses when the system is out of file descriptors or memory."""
@@ -81,6 +82,7 @@ class Acceptor:
         self._has_room = has_room
         self._waiting = _TaskQueue(MAX_WAITING)
         self._handshakes = _TaskQueue(MAX_HANDSHAKES)
+        self._turns = asyncio.Semaphore(HANDSHAKES_PER_ITERATION)
         self._plain_tasks: set[asyncio.Task[None]] = set()
         """Tasks that set up non-TLS connections. Never cancel them: uvloop would skip `connection_lost`."""
         self._accepting: asyncio.Task[None]
@@ -148,6 +150,8 @@ class Acceptor:
         if self._context is None:
             await loop.connect_accepted_socket(self._make, sock)
         elif await _peek_first_byte(sock) == _TLS_HANDSHAKE:
+            async with self._turns:  # Not held during the handshake, which a client can stall.
+                await asyncio.sleep(0)
             self._handshakes.enter(_this_task())
             await loop.connect_accepted_socket(self._make, sock, ssl=self._context)
         else:

@@ -33,7 +33,7 @@ FOLDED_STEP_TEXTS = 1_000
 STEP_BYTES = 256 * 1024
 """A batch of texts to index ends once it reaches this size, which takes about 25 ms to index."""
 MAX_STEPS = 10
-"""The maximum number of indexing commands, one batch of texts each, that are proposed together."""
+"""The maximum number of indexing commands, one batch of texts each, that are planned together."""
 NEWEST_TEXTS = 2_000
 """The number of newest texts that a prefix search scans before it uses the index."""
 MAX_TAIL = 10_000

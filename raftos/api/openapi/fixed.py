@@ -51,7 +51,7 @@ def _batch() -> dict[tuple[str, str], Schema]:
         "name": "defer",
         "in": "query",
         "schema": {"type": "boolean"},
-        "description": "Return the queries beyond about 2 MiB of results as `deferred`, to be sent again.",
+        "description": "Return queries beyond 2 MiB of results or half the timeout as `deferred`, to resend.",
     }
     result = {"oneOf": [ok, deferred, {"$ref": f"{FOLDER}Error"}]}
     return {

@@ -9,6 +9,7 @@ successful results are passed through without re-encoding.
 
 A member holds about `RESULT_BYTES` of query results per batch. With `?defer=true`, the queries beyond that
 are returned as deferred, and the client sends them again. Otherwise they run as the response is read.
+The same applies to the scans that are left after half of the timeout.
 """
 
 from __future__ import annotations

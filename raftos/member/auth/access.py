@@ -1,8 +1,8 @@
 """Handlers for login, logout and the caller's identity.
 
 A login is a user's token: it is generated here, committed like any other token, and returned once. Passwords
-are verified one at a time on a dedicated thread, because each check costs 64 MiB and 0.2 s. Each address may
-queue only one check there, so an attacker at one address cannot delay logins from others.
+are verified one at a time on a dedicated thread, because each check costs 64 MiB and 0.2 s. Addresses take
+turns there, so an attacker at one address cannot delay logins from others.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -66,6 +65,8 @@ from raftos.state.domains.agents.domain import name_if_alive
 from raftos.state.domains.secrets import check_secret
 from raftos.state.limits import check_count
 
+ETCD_WAIT_S = 120.0
+"""etcd clients may not retry a login, so theirs may wait this much longer than the member's timeout."""
 _STALE_CODE = "this code was already used or is over a minute old; request a new one"
 
 
@@ -76,8 +77,6 @@ class AccessService:
         self._member = member
         self._pin = member.credentials.pin = pin
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="passwords")
-        self._address_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """One lock per client address, which serializes that address's password checks."""
         self.served = (
             LOGIN.by(self.log_in),
             CODE.by(self.code),
@@ -94,18 +93,18 @@ class AccessService:
 
     async def log_in(self, request: LogIn, who: Identity, deadline: float) -> LoggedIn:
         """Verify a user's password, and return a new token. Raises Unauthorized, Unavailable."""
-        token = await self.token_for(request, LOGIN_TTL_MS, who.address, deadline)
+        token = await self.token_for(request, LOGIN_TTL_MS, who.address, deadline, extra_s=0)
         return await self._login_response(token, deadline)
 
     async def token_for(
-        self, request: LogIn, ttl_ms: int | None, address: str, deadline: float
+        self, request: LogIn, ttl_ms: int | None, address: str, deadline: float, extra_s: float = ETCD_WAIT_S
     ) -> keys.Credential:
         """Verify a password, and create a token that lasts `ttl_ms` or, with None, until it is revoked.
 
         Raises Unauthorized, Unavailable.
         """
         left_s = deadline - time.monotonic()  # Not counting the check's queue, which a retry would lengthen.
-        if not await self._is_password(request.user, request.password, address):
+        if not await self._is_password(request.user, request.password, address, deadline + extra_s):
             raise Unauthorized("invalid user name or password")
         token = keys.mint(self._pin)
         login = CreateToken(token.id, keys.hashed(token), request.user, user=request.user, ttl_ms=ttl_ms)
@@ -119,9 +118,7 @@ class AccessService:
         """
         member, user = self._member, request.user
         await member.consensus.read_barrier(deadline)
-        password_hash = member.read_now(lambda db: password_of(db, user))
-        is_valid = await self._is_password(user, request.password, address)
-        if not is_valid or password_hash != member.read_now(lambda db: password_of(db, user)):
+        if not await self._is_password(user, request.password, address, deadline + ETCD_WAIT_S):
             raise Unauthorized("invalid user name or password")
         derived = partial(keys.shared_login, member.credentials.secrets[0], self._pin)
         for token in map(derived, [each.id for each in member.read_now(lambda db: tokens_of(db, user))]):
@@ -131,11 +128,12 @@ class AccessService:
         await member.submit_own(CreateToken(token.id, keys.hashed(token), user, user=user), deadline)
         return token
 
-    async def _is_password(self, user: str, password: str, address: str) -> bool:
-        password_hash = self._member.read_now(lambda db: password_of(db, user))
+    async def _is_password(self, user: str, password: str, address: str, deadline: float) -> bool:
         loop = asyncio.get_running_loop()
-        async with self._address_locks.setdefault(address, asyncio.Lock()):
-            return await loop.run_in_executor(self._thread, passwords.verify, password, password_hash)
+        async with self._member.admission.logins.request(address, None, 1, deadline):
+            password_hash = self._member.read_now(lambda db: password_of(db, user))
+            is_valid = await loop.run_in_executor(self._thread, passwords.verify, password, password_hash)
+        return is_valid and password_hash == self._member.read_now(lambda db: password_of(db, user))
 
     async def change_password(self, request: ChangePassword, who: Identity, deadline: float) -> Revoked:
         """Raises Denied, InvalidInput, NotEnabled, Unavailable."""
@@ -143,9 +141,10 @@ class AccessService:
         if not passwords.is_within_max_cost(request.new_hash):
             raise InvalidInput(f"`new_hash` must be an Argon2id hash with at most {passwords.MAX_COST}")
         await self._member.consensus.read_barrier(deadline)
+        is_valid = await self._is_password(user, request.current, who.address, deadline)
         if self._member.read_now(lambda db: password_of(db, user)) == request.new_hash:
             return Revoked(0)  # A retry: the hash has a random salt.
-        if not await self._is_password(user, request.current, who.address):
+        if not is_valid:
             raise Denied("the current password is wrong; an admin can set a new one with `raftos user put`")
         outcome = await self._member.submit_own(SetPassword(who.token, request.new_hash), deadline)
         return msgspec.msgpack.decode(outcome, type=dict[str, Revoked])["ok"]
@@ -273,10 +272,10 @@ class AccessService:
         token = keys.mint(self._pin)
         return TokenDraft(token.id, keys.hashed(token), str(token))
 
-    async def hash_password(self, request: HashPassword, who: Identity, _deadline: float) -> PasswordHash:
+    async def hash_password(self, request: HashPassword, who: Identity, deadline: float) -> PasswordHash:
         """Raises InvalidInput."""
         check_count("characters in the password", len(request.password), 1, MAX_PASSWORD_LENGTH)
-        async with self._address_locks.setdefault(who.address, asyncio.Lock()):
+        async with self._member.admission.logins.request(who.address, None, 1, deadline):
             loop = asyncio.get_running_loop()
             return PasswordHash(await loop.run_in_executor(self._thread, passwords.hashed, request.password))
 

@@ -15,7 +15,7 @@ import msgspec
 from raftos.config import Config
 from raftos.consensus.base import Consensus
 from raftos.errors import Conflict, NotEnabled, RaftosError
-from raftos.levels import ETCD_VALUES_SINCE, HOLDS_SINCE, LEVEL
+from raftos.levels import ETCD_VALUES_SINCE, HOLDS_SINCE, INODES_SINCE, LEVEL, SPELLINGS_SINCE
 from raftos.member.reads import StateReads
 from raftos.member.roster import Roster
 from raftos.member.writes import WritePath
@@ -97,7 +97,7 @@ class Upgrades:
     async def _show(self, _: ShowLevel, _who: Identity, _deadline: float) -> LevelStatus:
         polled, levels = await self._reports(), self._levels()
         reports = {name: each for name, each in polled.items() if each is not None}
-        _revision, rewritten_rows = await self._reads.read_at_once(_rewritten_rows)
+        _revision, (values, files, messages) = await self._reads.read_at_once(_rows_to_migrate)
         newest = max([LEVEL, *levels.values()])
         return LevelStatus(
             enabled=self._machine.level,
@@ -106,7 +106,9 @@ class Upgrades:
             held_by=sorted(name for name, each in reports.items() if each.holds_level),
             unreachable=sorted(polled.keys() - reports.keys()),
             migrating=sorted(name for name, each in reports.items() if each.is_migrating),
-            rewritten_rows=rewritten_rows,
+            rewritten_rows=values,
+            indexed_files=files,
+            indexed_messages=messages,
             older_clients=sorted({client for each in reports.values() for client in each.older_clients}),
         )
 
@@ -127,8 +129,9 @@ class Upgrades:
         return await self._show(ShowLevel(), who, deadline)
 
 
-def _rewritten_rows(db: sqlite3.Connection) -> int:
-    """Only the step to level 5 rewrites data."""
-    if enabled_level(db) >= ETCD_VALUES_SINCE:
-        return 0
-    return int(db.execute("SELECT count(*) FROM etcd_rows").fetchone()[0])
+def _rows_to_migrate(db: sqlite3.Connection) -> list[int]:
+    tables = {"etcd_rows": ETCD_VALUES_SINCE, "file_versions": INODES_SINCE, "chat_messages": SPELLINGS_SINCE}
+    return [
+        db.execute(f"SELECT count(*) FROM {table}").fetchone()[0] if enabled_level(db) < level else 0  # noqa: S608
+        for table, level in tables.items()
+    ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -14,6 +15,8 @@ from raftos.rpc.base import Identity
 from raftos.state.command import Query
 from raftos.state.domain import Ask
 from raftos.state.machine import Reader
+
+TURN_S = 0.02
 
 
 class Guarded(NamedTuple):
@@ -71,6 +74,16 @@ Admitted = Query | Guarded | Metered
 def answer_all(reader: Reader, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
     """The answer or the error of each query."""
     return [each.answer(reader) if isinstance(each, Metered) else _answer(reader, each) for each in queries]
+
+
+def answer_some(reader: Reader, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
+    """Answer the first queries, until they have taken `TURN_S`."""
+    results, until_s = [], time.monotonic() + TURN_S
+    for query in queries:
+        results += answer_all(reader, [query])
+        if time.monotonic() >= until_s:
+            break
+    return results
 
 
 def _answer(reader: Reader, query: Query | Guarded) -> Any | RaftosError:

@@ -5,15 +5,19 @@ import json
 import time
 from contextlib import contextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from raftos.api.http.buffered_body import RECEIVE_S
+from raftos.errors import Unauthorized
 from raftos.gateways.etcd import errors
 from raftos.gateways.etcd.grpc.parse_queue import ITERATION_S, ParseQueue
+from raftos.member import reads
 from raftos.member.auth.access import AccessService
+from raftos.member.requests import queries
 from raftos.rpc.access import LogIn
-from raftos.rpc.base import MEMBER
+from raftos.rpc.base import HOLDER, MEMBER
 from raftos.security import keys, passwords
 from raftos.state import dedup
 from raftos.state.command import encode_request, new_request_id
@@ -280,10 +284,102 @@ def test_login_that_waited_for_other_password_checks_succeeds(tmp_path):
         user = access.PutUser("ann", password=passwords.hashed("a long password"), role="user")
         await api.member.submit_own(user, time.monotonic() + 1)
         service, api.cluster.delay_s = AccessService(api.member, keys.PLAIN), 0.1
-        async with service._address_locks.setdefault("host", asyncio.Lock()):
+        with exhausted(api.member.admission.logins):
             call = service.token_for(LogIn("ann", "a long password"), None, "host", time.monotonic() + 2)
             login = asyncio.create_task(call)
             await asyncio.sleep(3)
         assert api.member.credentials.identify(str(await login)).name == "ann"
+
+    run(tmp_path, scenario)
+
+
+def test_late_logins_are_rejected_unchecked_and_without_an_alarm(tmp_path, monkeypatch):
+    checked = []
+    monkeypatch.setattr(passwords, "verify", lambda password, _hash: checked.append(password))
+
+    async def scenario(api):
+        with exhausted(api.member.admission.logins):
+            for _ in range(3):
+                assert_overloaded(await api.post("/v1/login", {"user": "ann", "password": "late"}))
+                assert not api.member.admission.is_overloaded
+        assert not checked
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_addresses_take_turns_and_a_waiting_login_meets_the_new_password(tmp_path, monkeypatch):
+    checked, new_hash = [], passwords.hashed("a long password")
+    monkeypatch.setattr(passwords, "verify", lambda *given: checked.append(given))
+
+    async def scenario(api):
+        service, until = AccessService(api.member, keys.PLAIN), time.monotonic() + 60
+        with exhausted(api.member.admission.logins):
+            calls = [service.token_for(LogIn("ann", host), None, host, until) for host in "a" * 20 + "b"]
+            logins = asyncio.gather(*calls, return_exceptions=True)
+            await asyncio.sleep(0.1)
+            await api.member.submit_own(access.PutUser("ann", password=new_hash, role="user"), until)
+        assert {type(each) for each in await logins} == {Unauthorized}
+        assert ("b", new_hash) in checked[:2]
+
+    run(tmp_path, scenario)
+
+
+@pytest.fixture
+def scanned(monkeypatch):
+    """The prefixes of the listings that have run. Each advances the clock of scans by 12 ms."""
+    prefixes, answer = [], queries._answer
+
+    def counting(reader, query):
+        if isinstance(query, kv.List):
+            prefixes.append(query.prefix)
+        return answer(reader, query)
+
+    clock = SimpleNamespace(time=time.time, monotonic=lambda: time.monotonic() + 0.012 * len(prefixes))
+    monkeypatch.setattr(queries, "_answer", counting)
+    for module in (queries, reads):
+        monkeypatch.setattr(module, "time", clock, raising=False)
+    return prefixes
+
+
+def test_listing_overtakes_a_batch_of_scans(tmp_path, scanned):
+    async def scenario(api):
+        await api.post("/v1/kv/put", {"key": "37/a", "value": "x"})
+        ask = partial(api.member.query, HOLDER, consistency="stale", deadline=time.monotonic() + 60)
+        pages, _ = await asyncio.gather(ask([kv.List(f"{n}/") for n in range(60)]), ask([kv.List("other")]))
+        assert scanned.index("other") <= 2
+        assert [len(page.items) for page in pages] == [n == 37 for n in range(60)]
+
+    run(tmp_path, scenario)
+
+
+def test_scans_beyond_half_of_the_timeout_are_deferred(tmp_path, scanned):
+    async def scenario(api):
+        budget, until = queries.Budget(10**6, lambda _: b"page"), time.monotonic() + 1
+        results = await api.member.query(HOLDER, [kv.List()] * 100, "stale", until, budget)
+        assert 0 < len(scanned) < 50
+        assert results == [b"page"] * len(scanned) + [queries.DEFERRED] * (100 - len(scanned))
+        assert budget.left_bytes == 0  # This makes the route stream the rest to clients that cannot resend.
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_password_that_is_replaced_during_its_check_gives_no_token(tmp_path):
+    old, new = (
+        access.PutUser("ann", password=passwords.hashed(each), role="user") for each in ("old", "new")
+    )
+
+    async def scenario(api):
+        service, until, check = AccessService(api.member, keys.PLAIN), time.monotonic() + 60, asyncio.Future()
+        await api.member.submit_own(old, until)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(asyncio.get_running_loop(), "run_in_executor", lambda *_: check)
+            login = asyncio.create_task(service.token_for(LogIn("ann", "old"), None, "host", until))
+            await asyncio.sleep(0)
+        await api.member.submit_own(new, until)
+        check.set_result(True)
+        with pytest.raises(Unauthorized):
+            await login
 
     run(tmp_path, scenario)

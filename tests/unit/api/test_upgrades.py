@@ -16,9 +16,10 @@ from raftos.errors import Conflict, NotEnabled
 from raftos.levels import LEVEL, VERSION
 from raftos.node.background import Background
 from raftos.rpc.registry import SERVICES
-from raftos.state.domains import members, tasks
+from raftos.state.domains import chat, members, tasks
 from raftos.state.domains.table import DOMAINS
 from raftos.state.features import leveled_fields
+from raftos_cli.level import next_level
 from tests.compat.releases import ROOT
 from tests.unit.api.harness import TOKEN, Api
 
@@ -125,3 +126,20 @@ async def test_client_ignores_the_fields_of_a_newer_member(tmp_path, monkeypatch
         expected = await client.services.show("web")
         monkeypatch.setattr(batch, "_msgpack_result", with_new_fields)
         assert await client.services.show("web") == expected
+
+
+async def test_level_counts_the_files_and_messages_to_index(tmp_path):
+    async with Api(tmp_path, young=True, keeps_files=True) as api, client_of(api) as client:
+        await api.member.submit_own(members.Register("id-n1", "n1", "", "", "0.4.0", 5), 1e12)
+        await api.member.register()
+        await api.member.submit_own(chat.Create("room"), 1e12)
+        for number in range(3):
+            await api.member.submit_own(chat.Post("room", "ann", f"text {number}"), 1e12)
+        await api.hold_files()
+        for path in ("/a", "/b"):
+            await client.files.put(path, b"")
+        text = " ".join(next_level(await client.members.level()))
+        assert "2 file versions" in text
+        assert "3 chat messages" in text
+        enabled = await client.members.enable_level()
+        assert (enabled.indexed_files, enabled.indexed_messages) == (0, 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import cast
@@ -127,5 +128,31 @@ def test_close_drops_pending_connections_without_reporting_them() -> None:
         for reader, writer in clients:
             assert await reader.read() == b""
             writer.transport.abort()
+
+    uvloop.run(scenario())
+
+
+def test_few_handshakes_start_per_iteration_and_stalled_ones_block_none() -> None:
+
+    async def scenario() -> None:
+        started, iteration = Counter[int](), 0
+
+        def make() -> Echo:
+            started[iteration] += 1
+            return Echo()
+
+        async with port(patience_s=60) as opened:
+            opened.arrivals._make = make
+            clients = [await opened.say() for _ in range(60)]
+            assert await opened.echoes()
+            for _, writer in clients:
+                writer.write(CLIENT_HELLO)
+            while started.total() <= len(clients):
+                iteration += 1
+                await asyncio.sleep(0)
+            assert await opened.echoes()
+            for _, writer in clients:
+                writer.transport.abort()
+        assert max(started.values()) <= 8  # The counter can advance in the middle of an iteration.
 
     uvloop.run(scenario())
