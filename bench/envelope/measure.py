@@ -1,0 +1,87 @@
+"""Measures a filled cluster in about ten seconds, and then kills and restarts its leader."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import signal
+import time
+from collections.abc import Awaitable, Iterable
+from typing import NamedTuple
+from urllib.request import Request, urlopen
+
+from bench.envelope.kinds import Kind
+from bench.envelope.stage import TIMEOUT_S, Stage
+from bench.harness.figures import footprint, percentile
+
+SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 2.0
+_LAG = re.compile(r'^raftos_loop_lag_seconds_bucket\{le="(.+)"\} (.+)$', re.MULTILINE)
+
+
+class Figures(NamedTuple):
+    idle_percent: float
+    p99_ms: float
+    memory_mib: float
+    pause_ms: float
+    metrics_ms: float
+    listing_ms: float
+    failover_ms: float
+    elections: int
+    lost_tasks: int
+    lost_locks: int
+
+
+async def timed_ms(call: Awaitable[object]) -> float:
+    began_s = time.perf_counter()
+    await call
+    return 1000 * (time.perf_counter() - began_s)
+
+
+class Meter:
+    """Pauses, elections and losses count from the start of the cluster, so they include filling it."""
+
+    def __init__(self, stage: Stage, term: int) -> None:
+        self._stage, self._term = stage, term
+        self._headers = {"Authorization": f"Bearer {stage.cluster.cli('token', 'show').strip()}"}
+
+    def _scrape(self, endpoint: str) -> str:
+        with urlopen(Request(f"{endpoint}/metrics", headers=self._headers), timeout=TIMEOUT_S) as response:
+            return str(response.read().decode())
+
+    def _longest_pause_ms(self, endpoint: str) -> float:
+        """The upper bound of the highest bucket in use."""
+        buckets = _LAG.findall(self._scrape(endpoint))
+        return 1000 * next(float(bound) for bound, count in buckets if count == buckets[-1][1])
+
+    async def _light_p99_ms(self) -> float:
+        times, end_s = [], time.monotonic() + LIGHT_S
+        while time.monotonic() < end_s:
+            times.append(await timed_ms(self._stage.admin.kv.put("first", b"x")))
+            await asyncio.sleep(0.005)
+        return percentile(times, 99)
+
+    async def _run_task(self) -> None:
+        tasks = self._stage.admin.tasks
+        task = await tasks.submit(["true"], where={"node": "agent-0"})
+        await tasks.wait(task.id, timeout_s=TIMEOUT_S)
+
+    async def measure(self, kinds: Iterable[Kind]) -> Figures:
+        stage, cluster = self._stage, self._stage.cluster
+        nodes, _ = await asyncio.gather(asyncio.to_thread(cluster.nodes), asyncio.sleep(SETTLE_S))
+        leader = nodes[0]
+        idle = await asyncio.to_thread(footprint, [leader.pid], IDLE_S)
+        p99_ms = await self._light_p99_ms()
+        metrics_ms = await timed_ms(asyncio.to_thread(self._scrape, leader.endpoint))
+        listing_ms = max([await timed_ms(kind.listing(stage)) for kind in kinds], default=0)
+        pause_ms = await asyncio.to_thread(self._longest_pause_ms, leader.endpoint)
+        elections = (await stage.admin.status()).term - self._term
+        os.kill(leader.pid, signal.SIGKILL)
+        failover_ms = await timed_ms(stage.admin.kv.put("first", b"x"))
+        self._term = (await stage.admin.status()).term - elections  # The kill's election does not count.
+        failover_ms += await timed_ms(self._run_task())
+        await asyncio.to_thread(cluster.cli, "dev", "restart", str(leader.number))
+        harm = (await stage.admin.status()).term - self._term, await stage.lost_tasks(), stage.is_lock_lost()
+        return Figures(
+            idle.cpu_percent, p99_ms, idle.rss_mib, pause_ms, metrics_ms, listing_ms, failover_ms, *harm
+        )
