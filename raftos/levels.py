@@ -306,6 +306,9 @@ LARGE_VALUES_SINCE = 7
 QUEUE_COUNTS_SINCE = 7
 """The state counts each principal's queued tasks, so that checking their limit reads one row."""
 
+ENDED_DEPENDENCIES_SINCE = 7
+"""The table `task_after_ended` lists the submissions that have ended while others wait for them."""
+
 VOLUME_PATHS_SINCE = 7
 """A volume keeps its path, its move is encrypted, and a drained node allows its export and import."""
 

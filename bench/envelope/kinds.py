@@ -26,6 +26,8 @@ class Kind(NamedTuple):
     in_flight: int = 200
     prepare: Callable[[Stage], Awaitable[object]] | None = None
     is_enforced: bool = True
+    settle_s: float = 3
+    """Until the leader is idle: it marks silent nodes down, and explains why tasks wait."""
 
 
 def name(number: int) -> str:
@@ -130,7 +132,8 @@ KINDS = {
         lambda s, n: s.register(name(n), *draw_node(s.random)),
         lambda s: s.admin.machines.list(),
         "agents.known",
-        in_flight=32,
+        in_flight=100,
+        settle_s=8,
     ),
     "agents": Kind(
         100, lambda s, _: s.start_agent(), lambda s: s.admin.status(), in_flight=2, is_enforced=False
@@ -175,14 +178,22 @@ KINDS = {
         lambda s: s.admin.kv.page("lock/"),
         "kv.locks",
     ),
-    "tasks": Kind(1_000_000, add_task, list_tasks, "tasks.kept"),
+    "tasks": Kind(1_000_000, add_task, list_tasks, "tasks.kept", settle_s=8),
     "array-tasks": Kind(
-        1_000_000, lambda s, n: add_task(s, n, count=500), list_tasks, "tasks.kept", step=500, in_flight=4
+        1_000_000,
+        lambda s, n: add_task(s, n, count=500),
+        list_tasks,
+        "tasks.kept",
+        settle_s=8,
+        step=500,
+        in_flight=4,
     ),
-    "dependent-tasks": Kind(1_000_000, add_chain, list_tasks, "tasks.kept", step=10),
+    "dependent-tasks": Kind(1_000_000, add_chain, list_tasks, "tasks.kept", settle_s=8, step=10),
     "services": Kind(1_000, add_service, lambda s: s.admin.services.list(), "services.count"),
     "volumes": Kind(1_000, add_volume, lambda s: s.admin.volumes.list(), "volumes.count"),
-    "sessions": Kind(1_000, add_session, lambda s: s.admin.sessions.list(), prepare=add_session_nodes),
+    "sessions": Kind(
+        1_000, add_session, lambda s: s.admin.sessions.list(), prepare=add_session_nodes, settle_s=8
+    ),
     "triggers": Kind(2_000, add_trigger, lambda s: s.admin.triggers.list(), "triggers.count"),
     "files": Kind(
         growth.KINDS["files"].size,

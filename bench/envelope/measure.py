@@ -7,7 +7,7 @@ import os
 import re
 import signal
 import time
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Sequence
 from typing import NamedTuple
 from urllib.request import Request, urlopen
 
@@ -66,9 +66,10 @@ class Meter:
         task = await tasks.submit(["true"], where={"node": "agent-0"})
         await tasks.wait(task.id, timeout_s=TIMEOUT_S)
 
-    async def measure(self, kinds: Iterable[Kind]) -> Figures:
+    async def measure(self, kinds: Sequence[Kind]) -> Figures:
         stage, cluster = self._stage, self._stage.cluster
-        nodes, _ = await asyncio.gather(asyncio.to_thread(cluster.nodes), asyncio.sleep(SETTLE_S))
+        settle_s = max((kind.settle_s for kind in kinds), default=SETTLE_S)
+        nodes, _ = await asyncio.gather(asyncio.to_thread(cluster.nodes), asyncio.sleep(settle_s))
         leader = nodes[0]
         idle = await asyncio.to_thread(footprint, [leader.pid], IDLE_S)
         p99_ms = await self._light_p99_ms()

@@ -56,6 +56,14 @@ AHEAD_MS = 300
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
+class TaskStats:
+    def __init__(self) -> None:
+        self.waiting_tasks = self.sessions = 0
+        self.ended: Counter[str] = Counter()
+        """Tasks that ended under this leader, by state."""
+        self.waits = Histogram(WAIT_BUCKETS_S)
+
+
 class SchedulerCache:
     """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
@@ -73,6 +81,8 @@ class SchedulerCache:
         self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}
         """The tasks and nodes of the `tasks.AssignNew` commands in flight, by log index."""
         self.nodes: dict[str, Node] = {}
+        self.active: dict[str, Node] = {}
+        """The nodes, without those that failure detection has found down, silent and without tasks."""
         self.fleet = Fleet(self.nodes)
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
@@ -110,9 +120,7 @@ class SchedulerCache:
         """The nodes to notify of changed assignments, each with the attempts newly allowed to start."""
         self._ended_now: set[int] = set()
         """Tasks that failed or were cancelled in the current log entry."""
-        self.ended: Counter[str] = Counter()
-        """Tasks that ended under this leader, by state."""
-        self.waits = Histogram(WAIT_BUCKETS_S)
+        self.stats = TaskStats()
         self.unchecked: set[int] = set()
         """Submissions that must not be placed before checking that their secrets can be delivered."""
         self.unexplained: set[int] = set()
@@ -251,7 +259,7 @@ class SchedulerCache:
                     self._updates.setdefault(place.node, [])
 
     def _observe_wait(self, task: int, now_ms: int) -> None:
-        self.waits.observe((now_ms - self.queues[task >> NUMBER_BITS].since_ms) / 1000)
+        self.stats.waits.observe((now_ms - self.queues[task >> NUMBER_BITS].since_ms) / 1000)
 
     def _stopping(self, event: dict[str, Any], _now_ms: int) -> None:
         for task in map(task_of, event["tasks"]):
@@ -281,7 +289,7 @@ class SchedulerCache:
                 self._wait(task, event["not_before_ms"], now_ms)
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
-        self.ended[event["state"]] += len(event["tasks"])
+        self.stats.ended[event["state"]] += len(event["tasks"])
         first = int(event["id"]) << NUMBER_BITS  # `task_of` validates each name, which is slow.
         ended = [first | int(name.partition(".")[2] or 0) for name in event["tasks"]]
         for task in ended:
@@ -323,6 +331,7 @@ class SchedulerCache:
             principal, is_sensitive, limit_ms, service = self._owner_of(number)
             queue = Queue(number, demand, principal, since_ms, waits, is_sensitive, limit_ms, service)
             self.queues[number] = queue
+            self.stats.sessions += demand.session
             self.shares.add_submission(principal)
             if demand.secrets:
                 self.unchecked.add(number)
@@ -330,6 +339,8 @@ class SchedulerCache:
 
     def _sync(self, queue: Queue) -> None:
         """Add a submission to the index if it has tasks ready to place; otherwise remove it."""
+        self.stats.waiting_tasks += len(queue.waiting) - queue.counted
+        queue.counted = len(queue.waiting)
         if queue.placeable() > 0:
             self.ready.changed[queue.number] = queue
         else:
@@ -448,6 +459,8 @@ class SchedulerCache:
         self.reserving.pop(number, None)
         if (queue := self.queues.pop(number, None)) is not None:
             self.shares[queue.principal].submissions -= 1
+            self.stats.sessions -= queue.demand.session
+            self.stats.waiting_tasks -= queue.counted
 
     # Tracking the usage and ranking of nodes
 
@@ -455,6 +468,7 @@ class SchedulerCache:
         node = self.nodes.get(name)
         if node is None:
             node = self.nodes[name] = Node(name)
+        self.active[name] = node
         return node
 
     def _occupy(self, node: Node, queue: Queue, times: int) -> None:
@@ -484,7 +498,7 @@ class SchedulerCache:
 
     def failing(self, now_ms: int) -> dict[str, str]:
         """The nodes in backoff after failed starts, by name, each with the reason."""
-        return {node.name: node.obstacle for node in self.nodes.values() if node.rests_until_ms > now_ms}
+        return {node.name: node.obstacle for node in self.active.values() if node.rests_until_ms > now_ms}
 
     @property
     def has_updates(self) -> bool:

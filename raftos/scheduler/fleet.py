@@ -26,6 +26,12 @@ class Fleet:
         return [node for node in self._all.values() if node.alive and not node.draining]
 
     @cached_property
+    def departed(self) -> list[Node]:
+        """Those that are down, and belong to a member or have shut down."""
+        down = (node for node in self._all.values() if node.is_known and not node.alive)
+        return [node for node in down if node.is_shutting_down or (node.agent and node.agent.endpoint)]
+
+    @cached_property
     def capacity(self) -> Counter[str]:
         total: Counter[str] = Counter()
         for node in self._all.values():

@@ -181,13 +181,13 @@ class HeartbeatTracker:
         commands += [tasks.Start(self._term, tuple(part)) for part in _batches(starts)]
         return commands
 
-    def _node_of(self, agent_id: str) -> Node:
+    def node_of(self, agent_id: str) -> Node:
         name = self.cache.names.get(agent_id)
         return Node("") if name is None else self.cache.nodes[name]
 
     def _admit(self, sync: Sync) -> bool:
         """Let the sender take over its id if that is safe, and return whether it is the holder."""
-        node = self._node_of(sync.agent)
+        node = self.node_of(sync.agent)
         if sync.holder != (holder := self.holders.current(sync.agent, node.agent)):
             wait_ms = self._down_after_ms + (COPY_WAIT_MS if sync.is_copy else 0)
             is_silent = (self._clock_s - self._heard_s(sync.agent)) * 1000 >= wait_ms
@@ -233,7 +233,7 @@ class HeartbeatTracker:
         return not item.started and bool(item.reason) and queue is not None and bool(queue.demand.together)
 
     def _register(self, agent_id: str, about: About) -> list[Command]:
-        known = self._node_of(agent_id).agent
+        known = self.node_of(agent_id).agent
         holder = self.holders.current(agent_id, known) or msgspec.UNSET
         if known is not None:
             # A restarted agent omits these until it knows the cluster's level and its own address. Dropping
@@ -275,7 +275,7 @@ class HeartbeatTracker:
         """Build the response to a heartbeat that was passed to `receive`."""
         if sync.agent in self._refused:
             return Told(refused=self._refused.pop(sync.agent), is_copy=sync.is_copy)
-        node = self._node_of(sync.agent)
+        node = self.node_of(sync.agent)
         if not self._is_holder(sync, node):
             # A heartbeat from before a reboot can arrive late, but not by this much.
             alive_s = self._heard_s(sync.agent) - self._down_after_ms / 1000
@@ -317,7 +317,7 @@ class HeartbeatTracker:
     def loads(self) -> dict[str, dict[str, int | float]]:
         """The load of each live agent that is not a member, by id, in the format of a member's status."""
         found = {}
-        for node in self.cache.nodes.values():
+        for node in self.cache.active.values():
             last = (
                 self._last_heartbeats.get(node.agent.id) if node.agent and not node.agent.endpoint else None
             )
@@ -334,7 +334,7 @@ class HeartbeatTracker:
         """The load in the last heartbeat of each live node, by name."""
         return {
             node.name: self._last_heartbeats[node.agent.id].sync.load
-            for node in self.cache.nodes.values()
+            for node in self.cache.active.values()
             if node.alive
             and node.agent
             and node.agent.id in self._last_heartbeats
@@ -344,7 +344,7 @@ class HeartbeatTracker:
     def instance_reports(self) -> dict[int, InstanceReport]:
         """The latest health report of each service instance, by task, taken only from the node running it."""
         reports: dict[int, InstanceReport] = {}
-        for node in self.cache.nodes.values():
+        for node in self.cache.active.values():
             if node.agent and (last := self._last_heartbeats.get(node.agent.id)) and last.sync.instances:
                 own = {name_of(task): task for task in node.tasks}
                 reports |= {own[each.task]: each for each in last.sync.instances if each.task in own}
@@ -460,7 +460,7 @@ class HeartbeatTracker:
         self._given_up = {key for key in self._given_up if self._is_open(key)}
         listened_s = self._advance_clock(now_s)
         self.holders.expire(listened_s)
-        for name, node in self.cache.nodes.items():
+        for name, node in list(self.cache.active.items()):
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             silent_ms = self.silent_ms(name)
             if silent_ms < self._down_after_ms:
@@ -473,6 +473,8 @@ class HeartbeatTracker:
                     continue
             if node.alive:
                 commands.append(agents.Mark(self._term, name, "down"))
+            elif not node.tasks:
+                del self.cache.active[name]
             self._give_up(node, silent_ms)
         self._give_up_withheld(listened_s)
         return commands + self._lose_commands()
@@ -481,7 +483,7 @@ class HeartbeatTracker:
         """Mark as lost the attempts that cannot be sent to their agent, once any lease has expired."""
         self._withheld = {
             key: self._withheld.get(key, listened_s)
-            for node in self.cache.nodes.values()
+            for node in self.cache.active.values()
             if (node.level < LEVEL or self.cache.has_blocked)
             and node.agent
             and (last := self._last_heartbeats.get(node.agent.id))

@@ -79,6 +79,9 @@ class Holders:
             is_copy=sync.is_copy or (own is not None and own.first_s < alive_s),
         )
 
+    def contested(self) -> list[str]:
+        return list(self._contenders)
+
     def warnings(self, agent: Agent) -> Iterator[Alarm]:
         for each in self._contenders.get(agent.id, {}).values():
             if each.is_copy:

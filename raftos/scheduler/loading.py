@@ -24,7 +24,7 @@ from raftos.state.domains.tasks.queries import (
     submission_ids,
 )
 
-LOADED_SUBMISSIONS, LOADED_TASKS = 250, 2_000
+LOADED_SUBMISSIONS, LOADED_TASKS, LOADED_AGENTS = 250, 2_000, 500
 """How many are loaded in one iteration of the event loop."""
 
 Placed = tuple[list[OpenSubmission], list[OpenTask], list[Agent]]
@@ -45,7 +45,9 @@ def load_placed(cache: SchedulerCache, placed: Placed, now_ms: int) -> Iterator[
     for at in range(0, len(tasks), LOADED_TASKS):
         cache.load((), tasks[at : at + LOADED_TASKS], (), now_ms)
         yield
-    cache.load((), (), agents, now_ms)
+    for at in range(0, len(agents), LOADED_AGENTS):
+        cache.load((), (), agents[at : at + LOADED_AGENTS], now_ms)
+        yield
 
 
 def load_queue(

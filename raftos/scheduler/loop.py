@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from traceback import format_exc
 
 import msgspec
@@ -68,6 +68,7 @@ PERIOD_S = 1.0
 """How often tasks are placed without a change, because ageing and backoffs depend on time."""
 EXPLAIN_STEPS_PER_S = 4_000
 """A longer pass of explanations is followed by a longer pause."""
+REASONS_PER_ENTRY = 100
 YIELD_S = 0.002
 """The pause between two parts of a long job. A request needs several iterations of the event loop."""
 MANY_SHAPES, BATCH_S = 1_000, 0.02
@@ -278,7 +279,8 @@ class SchedulerTerm:
             steps += done
             await asyncio.sleep(YIELD_S if done >= waiting.SLICE_STEPS else 0)
         self._explain_at_s = time.monotonic() + max(PERIOD_S, steps / EXPLAIN_STEPS_PER_S)
-        if changes := tuple(explanation.changes.items()):
+        left = iter(explanation.changes.items())
+        while changes := tuple(islice(left, REASONS_PER_ENTRY)):
             await self._submit([tasks.Explain(self._term, changes)])
             cache.note_explained(changes)
         self._explained = inputs if explanation.is_final else None
@@ -307,9 +309,9 @@ class SchedulerTerm:
         """The commands that delete the agents of removed members and of deleted hosts, once they are idle."""
         members = self._member.roster.records()
         return [
-            agents.Forget(name)
-            for name, node in self._cache.nodes.items()
-            if node.agent is not None and node.agent.state == "down" and not node.tasks
+            agents.Forget(node.name)
+            for node in self._cache.fleet.departed
+            if node.agent is not None and not node.tasks
             and (members and node.agent.id not in members if node.agent.endpoint
                  else self._has_left(node.agent))
         ]  # fmt: skip
@@ -318,8 +320,7 @@ class SchedulerTerm:
         """Whether it shut down long ago, and would lose nothing by registering again."""
         wall_ms = self._member.consensus.cluster_time_ms() + self._member.machine.tallies[CLOCK_AHEAD]
         return (
-            agent.labels.get(agents.SHUTTING_DOWN) == "yes"
-            and not agent.draining
+            not agent.draining
             and wall_ms - agent.since_ms >= LEFT_AFTER_MS
             and all(
                 self._member.machine.level >= since
@@ -362,10 +363,11 @@ class SchedulerTerm:
         if tracker is None:
             return Machines()
         failing = self._cache.failing(self._member.consensus.cluster_time_ms())
-        alive = (node for node in self._cache.nodes.values() if node.alive)
+        alive = (node for node in self._cache.active.values() if node.alive)
         forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
         alarms = tuple(alarm for each in self._controllers for alarm in each.alarms())
-        copies = (tracker.holders.warnings(node.agent) for node in self._cache.nodes.values() if node.agent)
+        contested = map(tracker.node_of, tracker.holders.contested())
+        copies = (tracker.holders.warnings(node.agent) for node in contested if node.agent)
         loads = tracker.reported_loads(with_members=False).items()
         jobs = (job_warnings(name, load.failing_jobs) for name, load in loads)
         return Machines(tracker.loads(), failing, alarms, forecasts, tuple(chain(*copies, *jobs)))

@@ -87,24 +87,23 @@ def node_metrics(cache: SchedulerCache) -> Iterator[Metric]:
 
 def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
     states = {
-        "pending": sum(len(queue.waiting) for queue in cache.queues.values()) + len(cache.asleep),
+        "pending": cache.stats.waiting_tasks + len(cache.asleep),
         "assigned": len(cache.ahead),
         "running": len(cache.places) - len(cache.ahead),
     }
     yield _gauge(
         "tasks", "Unfinished tasks.", "state", (((state,), count) for state, count in states.items())
     )
-    sessions = sum(queue.demand.session for queue in cache.queues.values())
-    yield _gauge("sessions", "Pending and running sessions.", "", [((), sessions)])
+    yield _gauge("sessions", "Pending and running sessions.", "", [((), cache.stats.sessions)])
     ended = CounterMetricFamily("raftos_tasks_ended", "Tasks that ended under this leader.", labels=["state"])
     for state in ("succeeded", "failed", "cancelled"):
-        ended.add_metric([state], cache.ended[state])
+        ended.add_metric([state], cache.stats.ended[state])
     yield ended
     yield HistogramMetricFamily(
         "raftos_task_wait_seconds",
         "Time from submission to the start of an attempt.",
-        buckets=cache.waits.cumulative(),
-        sum_value=cache.waits.sum_s,
+        buckets=cache.stats.waits.cumulative(),
+        sum_value=cache.stats.waits.sum_s,
     )
     needed, oldest_ms = dict.fromkeys(STANDARD_RESOURCES, 0), now_ms
     for needs, since_ms in _waiting_for_capacity(cache):

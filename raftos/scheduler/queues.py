@@ -34,6 +34,8 @@ class Queue(msgspec.Struct, gc=False):
     waiting: dict[int, None] = {}
     requeued: dict[int, None] = {}
     """The tasks of groups that have returned to the queue. They go first, as the rest may be running."""
+    counted: int = 0
+    """Its part of the cache's `waiting_tasks`."""
     under_way: int = 0
     explained: str = ""
     usual_ms: float | None = None

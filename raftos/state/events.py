@@ -133,6 +133,17 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
     return Page(entries, more, max(dropped, _skipped_until(entries[0], after_revision) if entries else 0))
 
 
+def of_type(db: sqlite3.Connection, kind: str, after_revision: int) -> list[dict[str, Any]]:
+    """Return the events of one type in the batches after a revision."""
+    query = "SELECT body FROM events WHERE last_revision > ? AND instr(body, ?)"
+    rows = db.execute(query, (after_revision, kind.encode()))
+    return [event for (body,) in rows for _, event in _decode_plain(body) if event["type"] == kind]
+
+
+def last_revision(db: sqlite3.Connection) -> int:
+    return db.execute("SELECT max(last_revision) FROM events").fetchone()[0] or dropped_revision(db)
+
+
 def _skipped_until(following: EventBatch, revision: int) -> int:
     """If a restore skipped `revision`, the revision at which it resumed; otherwise 0."""
     if b"cluster.resumed" in following.body:

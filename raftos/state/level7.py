@@ -7,10 +7,14 @@ INSERT INTO task_queues SELECT principal, iif(new.state < 2, 1, -1) FROM submiss
 WHERE id = new.id >> 20 AND principal > 0
 ON CONFLICT (principal) DO UPDATE SET queued = queued + excluded.queued
 """
+_NOTE_ENDED = """
+INSERT OR IGNORE INTO task_after_ended SELECT id FROM submissions
+WHERE ended_ms IS NOT NULL AND EXISTS (SELECT 1 FROM task_after WHERE waits_for = id)
+"""
 
 
-def _count_queued_tasks(db: sqlite3.Connection) -> None:
-    """Keep the number of each principal's tasks that have not started, which is a state below 2."""
+def _index_tasks(db: sqlite3.Connection) -> None:
+    """Count each principal's tasks that have not started (a state below 2), and list ended dependencies."""
     if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'tasks'").fetchone():
         return
     for statement in (
@@ -23,6 +27,17 @@ def _count_queued_tasks(db: sqlite3.Connection) -> None:
         BEGIN {_COUNT_QUEUED}; END""",
         """CREATE TRIGGER task_queue_emptied AFTER UPDATE ON task_queues WHEN new.queued = 0
         BEGIN DELETE FROM task_queues WHERE principal = new.principal; END""",
+        "CREATE TABLE task_after_ended (waits_for INTEGER PRIMARY KEY) STRICT",
+        _NOTE_ENDED,
+        f"""CREATE TRIGGER dependency_ended AFTER UPDATE OF ended_ms ON submissions
+        WHEN new.ended_ms IS NOT NULL BEGIN {_NOTE_ENDED} AND id = new.id; END""",
+        f"""CREATE TRIGGER dependency_added AFTER INSERT ON task_after
+        BEGIN {_NOTE_ENDED} AND id = new.waits_for; END""",
+        """CREATE TRIGGER dependency_settled AFTER DELETE ON task_after
+        WHEN NOT EXISTS (SELECT 1 FROM task_after WHERE waits_for = old.waits_for)
+        BEGIN DELETE FROM task_after_ended WHERE waits_for = old.waits_for; END""",
+        """CREATE INDEX submissions_disposable ON submissions (key, ended_ms)
+        WHERE key IS NULL AND ended_ms IS NOT NULL""",
     ):
         db.execute(statement)
 
@@ -36,7 +51,7 @@ ACTIONS = (
     "CREATE TABLE kv_values (key TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT",
     "CREATE TABLE kv_unmoved (first TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
     _begin_moving_values,
-    _count_queued_tasks,
+    _index_tasks,
     """CREATE TABLE volume_paths (directory TEXT PRIMARY KEY, path TEXT NOT NULL, replaces TEXT NOT NULL)
     STRICT, WITHOUT ROWID""",
 )

@@ -6,7 +6,9 @@ Values from consensus and the state machine are also read then, so nothing is st
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -31,6 +33,7 @@ from raftos.security.throttle import AuthThrottle
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
+MANY_SAMPLES = 500
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 
 
@@ -50,7 +53,12 @@ class Metrics(Collector):
         ProcessCollector(registry=self._registry)
 
     async def __call__(self, _request: Request) -> Response:
-        return Response(200, generate_latest(self._registry), TEXT_FORMAT)
+        parts = []
+        for family in list(self._registry.collect()):
+            parts.append(generate_latest(SimpleNamespace(collect=[family].copy)))
+            if len(family.samples) >= MANY_SAMPLES:  # Formatting takes most of the time.
+                await asyncio.sleep(0.002)
+        return Response(200, b"".join(parts), TEXT_FORMAT)
 
     def observe(self, route: str, status: int, seconds: float) -> None:
         """Record one served request. To bound label values, `route` is a known route or `unknown`."""

@@ -24,6 +24,6 @@ def shared_uid_alarms(db: sqlite3.Connection) -> tuple[Alarm, ...]:
         return ()
     return tuple(
         Alarm(SHARED_UID, MESSAGE, node.name)
-        for node in everyone(db)
-        if node.state != "down" and node.labels.get(ISOLATED) == "yes" and PRIVATE_UIDS not in node.labels
+        for node in everyone(db, only_alive=True)
+        if node.labels.get(ISOLATED) == "yes" and PRIVATE_UIDS not in node.labels
     )

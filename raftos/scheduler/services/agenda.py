@@ -78,7 +78,7 @@ class Agenda:
                     for each in view.instances
                 )
                 searches = 1 + min(MAX_LAUNCHES, max(0, view.record.desired - running))
-                steps += INSTANCE_STEPS * len(view.instances) + searches * len(self._cache.nodes)
+                steps += INSTANCE_STEPS * len(view.instances) + searches * len(self._cache.fleet.nodes)
         return names
 
     def update(self, names: Iterable[str], views: Iterable[ServiceView]) -> None:

@@ -59,7 +59,8 @@ class TriggerPlanner:
     def __init__(self, term: int, leader: str = "") -> None:
         self._term, self._leader = term, leader
         self._second = self._read_to = self._handled_to = 0
-        self._decoded: dict[bytes, TriggerRecord] = {}
+        self.triggers: list[TriggerRecord] = []
+        self._loaded_to = -1
         self._left: set[str] = set()
         """The triggers that the rounds of the current second have not reached."""
         self._is_confirmed = True
@@ -69,9 +70,15 @@ class TriggerPlanner:
         self._suspended: frozenset[str] = frozenset()
         """The triggers that were due while their owner could not run them."""
 
-    @property
-    def triggers(self) -> list[TriggerRecord]:
-        return list(self._decoded.values())
+    def _load_changed(self, db: sqlite3.Connection) -> None:
+        """The changes come from the same view as the events to match, so that a new trigger misses none."""
+        if self._loaded_to < events.dropped_revision(db):
+            self.triggers = records.load_all(db)
+        elif names := {each["name"] for each in events.of_type(db, "triggers.changed", self._loaded_to)}:
+            changed = {name: records.load(db, name) for name in sorted(names)}
+            known = {each.name: each for each in self.triggers} | changed
+            self.triggers = list(filter(None, known.values()))
+        self._loaded_to = events.last_revision(db)
 
     def ahead_of(self, now_ms: int) -> list[TriggerRecord]:
         """The active schedules that a clock error has moved into the future."""
@@ -98,8 +105,7 @@ class TriggerPlanner:
         self, db: sqlite3.Connection, now_ms: int, alarms: Sequence[Alarm], leading_ms: int
     ) -> list[Command]:
         """Sources are evaluated once per second. Further calls only start queued runs."""
-        rows = queries.encoded_records(db)
-        self._decoded = {blob: self._decoded.get(blob) or records.decode_record(blob) for blob in rows}
+        self._load_changed(db)
         is_first = not self._left and now_ms // 1000 != self._second
         is_tick = is_first or bool(self._left)
         active = [each for each in self.triggers if not each.paused and (is_tick or each.queued)]

@@ -238,9 +238,9 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 # Read-only queries of the `agents` table
 
 
-def everyone(db: sqlite3.Connection) -> list[Agent]:
+def everyone(db: sqlite3.Connection, *, only_alive: bool = False) -> list[Agent]:
     """Return all agents without paging, for a newly elected leader to load into its scheduler."""
-    return [_agent(*row) for row in db.execute(_ALL)]
+    return [_agent(*row) for row in db.execute(_ALL + " WHERE state = 'alive'" * only_alive)]
 
 
 def list_agents(db: sqlite3.Connection, query: List) -> Agents:

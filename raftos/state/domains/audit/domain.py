@@ -54,8 +54,8 @@ SELECT number, at_ms, who, address, action, subject, result FROM audit
 WHERE number > ? AND at_ms >= ? ORDER BY number LIMIT ?
 """
 _ALL = "SELECT number, at_ms, who, address, action, subject, result, hash FROM audit ORDER BY number"
-_OLD = "SELECT max(number) FROM (SELECT number FROM audit WHERE at_ms <= ? ORDER BY number LIMIT ?)"
-_SPAN = "SELECT min(number), max(number) FROM audit"
+_OLD = "SELECT max(number) FROM (SELECT number, at_ms FROM audit ORDER BY number LIMIT ?2) WHERE at_ms <= ?1"
+_SPAN = "SELECT (SELECT min(number) FROM audit), (SELECT max(number) FROM audit)"
 
 _encode = msgspec.msgpack.Encoder().encode
 

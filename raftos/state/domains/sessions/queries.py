@@ -47,6 +47,13 @@ _LIST = """
 SELECT id FROM submissions INDEXED BY submissions_sessions
 WHERE session_ms IS NOT NULL AND (? OR ended_ms IS NULL) AND id < ? AND {} ORDER BY id DESC LIMIT ?
 """
+_MAY_CLOSE = f"""
+SELECT CAST(submissions.id AS TEXT) FROM submissions INDEXED BY submissions_sessions
+    CROSS JOIN tasks ON tasks.id = submissions.id << {NUMBER_BITS}
+WHERE session_ms IS NOT NULL AND ended_ms IS NULL AND state IN ({RUNNING}, {STOPPING}) AND (
+    since_ms + session_ms <= ? OR (SELECT state FROM agents WHERE name = node) IS NOT 'alive'
+    OR principal IN (SELECT principal_number FROM budgets WHERE exhausted_ms IS NOT NULL))
+"""
 _REACHABLE = "SELECT 1 FROM agents WHERE name = ? AND (state != 'down' OR since_ms > ?)"
 
 
@@ -139,6 +146,6 @@ def list_sessions(db: sqlite3.Connection, query: ListSessions, principal: int | 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     return [
         ExpireSession(each)
-        for each in session_ids(db, ListSessions())
+        for (each,) in (db.execute(_MAY_CLOSE, (now_ms,)) if enabled_level(db) >= SESSIONS_SINCE else ())
         if (record := load(db, each)) and reason_to_close(db, record, now_ms)
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import PAUSE_SINCE, QUEUE_COUNTS_SINCE, TASKS_SINCE
+from raftos.levels import ENDED_DEPENDENCIES_SINCE, PAUSE_SINCE, QUEUE_COUNTS_SINCE, TASKS_SINCE
 from raftos.state.domain import Domain
 from raftos.state.domains.tasks.apply import (
     apply_assign,
@@ -134,6 +134,9 @@ submissions.id << {NUMBER_BITS}
         AND submissions.id << {NUMBER_BITS} | {NUMBER_MASK})
 FROM submissions
 """
+_UNNOTED = """
+SELECT id FROM task_after JOIN submissions ON id = waits_for WHERE ended_ms AND id NOT IN task_after_ended
+"""
 _QUEUED = f"""
 SELECT principal, count(*) FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE state < {RUNNING} AND principal > 0 GROUP BY principal
@@ -181,6 +184,8 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     if enabled_level(db) >= QUEUE_COUNTS_SINCE:
         wrong = set(db.execute(_QUEUED)) ^ set(db.execute("SELECT principal, queued FROM task_queues"))
         yield from (f"the queued tasks of principal {number} are miscounted" for number in dict(wrong))
+    if enabled_level(db) >= ENDED_DEPENDENCIES_SINCE:
+        yield from (f"the end of dependency {number} is not recorded" for (number,) in db.execute(_UNNOTED))
 
 
 DOMAIN = Domain(

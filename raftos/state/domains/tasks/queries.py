@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from raftos.errors import InvalidInput, NotFound
-from raftos.levels import PRINCIPALS_SINCE
+from raftos.levels import ENDED_DEPENDENCIES_SINCE, PRINCIPALS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.compat.messages import reworded
@@ -285,7 +285,7 @@ def _listed(submission: Candidate, rows: Iterable[tuple[Any, ...]]) -> Iterator[
 
 _TO_SETTLE = """
 SELECT id, open FROM submissions WHERE ending IN (1, 2) UNION
-SELECT waits_for, 0 FROM task_after JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL
+SELECT waits_for, 0 FROM {} CROSS JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL
 ORDER BY 2, 1 LIMIT ?
 """
 _OLD = "SELECT id, ended_ms FROM submissions WHERE ended_ms <= ? ORDER BY ended_ms LIMIT ?"
@@ -321,7 +321,8 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
     """The smallest first, so that large cancellations delay nothing else."""
     left = ENDED_AT_ONCE
-    for number, open_tasks in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,)).fetchall():
+    table = "task_after_ended" if enabled_level(db) >= ENDED_DEPENDENCIES_SINCE else "task_after"
+    for number, open_tasks in db.execute(_TO_SETTLE.format(table), (SETTLED_AT_ONCE,)).fetchall():
         if (left := left - min(open_tasks, MAX_BULK)) >= 0:
             yield Settle(number)
 

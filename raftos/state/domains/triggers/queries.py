@@ -80,11 +80,6 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
     )
 
 
-def encoded_records(db: sqlite3.Connection) -> Iterator[bytes]:
-    """All triggers, undecoded, for a caller that caches `decode_record`."""
-    return (blob for (blob,) in db.execute("SELECT record FROM triggers"))
-
-
 def submitted_ms(db: sqlite3.Connection, run: int) -> int:
     """The wall-clock time at which a stored run was submitted."""
     return int(db.execute(_SUBMITTED, (run,)).fetchone()[0])

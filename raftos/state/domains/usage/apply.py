@@ -38,8 +38,9 @@ SELECT tasks.id FROM tasks INDEXED BY tasks_running JOIN submissions ON submissi
 WHERE state IN ({RUNNING}, {STOPPING}) AND principal = ? ORDER BY tasks.id LIMIT ?
 """
 _BUDGETS = """
-SELECT account, accrued, balance - held - accrued <= floor, exhausted_ms IS NOT NULL, posted_ms
-FROM budgets JOIN ledger_accounts ON name = account
+SELECT account, accrued, balance - held - accrued <= floor AS is_exhausted, exhausted_ms IS NOT NULL,
+    posted_ms
+FROM budgets JOIN ledger_accounts ON name = account WHERE accrued OR is_exhausted = (exhausted_ms IS NULL)
 """
 _OLD = """
 DELETE FROM usage WHERE (day, principal, owner, node) IN
