@@ -34,8 +34,6 @@ NAVIGATION = {
     "Design": [
         "docs/architecture",
         "docs/scheduler",
-        "docs/file-storage",
-        "docs/ledger-format",
         "docs/decisions/README",
     ],
     "Development": ["CONTRIBUTING", "docs/testing", "bench/README", "SECURITY"],

@@ -1,6 +1,6 @@
 """Records which process holds each member id, and decides whether another process may use that id.
 
-These are rules 1 and 2 of docs/decisions/identity.md. A member can start without the file.
+These are rules 1 and 2 of docs/decisions/consensus.md. A member can start without the file.
 """
 
 from __future__ import annotations

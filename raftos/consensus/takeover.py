@@ -1,6 +1,6 @@
 """Takes over this member's id at a start, and stops the process if it turns out to be a copy.
 
-These are rules 3 to 5 of docs/decisions/identity.md. Linked members also exchange their positions and their
+These are rules 3 to 5 of docs/decisions/consensus.md. Linked members also exchange their positions and their
 peers' addresses, so two members that have both moved find each other through a third.
 """
 

@@ -10,7 +10,7 @@
 | `logins`   | the password checks, which addresses take in turns    | a late login is rejected, not lost    |
 
 Raft, heartbeats, probes and the member's own requests pass through none of them. A forwarded write counts on
-the member that received it, which bounds the leader's queue too. See docs/decisions/admission-control.md.
+the member that received it, which bounds the leader's queue too. See docs/decisions/requests.md.
 """
 
 from __future__ import annotations

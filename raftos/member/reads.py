@@ -1,7 +1,7 @@
 """Reads this member's state, after authorization.
 
 The linearizable queries of one loop iteration share one read barrier. A point query (one row by its key) runs
-on the event loop, and a scan on the reader thread; docs/decisions/point-reads.md gives the reason.
+on the event loop, and a scan on the reader thread; docs/decisions/state.md gives the reason.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The file system behind `raftos fs mount`. It runs on one event loop; see docs/decisions/mount.md.
+"""The file system behind `raftos fs mount`. It runs on one event loop; see docs/decisions/files.md.
 
 | module          | job                                                          |
 |-----------------|--------------------------------------------------------------|

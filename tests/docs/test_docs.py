@@ -166,7 +166,7 @@ def test_every_decision_is_listed() -> None:
     """docs/decisions/README.md must link to every page in its directory."""
     index = (DOCS / "decisions" / "README.md").read_text(encoding="utf-8")
     written = {file.name for file in (DOCS / "decisions").glob("*.md")} - {"README.md"}
-    assert not [name for name in sorted(written) if f"({name})" not in index]
+    assert not [name for name in sorted(written) if f"({name}" not in index]
 
 
 def test_every_page_is_in_the_navigation() -> None:

@@ -45,6 +45,6 @@ def test_plugin_does_not_warn_a_program_that_calls_pytest(project, package):
 
 def test_flask_example_can_be_tested_without_a_context(project, tmp_path):
     pages = ROOT / "docs" / "howto"
-    (project / "app.py").write_text(next(blocks(pages / "web-apps.md", "py")).text)
-    (project / "test_app.py").write_text([*blocks(pages / "testing-applications.md", "py")][-1].text)
+    (project / "app.py").write_text(next(blocks(pages / "python.md", "py")).text)
+    (project / "test_app.py").write_text([*blocks(pages / "python.md", "py")][-1].text)
     assert "1 passed" in shell(f"{OFFLINE} .venv/bin/pytest -q test_app.py", project, RAFTOS_HOME=tmp_path)

@@ -5,7 +5,7 @@ limits below, and one task serves the requests in arrival order. A malformed or 
 usual JSON error, and then the connection closes. The body of a PUT or of an S3 form is not buffered: its
 handler streams it (`request_body.py`). "Head" means the request line and headers.
 
-This uses under a third of the CPU time of aiohttp's server; see docs/decisions/http.md.
+This uses under a third of the CPU time of aiohttp's server; see docs/decisions/requests.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A client sends many small requests to few members, so it implements HTTP directly on httptools (uvicorn's C
 parser). That takes a third of aiohttp's CPU time per request, and the CLI starts 0.3 s sooner
-(`docs/decisions/http.md`). A simple response that arrives in one piece bypasses the parser.
+(`docs/decisions/requests.md`). A simple response that arrives in one piece bypasses the parser.
 
 An attempt without a response raises an error that says whether the request was sent:
 

@@ -96,7 +96,7 @@ class Refused(Exception):
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """What tells a process from others with the same member id. See docs/decisions/identity.md."""
+    """What tells a process from others with the same member id. See docs/decisions/consensus.md."""
 
     boot: str
     position: Position

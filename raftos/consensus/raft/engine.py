@@ -7,7 +7,7 @@ machine never reach PySyncObj: its one replicated method is a no-op, and the rep
 from the journal itself.
 
 These PySyncObj internals are used, and a test checks that each exists (`PRIVATE_NAMES`, `MODULE_NAMES`). The
-PySyncObj findings are listed in docs/decisions/pysyncobj.md.
+PySyncObj findings are listed in docs/decisions/consensus.md.
 
     pysyncobj.syncobj.createJournal, .Serializer, .pickle, .monotonicTime, .random,
     .PIPE_NOTIFIER_ENABLED          module globals, looked up on each use and replaced here

@@ -2,7 +2,7 @@
 
 PySyncObj trusts its peers and its own bookkeeping more than Raft allows. The fixes here are pure functions.
 Each has a flag in `Rules`, so that the simulation can disable it and show that it is needed; in production
-all are enabled. The numbers are the PySyncObj findings in docs/decisions/pysyncobj.md.
+all are enabled. The numbers are the PySyncObj findings in docs/decisions/consensus.md.
 
     rule                 failure without it
     keep_next_index   1  an acknowledgement lowers nextIndex, so entries are sent twice

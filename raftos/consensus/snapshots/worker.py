@@ -2,7 +2,7 @@
 
 Copying, compressing and verifying a large state takes seconds of CPU time, during which SQLite and lz4
 release the GIL. The thread runs at normal priority. At a lower one it could be preempted while holding the
-GIL, and stall the event loop (see docs/decisions/snapshots.md).
+GIL, and stall the event loop (see docs/decisions/disks.md).
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Automatic repair of a damaged member: see docs/decisions/repair.md."""
+"""Automatic repair of a damaged member: see docs/decisions/disks.md."""

@@ -6,5 +6,5 @@
     domain.py       the schema, the invariants and `DOMAIN`
 
 Each file imports only from those above it. In a small domain, `domain.py` also holds the apply and query
-functions. `table.py` lists all domains. See docs/decisions/domain-folders.md.
+functions. `table.py` lists all domains. See docs/decisions/development.md.
 """

@@ -1,4 +1,4 @@
-"""Random runs that copy and move nodes under writes, in the cases of docs/decisions/identity.md."""
+"""Random runs that copy and move nodes under writes, in the cases of docs/decisions/consensus.md."""
 
 from __future__ import annotations
 

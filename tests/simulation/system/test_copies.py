@@ -1,4 +1,4 @@
-"""A short scenario for each rule of docs/decisions/identity.md, and the loss that occurs without them."""
+"""A short scenario for each rule of docs/decisions/consensus.md, and the loss that occurs without them."""
 
 import asyncio
 from functools import partial

@@ -26,7 +26,7 @@ removes them in batches.
 
 Messages are keyed by the revision of their post, which orders them across rooms; an index finds them by room
 and sequence. A post does not update the full-text index. The leader's `chat.index` adds new messages later,
-and a search also scans the unindexed ones (`state/fulltext.py`, docs/decisions/chat-search.md).
+and a search also scans the unindexed ones (`state/fulltext.py`, docs/decisions/state.md).
 """
 
 from __future__ import annotations
