@@ -326,8 +326,9 @@ def edit(run: Invocation, room: str, sequence: int, text: str, name: str | None)
 def redact(run: Invocation, room: str, sequence: int, name: str | None) -> None:
     """Permanently delete the text of your message number SEQUENCE.
 
-    Later snapshots and backups lack the text; existing ones keep it, and so do members' disks until
-    `raftos node compact`. Exits 3 if the message does not exist, 6 if another user sent it.
+    Later snapshots and backups lack the text; existing ones keep it. Members' disks can keep it for months,
+    even after `raftos node compact`, so change a leaked password. An operator can redact another sender's
+    message with --as. Exits 3 if the message does not exist, 6 if another user sent it.
     """
     with run.client() as client:
         redacted = _change_own(run, client, name, partial(client.chat.redact, room, sequence))
