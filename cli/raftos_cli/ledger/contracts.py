@@ -33,7 +33,9 @@ def _arguments(pairs: Pairs) -> dict[str, Any]:
     return {name: value(text) for name, text in pairs}
 
 
-@contract.command("deploy", examples="raftos ledger contract deploy dinner shared_bill.star --arg total=90")
+@contract.command(
+    "deploy", examples="raftos ledger contract deploy dinner shared_bill.star --arg total=90 --arg payee=shop"
+)
 @click.argument("name", type=Text())
 @click.argument("file", type=click.File("rb"))
 @unit_option
