@@ -88,7 +88,7 @@ def install_member(*, is_new=True):
 
 
 def install_agent():
-    """Follow "systemd" and "Agents" in the manual, and return a client."""
+    """Follow "Three hosts with systemd" in the manual, and return a client."""
     run("useradd", "--system", "--user-group", "raftos")
     CONFIG.mkdir()
     (CONFIG / "environment").write_text("RAFTOS_SEEDS=vm\n")

@@ -46,7 +46,7 @@ def machines(
 @pytest.fixture(scope="module")
 def cluster(machines: Kubernetes) -> Kubernetes:
     """Members installed with kustomize, as documented."""
-    follow(machines, "kubectl create namespace")
+    follow(machines, "kubectl create namespace raftos")
     return machines
 
 
