@@ -136,7 +136,7 @@ KINDS = {
         settle_s=8,
     ),
     "agents": Kind(
-        100, lambda s, _: s.start_agent(), lambda s: s.admin.status(), in_flight=2, is_enforced=False
+        100, lambda s, _: s.start_agent(), lambda s: s.admin.status(), in_flight=5, is_enforced=False
     ),
     "bytes": Kind(
         8 * GIB,

@@ -58,7 +58,8 @@ class Stage:
         options = ["--agent", f"--name={name}", f"--data-dir={self.folder / name}", *joins]
         with (self.folder / f"{name}.log").open("w") as log:
             program = Path(sys.executable).with_name("raftos")
-            self.agents.append(psutil.Popen([program, "start", *options], stdout=log, stderr=log))
+            command = [program, "start", *options]
+            self.agents.append(psutil.Popen(command, stdout=log, stderr=log, start_new_session=True))
         task = await self.admin.tasks.submit(["sleep", "86400"], cpu=0.01, where={"node": name})
         self.sleepers.append(task.id)
 
@@ -112,6 +113,8 @@ async def new_stage() -> AsyncIterator[Stage]:
         os.environ["RAFTOS_HOME"] = str(folder / "home")
         os.environ.pop("RAFTOS_ENDPOINTS", None)
         cluster = stack.enter_context(closing(Raftos(folder / "home")))
+        # The hourly scan first runs 30 s after a start, and would dominate a short sample of idle CPU.
+        cluster.set_variable("RAFTOS_SCAN_INTERVAL_MS", "0")
         cluster.start()
         admin = await stack.enter_async_context(AsyncClient(timeout_s=TIMEOUT_S))
         core = await stack.enter_async_context(connected(resolve(None, None, None), TIMEOUT_S))

@@ -33,7 +33,7 @@ from raftos.security.throttle import AuthThrottle
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
-MANY_SAMPLES = 500
+SLICE_SAMPLES = 500
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 
 
@@ -55,9 +55,13 @@ class Metrics(Collector):
     async def __call__(self, _request: Request) -> Response:
         parts = []
         for family in list(self._registry.collect()):
-            parts.append(generate_latest(SimpleNamespace(collect=[family].copy)))
-            if len(family.samples) >= MANY_SAMPLES:  # Formatting takes most of the time.
-                await asyncio.sleep(0.002)
+            samples = family.samples
+            for at in range(0, len(samples) or 1, SLICE_SAMPLES):  # Formatting takes most of the time.
+                family.samples = samples[at : at + SLICE_SAMPLES]
+                text = generate_latest(SimpleNamespace(collect=[family].copy))
+                parts.append(text.split(b"\n", 2)[2] if at else text)  # HELP and TYPE come only once.
+                if len(family.samples) == SLICE_SAMPLES:
+                    await asyncio.sleep(0.002)
         return Response(200, b"".join(parts), TEXT_FORMAT)
 
     def observe(self, route: str, status: int, seconds: float) -> None:

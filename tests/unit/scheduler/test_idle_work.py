@@ -1,10 +1,15 @@
 """The leader's periodic work does not grow with stored objects that do not change."""
 
+import asyncio
+
 import pytest
 
+from raftos.api.routes import metrics as metrics_route
+from raftos.member.health import alarms
 from raftos.member.health.shared_uids import shared_uid_alarms
 from raftos.rpc.agents import Sync
-from raftos.scheduler import loading, metrics
+from raftos.scheduler import loading, loop, metrics
+from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.state import events
 from raftos.state.domains import access, agents, audit, kv, sessions, tasks, triggers
@@ -12,7 +17,9 @@ from raftos.state.domains.agents import domain as agent_domain
 from raftos.state.domains.sessions import queries as session_queries
 from raftos.state.domains.table import DOMAINS
 from raftos.state.domains.tasks import queries
+from tests.unit.api.harness import run
 from tests.unit.scheduler.planned import TRUE
+from tests.unit.scheduler.test_loop import fake_agents, submitted, until
 from tests.unit.scheduler.test_triggers import ADMIN
 
 
@@ -143,3 +150,33 @@ def test_metrics_count_tasks_without_visiting_submissions(cluster, monkeypatch):
     assert counts() == (29 - placed, 0)
     cluster.ok(tasks.Cancel(array))
     assert counts() == (0, 0)
+
+
+def test_reasons_are_committed_in_small_entries(tmp_path, monkeypatch):
+    monkeypatch.setattr(loop, "REASONS_PER_ENTRY", 2)
+    noted = calls_of(monkeypatch, SchedulerCache, "note_explained")
+
+    async def scenario(api):
+        for _ in range(5):
+            await submitted(api, tasks.Submit(TRUE))
+        async with fake_agents(api):
+            await until(lambda: sum(len(reasons) for _, reasons in noted) == 5)
+        assert max(len(reasons) for _, reasons in noted) == 2
+
+    run(tmp_path, scenario)
+
+
+def test_event_loop_runs_between_slices_of_metrics(tmp_path, monkeypatch):
+    monkeypatch.setattr(metrics_route, "SLICE_SAMPLES", 3)
+    formatted = calls_of(monkeypatch, metrics_route, "generate_latest")
+
+    async def scenario(api):
+        scrape = asyncio.create_task(api.get("/metrics"))
+        await until(lambda: formatted)
+        early = len(formatted)
+        lines = (await scrape).body.splitlines()
+        assert early < sum(line.startswith(b"# TYPE") for line in lines) < len(formatted)
+        assert len(lines) == len(set(lines))
+        assert sum(line.startswith(b"raftos_alarm{") for line in lines) == len(alarms.NAMES)
+
+    run(tmp_path, scenario)
