@@ -54,7 +54,7 @@ class Metrics(Collector):
 
     async def __call__(self, _request: Request) -> Response:
         parts = []
-        for family in list(self._registry.collect()):
+        for family in self._registry.collect():
             samples = family.samples
             for at in range(0, len(samples) or 1, SLICE_SAMPLES):  # Formatting takes most of the time.
                 family.samples = samples[at : at + SLICE_SAMPLES]

@@ -20,7 +20,7 @@ from raftos.state import dedup
 from raftos.state.background_apply import BackgroundApply
 from raftos.state.digest import digest_of
 from raftos.state.domain import MAX_LOOP_ROWS
-from raftos.state.domains import etcd, kv, members, tasks
+from raftos.state.domains import agents, etcd, kv, members, sessions, tasks
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.tasks import queries
 from raftos.state.machine import Applying
@@ -100,6 +100,14 @@ def test_bulk_work_is_applied_on_a_thread_with_the_same_result(feeders, name):
     assert results == direct.apply(entry(direct, *commands))
     assert member.machine.state_hash == direct.machine.state_hash
     assert digest_of(member.machine._db) == digest_of(direct.machine._db)
+
+
+def test_many_sessions_among_many_nodes_are_checked_on_a_thread(feeder):
+    enabled(feeder.machine)
+    feeder.do(*(agents.Register(1, f"id-{number}", f"n{number}") for number in range(310)))
+    as_member(feeder)
+    [results], _ = apply_on_thread(feeder, entry(feeder, *[sessions.OpenSession(unenforced=True)] * 10))
+    assert [b"no node can run" in each for each in results] == [True] * 10
 
 
 def test_delete_is_invisible_until_it_is_applied(feeder):

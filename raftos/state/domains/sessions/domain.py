@@ -11,7 +11,7 @@ from raftos.levels import SESSIONS_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import principals
-from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
+from raftos.state.domains.agents import AGENTS, ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
 from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.sessions import queries
 from raftos.state.domains.sessions.types import (
@@ -48,6 +48,7 @@ _REMEDIES = {
 
 
 def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -> Result:
+    context.count_rows(context.counts[AGENTS])  # The checks read every node.
     origin, where = principals.caller_of(command.origin), {**command.where, TMUX: "yes"}
     if principals.needs_isolation(db, origin):
         where |= {ISOLATED: "yes"} if command.unenforced else {ISOLATED: "yes", PRIVATE_UIDS: "yes"}
