@@ -125,6 +125,13 @@ def open_session(cluster):
     return cluster.ok(sessions.OpenSession(duration_ms=600_000, unenforced=True, origin=ADMIN))["id"]
 
 
+def test_opening_a_session_decodes_only_matching_nodes(cluster, monkeypatch):
+    cluster.node("a")
+    decoded = calls_of(monkeypatch, agent_domain, "_agent")
+    open_session(cluster)
+    assert {row[0] for row in decoded} == {"n1"}
+
+
 def test_session_is_not_loaded_before_it_is_due(cluster, monkeypatch):
     session = open_session(cluster)
     cluster.ok(tasks.Assign(1, (tasks.Assignment("n1", (tasks.task_of(session),), start=True),)))

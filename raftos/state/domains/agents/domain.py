@@ -243,6 +243,14 @@ def everyone(db: sqlite3.Connection, *, only_alive: bool = False) -> list[Agent]
     return [_agent(*row) for row in db.execute(_ALL + " WHERE state = 'alive'" * only_alive)]
 
 
+def with_labels(db: sqlite3.Connection, where: dict[str, str]) -> Iterator[Agent]:
+    """Yield the agents that have these labels. Only rows that contain their encoding are decoded."""
+    pairs = [_encode(label) + _encode(value) for label, value in where.items() if label != "node"]
+    query = _ALL + " WHERE name = ifnull(?, name)" + " AND instr(more, ?)" * len(pairs)
+    candidates = (_agent(*row) for row in db.execute(query, (where.get("node"), *pairs)))
+    return (each for each in candidates if where.items() <= {**each.labels, "node": each.name}.items())
+
+
 def list_agents(db: sqlite3.Connection, query: List) -> Agents:
     return Agents([_agent(*row) for row in db.execute(_PAGE, (query.after, query.limit))])
 

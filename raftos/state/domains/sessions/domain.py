@@ -12,7 +12,7 @@ from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import AGENTS, ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
-from raftos.state.domains.agents.domain import everyone
+from raftos.state.domains.agents.domain import everyone, with_labels
 from raftos.state.domains.sessions import queries
 from raftos.state.domains.sessions.types import (
     ANSWERS,
@@ -48,7 +48,7 @@ _REMEDIES = {
 
 
 def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -> Result:
-    context.count_rows(context.counts[AGENTS])  # The checks read every node.
+    context.count_rows(context.counts[AGENTS])  # The checks may read every node.
     origin, where = principals.caller_of(command.origin), {**command.where, TMUX: "yes"}
     if principals.needs_isolation(db, origin):
         where |= {ISOLATED: "yes"} if command.unenforced else {ISOLATED: "yes", PRIVATE_UIDS: "yes"}
@@ -75,13 +75,16 @@ def _may_share_uid(db: sqlite3.Connection, where: dict[str, str]) -> bool:
     """Whether a matching node runs the tasks of non-admins under the uid that the session would have."""
     return any(
         node.labels.get(ISOLATED) == "yes" and node.labels.get(PRIVATE_UIDS) != "yes"
-        for node in everyone(db)
-        if where.items() <= {**node.labels, "node": node.name}.items()
+        for node in with_labels(db, where)
     )
 
 
 def _obstacle(db: sqlite3.Connection, spec: Spec) -> str:
     """The first requirement that leaves no node. Busy and offline nodes count: a session waits for them."""
+    for node in with_labels(db, spec.where):
+        is_large = all(node.capacity.get(name, 0) >= amount for name, amount in spec.needs.items())
+        if is_large and node.supported_level >= SESSIONS_SINCE:
+            return ""
     nodes = [node for node in everyone(db) if node.supported_level >= SESSIONS_SINCE]
     if not nodes:
         return f"none with feature level {SESSIONS_SINCE} runs tasks; an upgraded node reaches it once idle"
