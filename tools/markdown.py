@@ -36,6 +36,13 @@ def blocks(file: Path, *languages: str) -> Iterator[Block]:
             yield Block(file, token.map[0] + 1, token.info.strip(), token.content)
 
 
+def first_block(file: Path, heading: str, *languages: str) -> Block:
+    """Return the first such block after the first heading that starts with `heading`."""
+    lines = enumerate(file.read_text(encoding="utf-8").splitlines())
+    start = next(number for number, line in lines if re.match(f"#+ {heading}", line))
+    return next(block for block in blocks(file, *languages) if block.line > start)
+
+
 def sections(file: Path) -> dict[str, str]:
     """Map each heading to its text, excluding subsections. A `#` in a code block is not a heading."""
     found: dict[str, list[str]] = {}

@@ -28,11 +28,11 @@ from tests.deploy.manual import (
     nodes,
     on_workstation,
 )
-from tools.markdown import blocks
+from tools.markdown import first_block
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 HOWTOS = ROOT / "docs" / "howto"
-NOT_RUN = {"containers", "from-other-tools", "dask", "bundled-jobs", "python-files", "testing-applications"}
+NOT_RUN = {"containers", "from-other-tools", "dask", "bundled-jobs"}
 """They need podman, the image's Python here or the package index, or have no shell example."""
 VALUES = """
 etcd: {enabled: true}
@@ -151,12 +151,12 @@ EXAMPLES = {
         "trap 'fusermount3 -u ~/docs; wait' EXIT; retry cat ~/docs/mounted.txt",
         (("/docs ~/docs", "/docs ~/docs &"),),
     ),
-    "mutual-tls": Example(
+    "discovery#Mutual": Example(
         "spiffe://",
         after="raftos service rm api",
         changes=(("raftos service call", "kubectl exec raftos-0 -- raftos service call"),),
     ),
-    "regions": Example(
+    "discovery#Regions": Example(
         "billing",
         after="raftos service update billing --wait; raftos service rm web; raftos service rm billing",
     ),
@@ -193,7 +193,7 @@ EXAMPLES = {
     "triggers": Example("report"),
     "usage": Example("CORE-H"),
     "volumes": Example("visits"),
-    "watch": Example(
+    "kv#Watch": Example(
         "watched",
         "repeat sh -c 'raftos kv put config/watched 1; raftos kv put app.yaml 1'",
         changes=(
@@ -203,7 +203,7 @@ EXAMPLES = {
             ("raftos events", "interrupted kv.written raftos events"),
         ),
     ),
-    "web-apps": Example("bonjour", "cat > app.py <<'END'", FLASK),
+    "python": Example("bonjour", "cat > app.py <<'END'", FLASK),
 }
 PRIVATE_CA = {
     "extraVolumes": [{"name": "ca", "configMap": {"name": "storage-ca"}}],
@@ -254,7 +254,9 @@ def install(machines: Kubernetes) -> None:
 
 
 def test_every_howto_is_run_or_listed() -> None:
-    assert {page.stem for page in HOWTOS.glob("*.md")} == EXAMPLES.keys() | NOT_RUN
+    assert {page.stem for page in HOWTOS.glob("*.md")} == {
+        each.partition("#")[0] for each in EXAMPLES
+    } | NOT_RUN
     assert "(../howto/containers.md) | not available" in (ROOT / "docs/operations/kubernetes.md").read_text()
 
 
@@ -267,7 +269,7 @@ def test_first_example_of_howto(cluster: Kubernetes, page: str) -> None:
         "s3": [("aws", "awscli")],
     }.get(page, []):
         tools.program(name, package)
-    if page == "web-apps":
+    if page == "python":
         target = f"--target={cluster.folder}/libraries"
         tools.output(
             cluster.folder / "bin" / "uv",
@@ -278,7 +280,8 @@ def test_first_example_of_howto(cluster: Kubernetes, page: str) -> None:
             target,
             "flask",
         )
-    block = next(blocks(HOWTOS / f"{page}.md", "sh", "console", "text", "toml", "py"))
+    stem, _, heading = page.partition("#")
+    block = first_block(HOWTOS / f"{stem}.md", heading, "sh", "console", "text", "toml", "py")
     script = (
         "\n".join(re.findall(r"^\$ (.*)", block.text, re.MULTILINE))
         if block.language == "console"

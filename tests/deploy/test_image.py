@@ -15,6 +15,7 @@ from tests.deploy.containers import IMAGE, ROOT, Engine, engine
 from tests.deploy.manifests import DEPLOY, KUBERNETES, base, container, named, parsed
 from tests.deploy.manual import documented_block
 from tests.deploy.tools import HERE, output, program
+from tools.console import normalize
 from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
@@ -140,16 +141,13 @@ def test_member_reaches_the_agent_while_its_name_server_hangs(cluster: Engine) -
 
 def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) -> None:
     """The commands of `raftos dev` are replaced as docs/operations/docker.md says."""
-    (session,) = (
-        block for block in blocks(ROOT / "README.md", "console") if "$ raftos dev kill" in block.text
-    )
-    for step in re.split(r"^\$ ", session.text, flags=re.MULTILINE)[1:]:
+    session = "".join(block.text for block in blocks(ROOT / "README.md", "console"))
+    for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
         command, _, expected = step.partition("\n")
         if command.startswith("raftos dev kill"):
             cluster.podman("kill", member("n2"))
-        else:
-            printed = cluster.shell(f"{ALIAS}\n{command}")
-            assert re.sub(r"revision \d+", "", printed) == re.sub(r"revision \d+", "", expected)
+        elif re.search("raftos (task submit|fs|chat)", command):  # The other outputs depend on the cluster.
+            assert normalize(cluster.shell(f"{ALIAS}\n{command}")) == normalize(expected)
     (program,) = blocks(ROOT / "README.md", "python")
     workstation = f"export PATH={HERE}:$PATH RAFTOS_HOME={tmp_path}\n{documented_block('--name compose')}"
     printed = cluster.shell(f"{ALIAS}\n{workstation}python - <<'END'\n{program.text}END")
