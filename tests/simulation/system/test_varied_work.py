@@ -47,7 +47,9 @@ class Varied(Tasks):
     async def step(self, client, name):
         for job in islice(self._jobs, 6):
             argv = ("work", self.random.choice(("0.5", "2", "7")), "0")
-            self._accepted.append((await client.tasks.submit(argv, losses=9, **job.options())).id)
+            retries = 9 if job.together else 0  # A group that loses a node restarts only with a retry.
+            task = await client.tasks.submit(argv, losses=9, retries=retries, **job.options())
+            self._accepted.append(task.id)
 
     async def verify(self, client):
         """Every task ends, or says that no node could run it."""
@@ -57,6 +59,7 @@ class Varied(Tasks):
             if task.state == "pending" and task.waits_for and not task.waits_for.startswith("free capacity"):
                 with suppress(Conflict):
                     await client.tasks.cancel(name)
+            self.require(task.state != "failed", f"task {name} failed")
             return task.state in {"succeeded", "cancelled"}
 
         await asyncio.sleep(10)
