@@ -13,8 +13,8 @@ WHERE ended_ms IS NOT NULL AND EXISTS (SELECT 1 FROM task_after WHERE waits_for 
 """
 
 
-def _index_tasks(db: sqlite3.Connection) -> None:
-    """Count each principal's tasks that have not started (a state below 2), and list ended dependencies."""
+def _count_queued_tasks(db: sqlite3.Connection) -> None:
+    """Count each principal's tasks that have not started, which is a state below 2."""
     if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'tasks'").fetchone():
         return
     for statement in (
@@ -27,6 +27,14 @@ def _index_tasks(db: sqlite3.Connection) -> None:
         BEGIN {_COUNT_QUEUED}; END""",
         """CREATE TRIGGER task_queue_emptied AFTER UPDATE ON task_queues WHEN new.queued = 0
         BEGIN DELETE FROM task_queues WHERE principal = new.principal; END""",
+    ):
+        db.execute(statement)
+
+
+def _index_ended_tasks(db: sqlite3.Connection) -> None:
+    if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'tasks'").fetchone():
+        return
+    for statement in (
         "CREATE TABLE task_after_ended (waits_for INTEGER PRIMARY KEY) STRICT",
         _NOTE_ENDED,
         f"""CREATE TRIGGER dependency_ended AFTER UPDATE OF ended_ms ON submissions
@@ -47,11 +55,13 @@ def _begin_moving_values(db: sqlite3.Connection) -> None:
         db.execute("INSERT INTO kv_unmoved SELECT '' FROM kv LIMIT 1")
 
 
-ACTIONS = (
+LATER_ACTIONS = (
     "CREATE TABLE kv_values (key TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT",
     "CREATE TABLE kv_unmoved (first TEXT PRIMARY KEY) STRICT, WITHOUT ROWID",
     _begin_moving_values,
-    _index_tasks,
+    _index_ended_tasks,
     """CREATE TABLE volume_paths (directory TEXT PRIMARY KEY, path TEXT NOT NULL, replaces TEXT NOT NULL)
     STRICT, WITHOUT ROWID""",
 )
+"""The first commits with level 7 lacked these, so opening their state runs them."""
+ACTIONS = (_count_queued_tasks, *LATER_ACTIONS)

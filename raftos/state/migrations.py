@@ -114,12 +114,27 @@ def migrate(db: sqlite3.Connection, level: int) -> None:
     enabled = enabled_level(db)
     for migration in MIGRATIONS:
         if (migration.format > found or migration.level > enabled) and migration.level <= level:
-            for action in migration.actions:
-                if not isinstance(action, str):
-                    action(db)
-                elif _has_target(db, action):
-                    db.execute(action)
+            _run(db, migration.actions)
             db.execute("UPDATE machine SET format = ?", (migration.format,))
+
+
+def complete_level(db: sqlite3.Connection) -> None:
+    """Add, in one transaction, what level 7 has gained since an earlier commit enabled it."""
+    if (
+        enabled_level(db) == 7
+        and not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'kv_values'").fetchone()
+    ):
+        db.execute("BEGIN IMMEDIATE")
+        _run(db, level7.LATER_ACTIONS)
+        db.execute("COMMIT")
+
+
+def _run(db: sqlite3.Connection, actions: Sequence[Action]) -> None:
+    for action in actions:
+        if not isinstance(action, str):
+            action(db)
+        elif _has_target(db, action):
+            db.execute(action)
 
 
 def _has_target(db: sqlite3.Connection, statement: str) -> bool:

@@ -239,6 +239,7 @@ def open_file(
                 "INSERT OR IGNORE INTO machine VALUES (1, ?, ?, 0, 0, 0, 0, zeroblob(16))",
                 (levels.BASE_FORMAT, cluster_id),
             )
+            migrations.complete_level(db)
         except BaseException:  # Close the connection on any error, because the caller never receives it.
             db.close()
             raise

@@ -5,10 +5,12 @@ import random
 import pytest
 
 from raftos.levels import LARGE_VALUES_SINCE
+from raftos.state import level7
 from raftos.state.digest import digest_of
 from raftos.state.domains import kv
 from raftos.state.domains.kv import contents, queries
 from raftos.state.machine import CannotApply
+from raftos.state.tally import CLUSTER_LEVEL
 from tests.unit.enabling import enabled
 from tests.unit.state.test_write_behind import refuse_commits
 
@@ -110,3 +112,14 @@ def test_read_sees_a_key_and_its_value_at_one_moment(feeder, monkeypatch, query)
 
     monkeypatch.setattr(contents, "read", overtaken)
     assert feeder.ask(query) == expected
+
+
+def test_state_of_the_first_commits_with_level_7_is_completed(feeders):
+    early, whole = filled(feeders, VALUES), filled(feeders, VALUES)
+    level7.ACTIONS[0](early.machine._db)
+    early.machine._db.execute("UPDATE tallies SET value = 7 WHERE name = ?", (CLUSTER_LEVEL,))
+    early.reopen()
+    enabled(whole.machine)
+    schemas = [{*each.machine._db.execute("SELECT sql FROM sqlite_schema")} for each in (early, whole)]
+    assert schemas[0] == schemas[1]
+    assert (early.ask(kv.List()), early.due()) == (whole.ask(kv.List()), whole.due())

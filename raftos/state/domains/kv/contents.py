@@ -68,4 +68,4 @@ def apply_move(db: sqlite3.Connection, _command: MoveValues, context: Context) -
             db.execute("UPDATE kv SET value = x'' WHERE key = ?", (key,))
             replace(context, key, value)
             moved, moved_bytes = moved + 1, moved_bytes + size_bytes
-    return Ok(MovedValues(moved))
+    return Ok(MovedValues())

@@ -375,7 +375,7 @@ class MoveValues(Command, frozen=True, tag="kv.move_values"):
 
 
 class MovedValues(msgspec.Struct, frozen=True):
-    count: int
+    """Empty, so that the state hash does not depend on where values are stored."""
 
 
 class Expire(Command, frozen=True, tag="kv.expire"):
