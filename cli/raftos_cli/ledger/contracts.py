@@ -34,7 +34,11 @@ def _arguments(pairs: Pairs) -> dict[str, Any]:
 
 
 @contract.command(
-    "deploy", examples="raftos ledger contract deploy dinner shared_bill.star --arg total=90 --arg payee=shop"
+    "deploy",
+    examples="""
+        raftos ledger contract deploy dinner shared_bill.star \\
+            --arg total=90 --arg payee=shop
+    """,
 )
 @click.argument("name", type=Text())
 @click.argument("file", type=click.File("rb"))

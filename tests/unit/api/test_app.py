@@ -376,7 +376,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
     internal = COMMANDS.keys() - OFFERED.keys()
     assert internal == {
         "members.announce", "members.register", "members.mark", "members.forget", "cluster.enable",
-        "kv.expire", "chat.trim", "chat.index", "chat.sweep",
+        "kv.expire", "kv.move_values", "chat.trim", "chat.index", "chat.sweep",
         "secrets.store", "secrets.reencrypt", "secrets.wrap_key", "secrets.add_key", "secrets.drop_keys",
         "ledger.expire", "ledger.store_contract", "ledger.record_call", "usage.meter", "usage.charge",
         "triggers.advance", "triggers.checkpoint", "triggers.review", "sessions.expire",
