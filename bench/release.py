@@ -17,8 +17,13 @@ from tests.compat.releases import SECOND, build
 ROUNDS, ROUND_S = 16, 2.0
 
 
-def rate(op: str, in_flight: int, cluster: Raftos, keys: int = 1_000, size: int = 256) -> float:
-    return cluster.load(op, in_flight, ROUND_S, keys=keys, value_bytes=size).check().ops_per_s
+def rate(op: str, in_flight: int, cluster: Raftos, keys: int = 1_000) -> float:
+    return cluster.load(op, in_flight, ROUND_S, keys=keys).check().ops_per_s
+
+
+def larger_values(cluster: Raftos) -> float:
+    """A round is long enough to include most of the snapshot that it causes."""
+    return cluster.load("put", 64, 3 * ROUND_S, keys=10_000, value_bytes=2_048).check().ops_per_s
 
 
 def task_rate(cluster: Raftos) -> float:
@@ -39,13 +44,13 @@ def restart_s(cluster: Raftos) -> float:
 
 MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
-    "writes of 2 KiB": partial(rate, "put", 64, keys=10_000, size=2_048),
     "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
     "chat posts, 64 in flight": partial(rate, "post", 64),
     "short tasks": task_rate,
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
     "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
     "restart to ready": restart_s,
+    "writes of 2 KiB": larger_values,  # Last, because it leaves the keys large.
 }
 
 
