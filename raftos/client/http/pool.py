@@ -47,7 +47,6 @@ from raftos.errors import (
     Overloaded,
     RaftosError,
     RateLimited,
-    Unauthorized,
     Unreachable,
     error_for,
 )
@@ -82,7 +81,8 @@ _UNKNOWN_REQUEST = {
 """Patterns, by error code, of the messages with which older members reject an unknown route, command or
 query.
 """
-_UNKNOWN_TOKEN = "send a token of this cluster"  # noqa: S105 - the start of an error message
+_UNKNOWN_TOKEN = ("send a token of this cluster", "too many failed authentication attempts")
+"""The starts of the errors for an unknown token. The second replaces the first after a burst."""
 MEMBERS_VALID_S = 5.0
 """The other members may all get new addresses while the one in use keeps responding."""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
@@ -218,6 +218,7 @@ class Pool:
     ) -> None:
         self.clock = ClusterClock()
         self._identity = _VERSION_HEADER + (f"Authorization: Bearer {token}\r\n" if token else "")
+        self._has_token = bool(token)
         self._on_members = on_members
         self._members, self._members_due_s = "", 0.0 if on_members else math.inf
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
@@ -309,7 +310,7 @@ class Pool:
     def _error(self, answer: Answer, endpoint: Endpoint) -> RaftosError:
         """Without TLS, only an unknown token shows that a host may belong to another cluster."""
         error, address = _parse_error(answer, endpoint), endpoint.address
-        if not address.trust and isinstance(error, Unauthorized) and error.message.startswith(_UNKNOWN_TOKEN):
+        if self._has_token and not address.trust and error.message.startswith(_UNKNOWN_TOKEN):
             self.clock.valid_until_s = 0.0
             return self._endpoints.mark_foreign(address, error)
         return error

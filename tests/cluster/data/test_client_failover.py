@@ -6,6 +6,7 @@ import time
 import pytest
 
 from raftos.errors import Unauthorized
+from raftos.security.throttle import ALLOWED
 from raftos.testing import Cluster
 
 pytestmark = pytest.mark.timeout(180)
@@ -111,3 +112,8 @@ def test_call_skips_a_member_of_another_cluster(own, foreign, tmp_path, kind):
 def test_token_of_another_cluster_is_unauthorized(own, foreign, tmp_path, kind):
     with pytest.raises(Unauthorized):
         CALLS[kind](own.client(token=foreign.token), tmp_path, lambda: None)
+
+
+def test_call_skips_a_member_of_another_cluster_that_throttles_it(own, foreign):
+    for _ in range(3 * ALLOWED):
+        assert connect(own, foreign.endpoints[0], "query").kv.get("key").value == b"value"
