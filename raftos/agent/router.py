@@ -266,24 +266,26 @@ class NodeRouter:
 
     # Listing the processes of nodes.
 
+    async def _nodes(self) -> list[agents.Agent]:
+        return await agents.list_all(lambda page: self._query(page, agents.Agents))
+
     async def _list(self, request: verbs.ListProcesses, _who: Identity, _deadline: float) -> verbs.Processes:
         if request.node is not None and request.node != self._name:
             return await self._relay(request.node, verbs.PROCESSES, request)
         if request.node is not None:
             return verbs.Processes(items=await self._own_processes(request))
-        known = (await self._query(agents.List(), agents.Agents)).items
-        responses = await asyncio.gather(*(self._processes_of(agent, request) for agent in known))
-        found = [process for response in responses if response is not None for process in response]
-        found.sort(key=ORDER[request.sort])
-        silent = [agent.name for agent, response in zip(known, responses, strict=True) if response is None]
+        known = await self._nodes()
+        alive = [agent for agent in known if agent.state != "down" or agent.name == self._name]
+        responses = await asyncio.gather(*(self._processes_of(agent, request) for agent in alive))
+        listed = {agent.name: each for agent, each in zip(alive, responses, strict=True) if each is not None}
+        found = sorted((process for each in listed.values() for process in each), key=ORDER[request.sort])
+        silent = [agent.name for agent in known if agent.name not in listed]
         return verbs.Processes(items=found, silent=silent)
 
     async def _stats(self, request: verbs.GetStats, _who: Identity, _deadline: float) -> verbs.ServiceStats:
         service = await self._query(services.ShowService(request.name), services.ServiceDetail)
         nodes, wanted = {each.node for each in service.instances}, verbs.ListProcesses(limit=10_000)
-        known = [
-            each for each in (await self._query(agents.List(), agents.Agents)).items if each.name in nodes
-        ]
+        known = [each for each in await self._nodes() if each.name in nodes]
         by_task: dict[str | None, list[verbs.Process]] = {}
         for response in await asyncio.gather(*(self._processes_of(agent, wanted) for agent in known)):
             for process in response or ():

@@ -29,7 +29,7 @@ from raftos.rpc.machines import (
     Stop,
     Write,
 )
-from raftos.state.domains.agents import Agent, AgentName, Agents, Drain, Forget, Get, List, Undrain
+from raftos.state.domains.agents import Agent, AgentName, Agents, Drain, Forget, Get, Undrain, list_all
 
 
 @normalized
@@ -41,10 +41,7 @@ class AsyncMachines:
 
     async def list(self, *, stale: bool = False) -> Sequence[Agent]:
         """List the nodes that run tasks, by name."""
-        items: list[Agent] = []
-        while page := (await self._core.query(_after(items), Agents, stale=stale)).items:
-            items += page
-        return items
+        return await list_all(lambda page: self._core.query(page, Agents, stale=stale))
 
     async def show(self, name: str, *, stale: bool = False) -> Agent:
         """Show one node. Raises NotFound."""
@@ -164,10 +161,6 @@ def absolute_cwd(cwd: str | None) -> str | None:
             raise InvalidInput(f"the working directory {cwd!r} must be an absolute path on the Linux node")
         return cwd
     return cwd and str(Path(cwd).absolute())
-
-
-def _after(items: Sequence[Agent]) -> List:
-    return List(after=items[-1].name if items else "")
 
 
 class BlockingMachines(Blocking):

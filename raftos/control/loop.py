@@ -34,6 +34,7 @@ PLANNERS: tuple[Planner, ...] = (
 
 _HEAVY = (chat.Index, chat.Sweep)
 """Each takes tens of milliseconds, so it is committed alone, and clients' writes run in between."""
+TRIMS_PER_ENTRY = 5
 CATCH_UP_S = 0.05
 """The pause between rounds while search indexing lags; the normal pause caps it below 10,000 messages/s."""
 
@@ -94,8 +95,11 @@ class ControlLoop:
         """Run one round, and return the pause before the next."""
         view = await self._view(int((asyncio.get_running_loop().time() - self._began_s) * 1000))
         commands = [command for planner in self._planners for command in planner(view)]
-        if light := [command for command in commands if not isinstance(command, _HEAVY)]:
+        if light := [command for command in commands if not isinstance(command, (*_HEAVY, chat.Trim))]:
             await self._submit(light)
+        trims = [command for command in commands if isinstance(command, chat.Trim)]
+        for at in range(0, len(trims), TRIMS_PER_ENTRY):
+            await self._submit(trims[at : at + TRIMS_PER_ENTRY])
         for command in commands:
             if isinstance(command, _HEAVY):
                 await self._submit([command])

@@ -6,6 +6,7 @@ commands, `reads.py` runs queries, and `roster.py` names the members. A damaged 
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -304,14 +305,16 @@ class Member:
         """Poll all members, and return the reports that arrive within 300 ms, including this member's."""
         return {member_id: reading.report for member_id, reading in (await self.monitor.readings()).items()}
 
-    async def status(self) -> Status:
-        """Poll all members and return the cluster status, in about 300 ms at most."""
-        return await self.monitor.status(self._agents)
+    async def status(self, *, is_complete: bool = True) -> Status:
+        """Poll all members and return the cluster status, with all agents or their first page."""
 
-    def _agents(self) -> list[agents.Agent]:
-        """Return the agents recorded in the local state; empty if it cannot be read."""
-        listed = self.reads.query_now(agents.List())
-        return [] if isinstance(listed, RaftosError) else listed.items
+        async def read(page: agents.List) -> agents.Agents:
+            if page.after:
+                await asyncio.sleep(0)
+            listed = self.reads.query_now(page) if is_complete or not page.after else None
+            return listed if isinstance(listed, agents.Agents) else agents.Agents([])
+
+        return await self.monitor.status(await agents.list_all(read))
 
     def alarms(self) -> list[Alarm]:
         """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""

@@ -41,8 +41,9 @@ class ClusterService:
             SEED.by(self._seed),
         )
 
-    async def _status(self, _: ShowStatus, _who: Identity, _deadline: float) -> Status:
-        return await self._member.status()
+    async def _status(self, _: ShowStatus, who: Identity, _deadline: float) -> Status:
+        # Every agent polls this, only to find the members.
+        return await self._member.status(is_complete=who.role != "agent")
 
     async def _busiest(self, _: ShowBusiest, _who: Identity, _deadline: float) -> Busiest:
         rates: Counter[str] = Counter()

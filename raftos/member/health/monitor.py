@@ -116,11 +116,8 @@ class ClusterMonitor:
 
     # Status and alarms.
 
-    async def status(self, agents: Callable[[], Iterable[Agent]]) -> Status:
-        """Poll all members and return the cluster status, in about 300 ms at most.
-
-        `agents` returns the agents recorded in the state.
-        """
+    async def status(self, agents: Iterable[Agent]) -> Status:
+        """Poll all members and return the cluster status, in about 300 ms at most."""
         readings = await self.readings()
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         newest = max(reports.values(), key=lambda report: (report.term, report.leader_id is not None))
@@ -137,7 +134,7 @@ class ClusterMonitor:
         # those of removed members.
         others = [
             _agent_view(agent, loads.get(agent.id))
-            for agent in agents()
+            for agent in agents
             if agent.id not in known and not agent.endpoint
         ]
         inputs = self._alarm_inputs(

@@ -321,6 +321,18 @@ def test_live_agent_id_cannot_be_taken_over(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+def test_status_lists_more_than_one_page_of_agents(tmp_path: Path) -> None:
+    names = [f"worker-{number:04}" for number in range(1_001)]
+
+    async def scenario(api: Api) -> None:
+        commands = [(None, agents.Register(1, name, name)) for name in names]
+        await api.member.submit(MEMBER, commands, time.monotonic() + 30)
+        nodes = (await api.get("/v1/status")).json["nodes"]
+        assert [node["name"] for node in nodes if node["role"] == "agent"] == names
+
+    run(tmp_path, scenario)
+
+
 def test_forgetting_a_down_agent_revokes_its_token(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:

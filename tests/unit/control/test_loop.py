@@ -221,16 +221,17 @@ async def test_search_backlog_shortens_the_pause_until_progress_stops():
     assert [step.after for step in world.submitted[::10]] == [0, 10, 20, 20]
 
 
-async def test_indexing_steps_are_committed_one_at_a_time_after_other_commands():
+async def test_heavy_commands_are_committed_in_small_entries_after_other_commands():
     world, proposals = World(), []
     heavy = [chat.Sweep(1), chat.Sweep(1), *(chat.Index(after, after + 1) for after in range(10))]
+    trims = [chat.Trim(f"room{number}", 501) for number in range(7)]
 
     async def submit(commands):
         proposals.append(commands)
 
-    loop = ControlLoop(view=world.view, submit=submit, planners=[lambda _: [DOWN, *heavy, DOWN]])
+    loop = ControlLoop(view=world.view, submit=submit, planners=[lambda _: [DOWN, *trims, *heavy, DOWN]])
     loop.start()
     loop.on_role(leading=True)
     await world.rounds(2)
     await loop.stop()
-    assert proposals[:13] == [[DOWN, DOWN], *([each] for each in heavy)]
+    assert proposals[:15] == [[DOWN, DOWN], trims[:5], trims[5:], *([each] for each in heavy)]

@@ -19,6 +19,7 @@ carry their term and are rejected once a later term was claimed, so a deposed le
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Callable
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
@@ -257,6 +258,15 @@ class Agent(msgspec.Struct, frozen=True):
 
 class Agents(msgspec.Struct, frozen=True):
     items: list[Agent]
+
+
+async def list_all(query: Callable[[List], Awaitable[Agents]]) -> list[Agent]:
+    """Read every page of the nodes."""
+    items = page = (await query(List())).items
+    while len(page) == MAX_ROWS:
+        page = (await query(List(page[-1].name))).items
+        items = items + page
+    return items
 
 
 class AgentName(msgspec.Struct, frozen=True):
