@@ -14,6 +14,7 @@ import gc
 import sys
 import traceback
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import NamedTuple
 
 import uvloop
@@ -75,12 +76,13 @@ async def sizes(stage: Stage, name: str, seconds: float) -> AsyncIterator[Filled
 class Table:
     """Its first row is the baseline of the ratios."""
 
-    def __init__(self) -> None:
+    def __init__(self, logs: Path | None) -> None:
+        self._logs = logs
         self._empty: Figures | None = None
         self.has_failed = False
 
     async def add(self, name: str, seconds: float) -> None:
-        async with new_stage() as stage:
+        async with new_stage(self._logs / name if self._logs else None) as stage:
             meter = Meter(stage, (await stage.admin.status()).term)
             async for filled in sizes(stage, name, seconds):
                 self._print(name, filled, await meter.measure(filled.kinds))
@@ -105,7 +107,9 @@ def main() -> None:
         "--only", nargs="+", action="extend", choices=names, metavar="KIND", help=", ".join(names)
     )
     parser.add_argument("--fill-seconds", type=float, default=600, help="the longest time to add one kind")
-    arguments, table = parse_when_idle(parser), Table()
+    parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
+    arguments = parse_when_idle(parser)
+    table = Table(arguments.logs)
     gc.freeze()
     print(HEAD, flush=True)
     uvloop.run(table.add("empty", 0))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -106,10 +107,20 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(0.1)
 
 
+def copy_logs(folder: Path, target: Path) -> None:
+    target.mkdir(parents=True, exist_ok=True)
+    for log in folder.glob("home/dev/data/*/member.log"):
+        shutil.copy(log, target / f"{log.parent.name}.log")
+    for log in folder.glob("*.log"):
+        shutil.copy(log, target)
+
+
 @asynccontextmanager
-async def new_stage() -> AsyncIterator[Stage]:
+async def new_stage(logs: Path | None) -> AsyncIterator[Stage]:
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="envelope-")))
+        if logs:
+            stack.callback(copy_logs, folder, logs)
         os.environ["RAFTOS_HOME"] = str(folder / "home")
         os.environ.pop("RAFTOS_ENDPOINTS", None)
         cluster = stack.enter_context(closing(Raftos(folder / "home")))
