@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-M_ARENA_MAX = -8
+M_ARENA_MAX, SYNC_FILE_RANGE_WRITE = -8, 2
 TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"
 
 _OPTIONAL_MODULES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
@@ -43,6 +43,15 @@ def limit_malloc_arenas() -> None:
             import ctypes
 
             ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
+
+
+def start_writeback(descriptor: int) -> None:
+    """Start writing a file's dirty pages. Unlike a sync, this does not take an error from a later sync."""
+    with suppress(ImportError, OSError, AttributeError):
+        import ctypes
+
+        whole_file = ctypes.c_int64(0), ctypes.c_int64(0)
+        ctypes.CDLL(None).sync_file_range(descriptor, *whole_file, SYNC_FILE_RANGE_WRITE)
 
 
 def memfd_create(name: str) -> int:

@@ -29,6 +29,7 @@ from raftos.member.health.alarms import job_warnings
 from raftos.member.member import Member
 from raftos.node.checkpoints import checkpoint
 from raftos.node.scan import FIRST_SCAN_S, Scanner
+from raftos.node.writeback import Writeback
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
@@ -92,6 +93,7 @@ class Background:
         jobs.every(SAMPLE_INTERVAL_S, "load sampling", self._probe.sample)
         jobs.every(STEP_MS / 1000, "load history", member.load_history.note)
         jobs.every(WAL_CHECK_S, "checkpoint", self._checkpoint)
+        jobs.every(WAL_CHECK_S, "writeback", Writeback(member.machine).run)
         jobs.every(beacons.BEAT_S, "beacons", member.beacons.beat)
         jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._hear)
         jobs.every(VERDICT_RETRY_S, "quarantine record", member.trust.persist)
