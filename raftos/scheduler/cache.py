@@ -87,6 +87,8 @@ class SchedulerCache:
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
         self.queues: dict[int, Queue] = {}
+        self.unloaded = range(0)
+        """The ids of the submissions whose pending tasks a new leader has yet to load."""
         self.ready = ReadyIndex()
         self.searches: defaultdict[tuple[str, int], Search] = defaultdict(Search)
         self.searched_rooms: dict[str, Room] = {}
@@ -160,6 +162,11 @@ class SchedulerCache:
         for agent in agents:
             self.update_agent(agent)
         self._rank_used()
+
+    def note_loaded(self, ids: list[int]) -> None:
+        self.unloaded = range(ids[-1] + 1, self.unloaded.stop)
+        for queue in filter(None, map(self.queues.get, ids)):
+            self._sync(queue)
 
     def update_agent(self, agent: Agent) -> None:
         """Add or update a node from its agent's record."""
@@ -341,7 +348,8 @@ class SchedulerCache:
         """Add a submission to the index if it has tasks ready to place; otherwise remove it."""
         self.stats.waiting_tasks += len(queue.waiting) - queue.counted
         queue.counted = len(queue.waiting)
-        if queue.placeable() > 0:
+        may_lack_ranks = queue.demand.together and queue.number in self.unloaded
+        if queue.placeable() > 0 and not may_lack_ranks:
             self.ready.changed[queue.number] = queue
         else:
             self.ready.remove(queue.number)

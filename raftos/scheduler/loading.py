@@ -1,8 +1,8 @@
 """Fills a new leader's cache from the tables.
 
 Leases run out within seconds, so the nodes and their tasks come first, and heartbeats are served from then
-on. The queue follows in small parts, while the cache applies events. It ignores those about submissions that
-it does not have yet, because they are read in their later state.
+on. The queue follows in small parts, oldest first, while the cache applies events. It ignores those about
+submissions that it does not have yet, because they are read in their later state.
 """
 
 from __future__ import annotations
@@ -19,26 +19,29 @@ from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS, PENDING
 from raftos.state.domains.tasks.queries import (
     OpenSubmission,
     OpenTask,
+    last_submission,
     open_submissions,
     open_tasks,
     submission_ids,
 )
 
-LOADED_SUBMISSIONS, LOADED_TASKS, LOADED_AGENTS = 250, 2_000, 500
+LOADED_SUBMISSIONS, LOADED_TASKS, LOADED_AGENTS = 100, 2_000, 500
 """How many are loaded in one iteration of the event loop."""
 
-Placed = tuple[list[OpenSubmission], list[OpenTask], list[Agent]]
+Placed = tuple[list[OpenSubmission], list[OpenTask], list[Agent], int]
 
 
 def read_placed(db: sqlite3.Connection) -> Placed:
     tasks = open_tasks(db, ASSIGNED)
     numbers = dict.fromkeys(task.id >> NUMBER_BITS for task in tasks)
-    return [each for number in numbers for each in open_submissions(db, number, number)], tasks, everyone(db)
+    submissions = [each for number in numbers for each in open_submissions(db, number, number)]
+    return submissions, tasks, everyone(db), last_submission(db)
 
 
 def load_placed(cache: SchedulerCache, placed: Placed, now_ms: int) -> Iterator[None]:
     """Yields after each part. The cache must apply no events meanwhile."""
-    submissions, tasks, agents = placed
+    submissions, tasks, agents, last = placed
+    cache.unloaded = range(1, last + 1)
     for at in range(0, len(submissions), LOADED_SUBMISSIONS):
         cache.load(submissions[at : at + LOADED_SUBMISSIONS], (), (), now_ms)
         yield
@@ -54,13 +57,14 @@ def load_queue(
     cache: SchedulerCache, read: Callable[[Callable[[sqlite3.Connection], Any]], Any], now_ms: int
 ) -> Iterator[None]:
     """Yields after each part. `read` must see exactly the entries whose events the cache has applied."""
-    last, count = 0, LOADED_SUBMISSIONS
-    while count == LOADED_SUBMISSIONS and (ids := read(partial(submission_ids, after=last, limit=count))):
-        last, count = ids[-1], len(ids)
-        cache.load(read(partial(open_submissions, first=ids[0], last=last)), (), (), now_ms)
-        yield
-    last, count = 0, LOADED_TASKS
-    while count == LOADED_TASKS and (tasks := read(partial(open_tasks, after=last, limit=count))):
-        last, count = tasks[-1].id, len(tasks)
-        cache.load((), (task for task in tasks if task.state == PENDING), (), now_ms)
+    while left := cache.unloaded:
+        ids = read(partial(submission_ids, after=left.start - 1, limit=LOADED_SUBMISSIONS)) or [left[-1]]
+        cache.load(read(partial(open_submissions, first=ids[0], last=ids[-1])), (), (), now_ms)
+        last, end, count = (ids[0] << NUMBER_BITS) - 1, ids[-1] + 1 << NUMBER_BITS, LOADED_TASKS
+        while tasks := read(partial(open_tasks, after=last, before=end, limit=count)):
+            last = tasks[-1].id
+            cache.load((), (task for task in tasks if task.state == PENDING), (), now_ms)
+            if len(tasks) == count:
+                yield
+        cache.note_loaded(ids)
         yield

@@ -15,6 +15,7 @@ leases are safe.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -73,6 +74,8 @@ YIELD_S = 0.002
 """The pause between two parts of a long job. A request needs several iterations of the event loop."""
 MANY_SHAPES, BATCH_S = 1_000, 0.02
 """With many different requests, rounds cost more, so changes are collected for this long."""
+LOAD_S = 3.0
+"""A new leader waits this long for its whole queue, and then plans with the part that it has."""
 MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
 LEFT_AFTER_MS = 3_600_000
@@ -100,7 +103,8 @@ class SchedulerTerm:
         self._controllers: list[add_ons.Controller] = []
         self._error: BaseException | None = None
         """Why an assignment in flight failed."""
-        self._steps = [self._begin, self._load_queue]
+        self._steps = [self._begin, self._start_planning]
+        self._jobs = Jobs()
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
         self._periodic_s = self._ticked_s = self._explain_at_s = 0.0
@@ -124,6 +128,7 @@ class SchedulerTerm:
         return 0
 
     def close(self) -> None:
+        self._jobs.cancel()
         for part in (*self._controllers, self._commits):
             if part is not None:
                 part.close()
@@ -170,11 +175,19 @@ class SchedulerTerm:
             if batch.last_revision > revision:
                 self._follow_one(batch)
 
-    async def _load_queue(self) -> None:
-        assert self._agents is not None
+    async def _load_queue(self, until_s: float = math.inf) -> None:
         member, cache = self._member, self._cache
         for _ in loading.load_queue(cache, member.read_now, member.consensus.cluster_time_ms()):
+            cache.ready.refresh()
+            if time.monotonic() >= until_s:
+                return
             await asyncio.sleep(YIELD_S)
+
+    async def _start_planning(self) -> None:
+        assert self._agents is not None
+        member, cache = self._member, self._cache
+        await self._load_queue(time.monotonic() + LOAD_S)
+        self._jobs.start("queue loading", self._load_queue, retry_s=RETRY_S)
         self._fast_path = FastPath(member, cache, self._term)
         self._controllers = [
             each(member, self._agents, self._term, self._submit) for each in add_ons.CONTROLLERS
@@ -244,7 +257,7 @@ class SchedulerTerm:
             commands.append(tasks.Recall(self._term, tuple(recalled)))
         if commands:
             await self._submit(commands)
-        if now_s >= self._explain_at_s:
+        if now_s >= self._explain_at_s and not cache.unloaded:
             await self._explain(now_ms, AWAITING_RESTORE if is_paused else "")
         if not is_done:
             self._wakeup.set()
@@ -287,7 +300,7 @@ class SchedulerTerm:
 
     def extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
         try:
-            if self._fast_path and self.may_place:
+            if self._fast_path and self.may_place and not self._cache.unloaded:
                 return self._fast_path.extend(index, requests)
         except Exception:  # noqa: BLE001 - must not stop the member; a planning round places the tasks
             _log.error("tasks: placing new tasks failed", traceback=format_exc())
@@ -373,7 +386,6 @@ class SchedulerTerm:
         return Machines(tracker.loads(), failing, alarms, forecasts, tuple(chain(*copies, *jobs)))
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
-        # The scheduler cache is still loading, and reporting zero demand would mislead an autoscaler.
         if self._agents is None or self._fast_path is None:
             yield from metrics.load_metrics(own_load)
             return
@@ -382,7 +394,8 @@ class SchedulerTerm:
         for controller in self._controllers:
             yield from controller.metrics()
         yield from metrics.node_metrics(self._cache)
-        yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
+        if not self._cache.unloaded:  # Too little demand would mislead an autoscaler.
+            yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 
     async def pass_on(self, agent_id: str, call: Errand) -> None:
         """Send a call to an agent. Raises Unavailable if it has sent this leader no heartbeat."""

@@ -3,9 +3,10 @@
 import asyncio
 import gc
 
-from raftos.scheduler import loading
+from raftos.scheduler import loading, loop
 from raftos.scheduler.cache import SchedulerCache
 from raftos.state.domains import tasks
+from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from tests.unit.api.harness import run
 from tests.unit.scheduler.test_loop import fake_agents, state_of, submitted, until
@@ -31,6 +32,30 @@ def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
         async with fake_agents(api, "a1"):
             await until(lambda: state_of(api, name).state == "succeeded")
         assert sizes[:3] == [10, 10, 5]
+
+    run(tmp_path, scenario)
+
+
+def test_new_leader_places_tasks_before_it_has_loaded_its_queue(tmp_path, monkeypatch):
+    gate, load_queue = [], loading.load_queue
+
+    def stalled(*given):
+        while not gate:
+            yield
+        yield from load_queue(*given)
+
+    monkeypatch.setattr(loading, "load_queue", stalled)
+    monkeypatch.setattr(loop, "LOAD_S", 0)
+
+    async def scenario(api):
+        old = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
+        async with fake_agents(api, "a1"):
+            await until(lambda: api.member.read_now(everyone))
+            new = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
+            await until(lambda: state_of(api, new).state == "succeeded")
+            assert state_of(api, old).state == "pending"
+            gate.append(True)
+            await until(lambda: state_of(api, old).state == "succeeded")
 
     run(tmp_path, scenario)
 

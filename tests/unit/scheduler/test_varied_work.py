@@ -254,11 +254,23 @@ def test_queue_that_changes_while_it_is_loaded_is_complete(cluster, seed, monkey
     for _ in loading.load_queue(cache, cluster.read, cluster.now_ms):
         lab.end(1)
         lab.submit(1)
+        cluster.round()
         cluster.do(
             tasks.Cancel(choice(names)), tasks.Retry(choice(names)), tasks.Extend(choice(names), count=1)
         )
         cluster.do(*cluster.due())
     assert contents(cache) == contents(loaded_cache(cluster.read, cluster.now_ms))
+
+
+def test_group_is_not_placed_while_it_is_being_loaded(cluster, monkeypatch):
+    monkeypatch.setattr(loading, "LOADED_TASKS", 2)
+    cluster.node("n1", cores=8)
+    cluster.submit()
+    cluster.submit(count=4, together=4)
+    cluster.cache = cache = cluster.new_cache()
+    list(loading.load_placed(cache, cluster.read(loading.read_placed), cluster.now_ms))
+    parts = loading.load_queue(cache, cluster.read, cluster.now_ms)
+    assert [len(cluster.round().get("n1", ())) for _ in parts] == [1, 0, 4]
 
 
 def test_higher_priority_takes_the_next_free_core(cluster):

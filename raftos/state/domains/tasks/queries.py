@@ -374,8 +374,12 @@ WHERE id BETWEEN ? AND ? AND ended_ms IS NULL
 _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
 _OPEN_TASKS = (
     "SELECT id, state, attempt, node, not_before_ms, since_ms FROM tasks INDEXED BY tasks_open "
-    f"WHERE state < {SUCCEEDED} AND state >= ? AND id > ? ORDER BY id LIMIT ?"
+    f"WHERE state < {SUCCEEDED} AND state >= ? AND id > ? AND id < ? ORDER BY id LIMIT ?"
 )
+
+
+def last_submission(db: sqlite3.Connection) -> int:
+    return int(db.execute("SELECT ifnull(max(id), 0) FROM submissions").fetchone()[0])
 
 
 def submission_ids(db: sqlite3.Connection, after: int, limit: int) -> list[int]:
@@ -396,9 +400,9 @@ def is_ending(db: sqlite3.Connection, submission: int) -> bool:
 
 
 def open_tasks(
-    db: sqlite3.Connection, min_state: int = PENDING, after: int = 0, limit: int = -1
+    db: sqlite3.Connection, min_state: int = PENDING, after: int = 0, limit: int = -1, before: int = 2**63 - 1
 ) -> list[OpenTask]:
-    return [OpenTask(*row) for row in db.execute(_OPEN_TASKS, (min_state, after, limit))]
+    return [OpenTask(*row) for row in db.execute(_OPEN_TASKS, (min_state, after, before, limit))]
 
 
 class Head(msgspec.Struct, frozen=True):
