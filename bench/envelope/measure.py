@@ -8,14 +8,16 @@ import re
 import signal
 import time
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 from urllib.request import Request, urlopen
 
 from bench.envelope.kinds import Kind
-from bench.envelope.stage import TIMEOUT_S, Stage
+from bench.envelope.stage import TIMEOUT_S, Stage, until
 from bench.harness.figures import footprint, percentile
 
 SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 2.0
+BUSY_PERCENT, MAX_BUSY_S = 30, 300
 _LAG = re.compile(r'^raftos_loop_lag_seconds_bucket\{le="(.+)"\} (.+)$', re.MULTILINE)
 
 
@@ -66,11 +68,26 @@ class Meter:
         task = await tasks.submit(["true"], where={"node": "agent-0"})
         await tasks.wait(task.id, timeout_s=TIMEOUT_S)
 
+    def _wait_until_quiet(self) -> None:
+        """Let the members finish a snapshot, or the loading of a queue."""
+        pids, end_s = self._stage.cluster.pids(), time.monotonic() + MAX_BUSY_S
+        while footprint(pids, 2).cpu_percent > BUSY_PERCENT and time.monotonic() < end_s:
+            pass
+
+    async def _restart(self, number: int) -> None:
+        async def has_returned() -> bool:
+            nodes = (await self._stage.admin.status()).nodes
+            return all(node.applied_index for node in nodes if node.role != "agent")
+
+        with suppress(RuntimeError):  # It waits only 10 s, and reading a long log takes longer.
+            await asyncio.to_thread(self._stage.cluster.cli, "dev", "restart", str(number))
+        await until(has_returned)
+
     async def measure(self, kinds: Sequence[Kind]) -> Figures:
         stage, cluster = self._stage, self._stage.cluster
         settle_s = max((kind.settle_s for kind in kinds), default=SETTLE_S)
-        nodes, _ = await asyncio.gather(asyncio.to_thread(cluster.nodes), asyncio.sleep(settle_s))
-        leader = nodes[0]
+        await asyncio.gather(asyncio.to_thread(self._wait_until_quiet), asyncio.sleep(settle_s))
+        leader, *_ = await asyncio.to_thread(cluster.nodes)
         idle = await asyncio.to_thread(footprint, [leader.pid], IDLE_S)
         p99_ms = await self._light_p99_ms()
         metrics_ms = await timed_ms(asyncio.to_thread(self._scrape, leader.endpoint))
@@ -81,7 +98,8 @@ class Meter:
         failover_ms = await timed_ms(stage.admin.kv.put("first", b"x"))
         self._term = (await stage.admin.status()).term - elections  # The kill's election does not count.
         failover_ms += await timed_ms(self._run_task())
-        await asyncio.to_thread(cluster.cli, "dev", "restart", str(leader.number))
+        await self._restart(leader.number)
+        await asyncio.to_thread(self._wait_until_quiet)
         harm = (await stage.admin.status()).term - self._term, await stage.lost_tasks(), stage.is_lock_lost()
         return Figures(
             idle.cpu_percent, p99_ms, idle.rss_mib, pause_ms, metrics_ms, listing_ms, failover_ms, *harm
