@@ -12,12 +12,14 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.request import Request, urlopen
 
+import psutil
+
 from bench.envelope.kinds import Kind
 from bench.envelope.stage import TIMEOUT_S, Stage, until
 from bench.harness.figures import footprint, percentile
 
 SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 2.0
-BUSY_PERCENT, MAX_BUSY_S = 30, 300
+BUSY_PERCENT, BUSY_BYTES, MAX_BUSY_S = 25, 8 << 20, 300
 _LAG = re.compile(r'^raftos_loop_lag_seconds_bucket\{le="(.+)"\} (.+)$', re.MULTILINE)
 
 
@@ -38,6 +40,11 @@ async def timed_ms(call: Awaitable[object]) -> float:
     began_s = time.perf_counter()
     await call
     return 1000 * (time.perf_counter() - began_s)
+
+
+def disk_bytes() -> int:
+    counters = psutil.disk_io_counters()
+    return counters.read_bytes + counters.write_bytes if counters else 0
 
 
 class Meter:
@@ -71,8 +78,10 @@ class Meter:
     def _wait_until_quiet(self) -> None:
         """Let the members finish a snapshot, or the loading of a queue."""
         pids, end_s = self._stage.cluster.pids(), time.monotonic() + MAX_BUSY_S
-        while footprint(pids, 2).cpu_percent > BUSY_PERCENT and time.monotonic() < end_s:
-            pass
+        while time.monotonic() < end_s:
+            before_bytes, percent = disk_bytes(), footprint(pids, 2).cpu_percent
+            if percent < BUSY_PERCENT and disk_bytes() - before_bytes < BUSY_BYTES:
+                return
 
     async def _restart(self, number: int) -> None:
         async def has_returned() -> bool:

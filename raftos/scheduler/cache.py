@@ -132,9 +132,7 @@ class SchedulerCache:
         self.has_blocked = False
         """Whether any submission was blocked in this term because its secrets could not be delivered."""
         self.has_ended = False
-        """Whether a submission has ended or begun to be cancelled since the scheduler last cleared this
-        flag.
-        """
+        """Set when a submission ends or its cancellation begins. The scheduler clears it."""
         self.cancelled: set[int] = set()
         """The ids of submissions with cancelled tasks. The scheduler stops placing a submission that is
         cancelled as a whole.
