@@ -24,22 +24,25 @@ class Writeback:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._descriptors: dict[Path, int] = {}
-        """Each stays open until its file is deleted, because closing it would drop SQLite's locks."""
+        """A state file stays open until it is deleted, because closing it would drop SQLite's locks."""
 
     async def run(self) -> float | None:
         is_busy = self._machine.has_long_reads() or self._machine.is_wal_oversized
-        if is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values()):
-            await asyncio.to_thread(self._write)
-        return BUSY_S if is_busy and self._descriptors else None
+        is_due = is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values())
+        return BUSY_S if is_due and await asyncio.to_thread(self._write) and is_busy else None
 
-    def _write(self) -> None:
+    def _write(self) -> bool:
+        """Return whether there was a large file."""
         state = db_files.current_file(self._machine.folder)
         for path in {state, db_files.beside(state, "-wal"), state.with_name(db_files.COPY_NAME)}:
             with suppress(FileNotFoundError):
                 if path not in self._descriptors and path.stat().st_size > LARGE_BYTES:
                     self._descriptors[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        for path, descriptor in list(self._descriptors.items()):
-            if os.fstat(descriptor).st_nlink:
+        large = list(self._descriptors.items())
+        for path, descriptor in large:
+            if is_linked := os.fstat(descriptor).st_nlink:
                 start_writeback(descriptor)
-            else:
+            # The other files need no locks, and a deleted copy that is still open would count as used space.
+            if not is_linked or db_files.generation(path) is None:
                 os.close(self._descriptors.pop(path))
+        return bool(large)
