@@ -151,6 +151,8 @@ class SchedulerCache:
         self._now_ms = max(self._now_ms, now_ms)
         for each in submissions:
             queue = self._queue(each.id, each.demand, each.created_ms, waits=each.waits)
+            if queue.since_ms != each.created_ms:  # An event added it, so the index has the wrong age.
+                self.ready.remove(each.id)
             queue.since_ms, queue.explained = each.created_ms, each.explained
         for task in tasks:
             if task.state == PENDING:
@@ -161,8 +163,8 @@ class SchedulerCache:
             self.update_agent(agent)
         self._rank_used()
 
-    def note_loaded(self, ids: list[int]) -> None:
-        self.unloaded = range(ids[-1] + 1, self.unloaded.stop)
+    def note_loaded(self, ids: list[int], before: int) -> None:
+        self.unloaded = range(before, self.unloaded.stop)
         for queue in filter(None, map(self.queues.get, ids)):
             self._sync(queue)
 
@@ -228,7 +230,8 @@ class SchedulerCache:
         number, first = int(event["id"]), event["first"]
         queue = self._queue(number, _demand(event["demand"]), now_ms, waits=event["waits"])
         at = number << NUMBER_BITS | first
-        queue.waiting.update(dict.fromkeys(range(at, at + event["count"])))
+        if number not in self.unloaded:  # Otherwise they are loaded later, after the array's earlier tasks.
+            queue.waiting.update(dict.fromkeys(range(at, at + event["count"])))
         self._sync(queue)
 
     def _released(self, event: dict[str, Any], _now_ms: int) -> None:

@@ -65,6 +65,16 @@ def load_queue(
             last = tasks[-1].id
             cache.load((), (task for task in tasks if task.state == PENDING), (), now_ms)
             if len(tasks) == count:
+                cache.note_loaded(ids, before=last >> NUMBER_BITS)
                 yield
-        cache.note_loaded(ids)
+        cache.note_loaded(ids, before=ids[-1] + 1)
         yield
+
+
+def load_early(cache: SchedulerCache, tasks: list[int], now_ms: int, db: sqlite3.Connection) -> None:
+    """Load single tasks ahead of the queue, if they are pending."""
+    for task in tasks:
+        queue = cache.queues.get(number := task >> NUMBER_BITS)
+        if number in cache.unloaded and not (queue and (queue.waiting or queue.under_way)):
+            pending = open_tasks(db, after=task - 1, before=task + 1)
+            cache.load(open_submissions(db, number, number), pending, (), now_ms)

@@ -18,6 +18,7 @@ from raftos.member.member import Member
 from raftos.probes.health import HealthMonitor, Prober
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.loading import load_early
 from raftos.scheduler.services.agenda import Agenda
 from raftos.scheduler.services.outages import Outages, healthy_since
 from raftos.scheduler.services.planner import ServicePlanner
@@ -27,6 +28,7 @@ from raftos.state.command import Command
 from raftos.state.domains import access
 from raftos.state.domains.services import SERVICES, HealthCheck, host_for_checks
 from raftos.state.domains.services.steps import MarkExternal, Step
+from raftos.state.domains.tasks import task_of
 from raftos.state.domains.transfers import StartTransfer, Transfer
 from raftos.state.domains.transfers.records import unfinished
 from raftos.state.domains.volumes import VOLUMES, ForgetVolume, ListVolumes, Volume
@@ -133,6 +135,10 @@ class ServiceController:
             names = dict.fromkeys((*agenda.due, *agenda.views, *(each.record.name for each in views)))
             agenda.add(names)
             self._is_loaded, self._unplanned = True, set(names)
+        if cache.unloaded:  # Otherwise older tasks of any priority would take their room.
+            tasks = [each.task for view in views for each in (*view.instances, view.record.before) if each]
+            tasks += [task_of(each.task) for each in transfers if each.task]
+            member.read_now(partial(load_early, cache, tasks, member.consensus.cluster_time_ms()))
         agenda.update(names, views)
         self._is_transferring = any(each.is_locked for each in views)
         return [

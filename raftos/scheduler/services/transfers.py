@@ -83,7 +83,7 @@ def _follow_task(transfer: Transfer, cache: SchedulerCache, term: int, now_ms: i
         partial(AdvanceTransfer, term, transfer.id, transfer.steps[0]),
     )
     if (queue := cache.queues.get(int(transfer.task))) is None:
-        return [] if int(transfer.task) in cache.unloaded else [advance()]
+        return [advance()]
     if not queue.waiting:
         return []
     if node.rests_until_ms > now_ms:

@@ -2,14 +2,16 @@
 
 import asyncio
 import gc
+from itertools import repeat
 
 from raftos.scheduler import loading, loop
 from raftos.scheduler.cache import SchedulerCache
-from raftos.state.domains import tasks
+from raftos.scheduler.services.view import read_services
+from raftos.state.domains import services, tasks
 from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from tests.unit.api.harness import run
-from tests.unit.scheduler.test_loop import fake_agents, state_of, submitted, until
+from tests.unit.scheduler.test_loop import fake_agents, keep_running, state_of, submitted, until
 
 
 def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
@@ -56,6 +58,24 @@ def test_new_leader_places_tasks_before_it_has_loaded_its_queue(tmp_path, monkey
             assert state_of(api, old).state == "pending"
             gate.append(True)
             await until(lambda: state_of(api, old).state == "succeeded")
+
+    run(tmp_path, scenario)
+
+
+def test_pending_instance_does_not_wait_for_the_queue_to_load(tmp_path, monkeypatch):
+    async def scenario(api):
+        def states():
+            return [each.task_state for view in api.member.read_now(read_services) for each in view.instances]
+
+        async with fake_agents(api, "a1", act=keep_running):
+            with monkeypatch.context() as patch:
+                patch.setattr(loop.SchedulerTerm, "may_place", False)
+                await submitted(api, services.PutService("web", tasks.Spec(("web",))))
+                await until(lambda: states() == [tasks.PENDING])
+            monkeypatch.setattr(loading, "load_queue", lambda *_: repeat(None))
+            monkeypatch.setattr(loop, "LOAD_S", 0)
+            api.cluster.elect(api.cluster.leader_id)
+            await until(lambda: states() == [tasks.RUNNING])
 
     run(tmp_path, scenario)
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from raftos.agent.attempts import Attempts
 from raftos.rpc.agents import Assigned, Stop, Sync, Told
+from raftos.scheduler import loading
 from raftos.state.adoption import adopt
 from raftos.state.domains import agents, files, services, tasks
 from raftos.state.domains.access import Origin, PutUser
@@ -91,6 +92,17 @@ def test_failed_verification_keeps_the_source(database):
     database.behaviours["wal"] = lambda _: 1
     assert run_until(database).error
     assert (places(database), serving(database)) == (old, ["n1"])
+
+
+def test_move_under_a_loading_leader_advances_exactly_when_its_task_ends(database, monkeypatch):
+    database.state.ok(MOVE)
+    task = tasks.task_of(run_until(database, "upload_rest").task)
+    monkeypatch.setattr(loading, "load_queue", lambda *_: ())
+    database.run(3)
+    assert transfer(database).steps[0] == "upload_rest"
+    database.state.ok(tasks.Assign(1, (tasks.Assignment("n1", (task,), start=True),)))
+    database.run(4)
+    assert transfer(database).steps[0] == "download_rest"
 
 
 def test_state_keeps_instances_and_the_last_copy_apart(database):

@@ -273,6 +273,37 @@ def test_group_is_not_placed_while_it_is_being_loaded(cluster, monkeypatch):
     assert [len(cluster.round().get("n1", ())) for _ in parts] == [1, 0, 4]
 
 
+@pytest.mark.parametrize("parts_before", range(4))
+def test_array_that_grows_while_it_is_loaded_keeps_its_order(cluster, monkeypatch, parts_before):
+    monkeypatch.setattr(loading, "LOADED_TASKS", 2)
+    array = cluster.submit(count=3, more=True)
+    cluster.submit(count=3)
+    cluster.now_ms += 1_000
+    cluster.cache = cache = cluster.new_cache()
+    list(loading.load_placed(cache, cluster.read(loading.read_placed), cluster.now_ms))
+    parts = loading.load_queue(cache, cluster.read, cluster.now_ms)
+    list(islice(parts, parts_before))
+    cluster.ok(tasks.Extend(array, at=3, count=1))
+    cluster.round()
+    list(parts)
+    cluster.node("n1", cores=4)
+    assert cluster.round() == {"n1": [f"{array}.{number}" for number in range(1, 5)]}
+
+
+def test_array_that_is_retried_before_it_is_loaded_keeps_its_turn(cluster):
+    array = cluster.submit(count=2)
+    cluster.ok(tasks.Cancel(f"{array}.1"))
+    cluster.submit()
+    cluster.now_ms += 1_000
+    cluster.cache = cache = cluster.new_cache()
+    list(loading.load_placed(cache, cluster.read(loading.read_placed), cluster.now_ms))
+    cluster.ok(tasks.Retry(array))
+    cluster.round()
+    list(loading.load_queue(cache, cluster.read, cluster.now_ms))
+    cluster.node("n1", cores=1)
+    assert cluster.round() == {"n1": [f"{array}.1"]}
+
+
 def test_higher_priority_takes_the_next_free_core(cluster):
     cluster.node("n1", cores=4)
     low = [cluster.submit(priority=1) for _ in range(12)]
