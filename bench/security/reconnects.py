@@ -1,6 +1,6 @@
 """Watches that reconnect over TLS when the leader dies: `python -m bench.security.reconnects`.
 
-Each watch has its own client, and starts at the leader. The members get a share of a core, which needs root.
+Each watch has its own client. The members get a share of a core, which needs root.
 Exits 1 after a second election, or if a task of a surviving member is killed.
 """
 

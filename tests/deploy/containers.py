@@ -78,7 +78,7 @@ class Engine:
         self._kept = kept
         (folder / "containers.conf").write_text(SETTINGS.format(folder))
         (folder / "storage.conf").write_text(STORE.format(folder))
-        self._environment = {
+        self.environment = {
             **os.environ,
             "CONTAINERS_CONF": str(folder / "containers.conf"),
             "CONTAINERS_STORAGE_CONF": str(folder / "storage.conf"),
@@ -86,21 +86,19 @@ class Engine:
 
     def run(self, name: str, *arguments: str | Path) -> str:
         """Run a program and return its standard output. Fails the test if the program fails."""
-        return output(self._programs[name], *arguments, environment=self._environment)
+        return output(self._programs[name], *arguments, environment=self.environment)
 
     def podman(self, *arguments: str | Path) -> str:
         return self.run("podman", *arguments)
 
     def shell(self, script: str) -> str:
         """Run a shell script in which `podman` uses this store. Every command must succeed."""
-        return output("sh", "-euc", script, environment=self._environment)
+        return output("sh", "-euc", script, environment=self.environment)
 
     def succeeds(self, *arguments: str) -> bool:
         """Run podman with its output captured, and return whether it succeeded."""
         command = (self._programs["podman"], *arguments)
-        return (
-            subprocess.run(command, env=self._environment, check=False, capture_output=True).returncode == 0
-        )
+        return subprocess.run(command, env=self.environment, check=False, capture_output=True).returncode == 0
 
     def wait(self, *arguments: str, limit_s: float = 180.0) -> None:
         """Retry a podman command until it succeeds, for at most `limit_s`."""

@@ -1,4 +1,7 @@
-"""A second Helm release, from copied volumes or from a backup, leaves the first unharmed."""
+"""The manual's Helm recipe, and a second release from copied volumes, which leaves the first unharmed.
+
+The nodes get the image without a registry, and the bucket has its own address and CA.
+"""
 
 import json
 
@@ -6,21 +9,30 @@ import pytest
 import yaml
 
 from tests.deploy.kubernetes import VOLUMES
-from tests.deploy.manual import DIAGNOSIS, MEMBERS, READY, REGISTRY, documented_block, follow, nodes
+from tests.deploy.manual import (
+    DIAGNOSIS,
+    MEMBERS,
+    READY,
+    REGISTRY,
+    background,
+    follow,
+    listens,
+    nodes,
+    on_workstation,
+)
+from tests.deploy.recipe import on_terminal, recipe_blocks
 from tests.deploy.test_helm import PRIVATE_CA, bucket  # noqa: F401 - a fixture
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 INSTALL = f"helm install raftos deploy/helm/raftos --timeout 10m --set image.repository={REGISTRY}"
+_, CHART, SECRET, *STEPS = recipe_blocks("helm.md", "Set up a cluster")
 COPY = """kubectl get {} -o json | sed '/"namespace":/d' | kubectl create -n {} -f -"""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, request):
     with nodes(tmp_path_factory.mktemp("drill"), request.config.cache.mkdir("debian")) as made:
-        values = yaml.safe_load(documented_block("backup:\n  enabled", "yaml"))
-        values["backup"] |= PRIVATE_CA
-        made.run("kubectl create namespace raftos; kubectl config set-context --current --namespace raftos")
-        follow(made, None, f"{INSTALL} --wait -f -\n{READY}", stdin=json.dumps(values))
+        made.run(CHART + SECRET, made.folder)
         yield made
         print(made.tried(DIAGNOSIS).stdout)
 
@@ -57,15 +69,25 @@ def test_copied_release_is_rejected(cluster):
     assert all(f"kept/{each}" in keys for each in ("before", 0, 1, 2))
 
 
-def test_documented_drill_restores_a_separate_cluster(cluster, bucket):  # noqa: F811
-    cluster.run("kubectl create secret generic raftos-backup --from-env-file=/dev/stdin", stdin=bucket)
-    follow(cluster, None, "echo saved | raftos fs put - /file")
-    follow(cluster, "--from=cronjob", "kubectl wait --for=condition=Complete job/backup-now --timeout=180s")
-    values = yaml.safe_load(documented_block("restoreFrom:", "yaml")) | PRIVATE_CA
-    (cluster.folder / "restore.yaml").write_text(json.dumps(values))
-    first, rest = documented_block("create namespace drill").split("\n", 1)
-    follow(cluster, None, f"{first}\n{COPY.format('configmap storage-ca', 'drill')}\n{rest}")
-    restored = "kubectl exec -n drill raftos-1 -- raftos"
-    assert cluster.run(f"{restored} fs cat /file") == "saved\n"
-    cluster.run(f"{restored} fs rm /file")
-    assert follow(cluster, None, "raftos fs cat /file") == "saved\n"
+def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_image(cluster, bucket):  # noqa: F811
+    def run(script):
+        command = cluster.inside("bash", "-ec", on_workstation(cluster, f"cd {cluster.folder}\n{script}"))
+        return on_terminal(command, env=cluster.environment)
+
+    user, job, result, backup_values, enable, backup, restore_values, restore, read, content, upgrade = STEPS
+    run(user)
+    with background(cluster, "kubectl port-forward service/raftos 4001", listens(4001)):
+        assert result in run(job)
+    values = {"backup": yaml.safe_load(backup_values)["backup"] | PRIVATE_CA}
+    (cluster.folder / "backup.yaml").write_text(json.dumps(values))
+    for line in bucket.splitlines():
+        blank, more = f"{line.partition('=')[0]}=...", f"raftos-backup --from-literal={line}"
+        enable = enable.replace(blank, line) if blank in enable else enable.replace("raftos-backup", more)
+    run(enable + backup)
+    (cluster.folder / "restore.yaml").write_text(json.dumps(yaml.safe_load(restore_values) | PRIVATE_CA))
+    run(restore.replace("\n", f"\n{COPY.format('configmap storage-ca', 'drill')}\n", 1))
+    assert content in run(read)
+    run("kubectl exec -n drill raftos-1 -- raftos fs rm /home/ann/total.py; kubectl delete namespace drill")
+    run(upgrade.replace("VERSION", "0.7.0"))
+    assert run(f"kubectl get pods -l {MEMBERS} -o jsonpath={{..spec.containers..image}}").count(":0.7.0") == 3
+    assert follow(cluster, None, "raftos fs cat /home/ann/total.py") == content

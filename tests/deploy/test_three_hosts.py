@@ -1,0 +1,91 @@
+"""The manual's recipe for three hosts, word for word, in Debian containers that run systemd and sshd."""
+
+import json
+import subprocess
+import tomllib
+from contextlib import closing
+
+import pytest
+
+from tests.deploy.containers import ROOT, SOURCES, Engine
+from tests.deploy.recipe import on_terminal, recipe_blocks
+from tests.deploy.tools import output
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
+HOSTS = {f"db{number}": f"10.89.77.1{number}" for number in (1, 2, 3)}
+BLOCKS = recipe_blocks("install.md", "Three hosts with systemd")
+BUILD_TOOLS = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
+# The hosts reach no package index. So the first step runs while their image is built, which also stores
+# what the upgrade would download.
+DOCKERFILE = f"""
+FROM localhost/base
+RUN apt-get update && apt-get install --yes --no-install-recommends systemd dbus openssh-server
+RUN useradd --create-home ann && ssh-keygen -t ed25519 -N '' -f ~/.ssh/id_ed25519
+RUN cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys && echo StrictHostKeyChecking=no > ~/.ssh/config
+RUN systemctl mask apt-daily.timer apt-daily-upgrade.timer systemd-sysctl systemd-binfmt
+ADD clone.tar /root/raftos/
+WORKDIR /root/raftos
+RUN {json.dumps(["bash", "-ec", BLOCKS[0]])}
+RUN {json.dumps(["/opt/raftos/bin/pip", "download", "--dest=/wheels", *BUILD_TOOLS])}
+RUN printf '[global]\\nno-index = true\\nfind-links = /wheels\\n' > /etc/pip.conf && : > /etc/machine-id
+CMD ["/lib/systemd/systemd"]
+"""
+
+
+@pytest.fixture
+def hosts(tmp_path, request):
+    with closing(Engine(tmp_path, request.config.cache.mkdir("debian"))) as engine:
+        (context := tmp_path / "context").mkdir()
+        files = "--exclude=__pycache__", *SOURCES, "deploy/systemd"
+        output("tar", "-C", ROOT, "-cf", context / "clone.tar", *files)
+        (context / "Dockerfile").write_text(DOCKERFILE)
+        engine.import_base()
+        engine.build_file(context / "Dockerfile", context, "host")
+        engine.podman("network", "create", "--internal", "--disable-dns", "--subnet=10.89.77.0/24", "lab")
+        options = ["--detach", "--network=lab", "--dns=none", "--systemd=always", "--cap-add=SYS_ADMIN"]
+        options += [f"--add-host={name}:{address}" for name, address in HOSTS.items()]
+        for name, address in HOSTS.items():
+            engine.podman("run", *options, f"--name={name}", f"--hostname={name}", f"--ip={address}", "host")
+            engine.wait("exec", name, "systemctl", "is-active", "ssh", limit_s=60)
+        yield engine
+        for name in HOSTS:
+            journal = "podman", "exec", name, "journalctl", "--lines=60", "--unit=raftos*"
+            subprocess.run(journal, env=engine.environment, check=False)
+
+
+def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_version(hosts):
+    def run(script, *names, user="root"):
+        shell = ("bash", "-ec", variables + script) if user == "root" else ("su", "-", user, "-c", script)
+        commands = (("podman", "exec", "-it", name, *shell) for name in names or HOSTS)
+        return "".join(on_terminal(command, env=hosts.environment) for command in commands)
+
+    def nodes():
+        return json.loads(hosts.podman("exec", "db1", "sh", "-c", f"{variables}raftos status -o json"))[
+            "nodes"
+        ]
+
+    _, secret, members, check, agents, defaults, user, job, result, *rest = BLOCKS
+    backup, stop, restore, read, content, upgrade = rest
+    variables = ""
+    run(secret, "db1")
+    run(members)
+    run(check)
+    variables = check.splitlines(keepends=True)[0]
+    run(agents)
+    run(defaults, "db2")
+    run(user, "db3")
+    assert result in run(f"set -e\n{job}", "db2", user="ann")
+    run(backup, "db1")
+    run("raftos fs rm /home/ann/total.py", "db2", user="ann")
+    run(stop)
+    run("chown -R raftos /mnt/backup", "db1")
+    run(restore)
+    assert content in run(read, "db1")
+    assert result in run("raftos run total.py", "db2", user="ann")
+    run("""sed -i 's/^version = .*/version = "99.0.0"/' pyproject.toml""")
+    [leader] = (node["name"] for node in nodes() if node["role"] == "leader")
+    run(upgrade, *HOSTS.keys() - {leader}, leader)
+    run("systemctl restart raftos-agent")
+    hosts.wait("exec", "db1", "sh", "-c", f"{variables}test $(raftos node ls | grep -cF 99.0.0) = 6")
+    assert result in run("raftos run total.py", "db2", user="ann")
+    run("raftos status --check", "db1")
