@@ -226,7 +226,7 @@ def skew(value: Value) -> list[str]:
             versions.setdefault(node["version"], []).append(node["name"])
     if len(versions) > 1:
         parts = [f"{version} on {listed(names)}" for version, names in sorted(versions.items())]
-        messages.append(f"The members run different versions: {'; '.join(parts)}.")
+        messages.append(f"The nodes run different versions: {'; '.join(parts)}.")
     enabled = value.get("level")
     members = [node for node in value["nodes"] if node.get("role") != "agent"]
     levels = {node["name"]: node.get("level") or FIRST_LEVEL for node in members}

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 import click
 
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.sanitizer import one_line
+from raftos_cli.common.sizes import listed
 from raftos_cli.doctor.finding import Finding
 
 TIMEOUT_S = 5.0
+MAX_EQUAL = 7
 LEVELS = ("ok", "note", "problem")
 
 
@@ -31,7 +35,7 @@ def doctor(run: Invocation) -> int:
 
     findings = sorted([*check_host(), *_check_cluster(run)], key=lambda each: LEVELS.index(each.level))
     items = [each.subject for each in findings] if run.format == "name" else findings
-    run.output.data({"items": items}, lambda: "\n".join(map(_lines, findings)))
+    run.output.data({"items": items}, lambda: summary(findings))
     return int(findings[-1].level == "problem")
 
 
@@ -47,6 +51,17 @@ def _check_cluster(run: Invocation) -> list[Finding]:
     except RaftosError as error:
         remedy = "run `raftos login HOST`, or `raftos dev start` for a local cluster"
         return [Finding("problem", "cluster", error.message.partition(";")[0], remedy)]
+
+
+def summary(findings: list[Finding]) -> str:
+    """Format findings. Of many with the same text, only the first is shown in full."""
+    groups, lines = defaultdict[tuple[str, str], list[Finding]](list), []
+    for each in findings:
+        groups[each.level, each.text].append(each)
+    for first, *others in groups.values():
+        rest = Finding(first.level, listed(each.subject for each in others), "the same; `-o json` lists all")
+        lines += [first, rest] if len(others) >= MAX_EQUAL else [first, *others]
+    return "\n".join(map(_lines, lines))
 
 
 def _lines(finding: Finding) -> str:

@@ -9,6 +9,7 @@ import pytest
 
 from raftos.rpc.cluster import Node, Status
 from raftos_cli.doctor.cluster import _members
+from raftos_cli.doctor.command import summary
 from raftos_cli.status import members_verdict, remarks, skew, status_lines, verdict
 
 NODE = {"name": "n1", "version": "0.2", "level": 2}
@@ -21,7 +22,7 @@ def status(*nodes: dict[str, Any], level: int = 2, alarms: tuple[dict[str, Any],
 
 
 OLD = {"version": "0.1", "level": 1}
-DIFFERENT = "The members run different versions: 0.1 on n2; 0.2 on n1."
+DIFFERENT = "The nodes run different versions: 0.1 on n2; 0.2 on n1."
 
 
 @pytest.mark.parametrize(
@@ -124,3 +125,11 @@ def test_doctor_advises_agents_beyond_seven_voters_in_a_note(voters: int) -> Non
     findings = list(map(repr, _members(fleet(voters), 0)))
     assert any("as agents" in each for each in findings) == (voters > 7)
     assert not any("problem" in each for each in findings)
+
+
+def test_doctor_summarises_many_nodes_that_are_down() -> None:
+    cluster = fleet(3)
+    cluster.nodes[:100] = [msgspec.structs.replace(node, state="down") for node in cluster.nodes[:100]]
+    text = summary(list(_members(cluster, 0)))
+    assert text.count("raftos node remove") == 1
+    assert "node a7 and 92 more: the same" in text
