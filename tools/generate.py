@@ -24,6 +24,7 @@ from tools import sdk_reference
 FOLDER = Path(__file__).parents[1] / "docs"
 MARKER = "<!-- From here on: python -m tools.generate -->"
 
+EXAMPLE_REMARK = re.compile(r"(?<=\S) {2,}(.+)")
 COMMON_OPTIONS = {name for option in common_options() for name in option.opts} | {"-h", "--help"}
 
 
@@ -79,7 +80,7 @@ def _command_section(path: str, command: click.Command) -> str:
         if isinstance(option, click.Option) and not option.hidden and option.opts[0] not in COMMON_OPTIONS
     ]
     examples = command.examples if isinstance(command, Command) else []
-    commented = [re.sub(r"\s{2,}(?=\S)", "  # ", example, count=1) for example in examples]
+    commented = [EXAMPLE_REMARK.sub(r"  # \1", example) for example in examples]
     parts = [
         f"### `{path}`\n",
         " ".join((command.help or "").split()) + "\n",

@@ -62,7 +62,7 @@ def run_file(run: Invocation, /, file: str, reuse: str | None, **options: Any) -
     return _start(run, submit, **options)
 
 
-@flow.command("run-scheduled", hidden=True, examples="raftos flow run-scheduled")
+@flow.command("run-scheduled", hidden=True, examples="raftos flow run-scheduled --task 812")
 @click.option("--task", envvar="RAFTOS_TASK_ID", required=True, help="The task of the trigger.")
 @pass_invocation
 def run_scheduled(run: Invocation, task: str) -> int:
