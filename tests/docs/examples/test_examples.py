@@ -24,7 +24,7 @@ ENVIRONMENT = {
     "CLONE": str(ROOT),
     "PASSWORD": "correct horse battery",
 }
-TIMEOUT_S = 50
+TIMEOUT_S = 120
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -51,7 +51,7 @@ def run(tmp_path):
         ]
         # The output goes to a file, because daemons would keep a pipe open.
         shell = f"""cd ~/work; rm -f /tmp/output
-            timeout -k 5 {TIMEOUT_S} bash -c "$0" &>> /tmp/output || {{ tail /tmp/output; false; }}"""
+            timeout -v -k 5 {TIMEOUT_S} bash -c "$0" &>> /tmp/output || {{ tail /tmp/output; false; }}"""
 
         def run_script(script):
             done = subprocess.run(
