@@ -125,7 +125,8 @@ class Member:
             backup_ms=self.reads.backup_ms,
             heed=self.trust.check_verdict,
         )
-        self.load_history = load_history.LoadHistory(config.member_id, consensus, self.status)
+        sample = partial(self.status, is_complete=False)  # Each node takes about 75 kB of history.
+        self.load_history = load_history.LoadHistory(config.member_id, consensus, sample)
         self.peer_handlers = self._peer_handlers()
         consensus.on_ask(self._handle_peer_request)
         self._follow_access_changes()

@@ -321,7 +321,7 @@ def test_live_agent_id_cannot_be_taken_over(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_status_lists_more_than_one_page_of_agents(tmp_path: Path) -> None:
+def test_status_lists_all_agents_and_the_history_one_page(tmp_path: Path) -> None:
     names = [f"worker-{number:04}" for number in range(1_001)]
 
     async def scenario(api: Api) -> None:
@@ -329,6 +329,8 @@ def test_status_lists_more_than_one_page_of_agents(tmp_path: Path) -> None:
         await api.member.submit(MEMBER, commands, time.monotonic() + 30)
         nodes = (await api.get("/v1/status")).json["nodes"]
         assert [node["name"] for node in nodes if node["role"] == "agent"] == names
+        await api.member.load_history.note()
+        assert set(names) - (await api.get("/v1/history")).json["nodes"].keys() == {names[-1]}
 
     run(tmp_path, scenario)
 
