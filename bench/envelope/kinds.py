@@ -189,7 +189,7 @@ KINDS = {
         in_flight=4,
     ),
     "dependent-tasks": Kind(1_000_000, add_chain, list_tasks, "tasks.kept", settle_s=8, step=10),
-    "services": Kind(1_000, add_service, lambda s: s.admin.services.list(), "services.count"),
+    "services": Kind(1_000, add_service, lambda s: s.admin.services.list(), "services.count", settle_s=8),
     "volumes": Kind(1_000, add_volume, lambda s: s.admin.volumes.list(), "volumes.count"),
     "sessions": Kind(
         1_000, add_session, lambda s: s.admin.sessions.list(), prepare=add_session_nodes, settle_s=8

@@ -1,4 +1,4 @@
-"""Measures a filled cluster in about ten seconds, and then kills and restarts its leader."""
+"""Measures a filled cluster in about 15 seconds, and then kills and restarts its leader."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from bench.envelope.kinds import Kind
 from bench.envelope.stage import TIMEOUT_S, Stage, until
 from bench.harness.figures import footprint, percentile
 
-SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 2.0
+SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 8.0
 BUSY_PERCENT, BUSY_BYTES, MAX_BUSY_S = 25, 8 << 20, 300
 _LAG = re.compile(r'^raftos_loop_lag_seconds_bucket\{le="(.+)"\} (.+)$', re.MULTILINE)
 

@@ -118,6 +118,7 @@ def copy_logs(folder: Path, target: Path) -> None:
 @asynccontextmanager
 async def new_stage(logs: Path | None) -> AsyncIterator[Stage]:
     async with AsyncExitStack() as stack:
+        os.sync()  # Deleting the previous cluster's files keeps the disk busy.
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="envelope-")))
         if logs:
             stack.callback(copy_logs, folder, logs)

@@ -15,14 +15,17 @@ import msgspec
 
 from raftos.state.apply_batch import ApplyBatch, CommandTable, Position
 from raftos.state.dedup import DedupTable
+from raftos.state.disk_waits import DiskWaits
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.storage import CannotApply, is_damage, is_local_error
+from raftos.state.storage import Applying, CannotApply, is_damage, is_local_error
 from raftos.state.tally import Tallies, Tally
 
 MAX_UNSAVED_BYTES = 4 << 20
 """Bounds the entries in memory, and the time to commit or replay them."""
 MAX_UNSAVED_ROWS = 6_000
 """Bounds that time for small entries that change many rows."""
+MAX_UNCACHED_BYTES = 4_096
+"""The largest batch that the event loop applies while pages have to be read from the disk."""
 MAX_REPLAY_PAGES = 16_000
 """How many changed pages (63 MiB) a replay keeps in memory, so that reads work with a full disk."""
 
@@ -53,6 +56,7 @@ class StateWriter:
         self._rows = RowBuffer()
         known = previous.requests.known.copy() if previous else None
         self.requests: DedupTable = DedupTable(db, self._rows, self.saved.horizon_ms, max_requests, known)
+        self.disk_waits: DiskWaits = previous.disk_waits if previous else DiskWaits()
         self.tallies = Tallies(db, declared)
         self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
         self.has_failed = False
@@ -71,7 +75,11 @@ class StateWriter:
         self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool, may_block: bool
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
         """Apply all of the entries or none. Raises CannotApply, and unless `guarded` a domain's bug."""
-        size_bytes = self._unsaved_bytes + sum([len(payload) for _, payload in entries])
+        batch_bytes = sum([len(payload) for _, payload in entries])
+        size_bytes = self._unsaved_bytes + batch_bytes
+        if batch_bytes > MAX_UNCACHED_BYTES and not may_block and self.disk_waits.is_recent:
+            raise Applying(0)
+        self.disk_waits.begin()
         try:
             self._begin()
             batch, results = self._run(
@@ -87,15 +95,18 @@ class StateWriter:
         except BaseException as error:
             self._roll_back(error)
             raise
+        self.disk_waits.end()
         self.applied, self._applied_tallies = position, self.tallies.copy()
         return batch, results
 
     def save(self) -> None:
         """Commit what is applied. Raises CannotApply, and may be retried."""
         if self._unsaved:
+            self.disk_waits.begin()
             try:
                 self._begin()
                 self._commit(self.applied, self._unsaved_bytes)
+                self.disk_waits.end()
             except BaseException as error:
                 self._roll_back(error)
                 raise

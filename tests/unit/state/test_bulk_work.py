@@ -1,6 +1,7 @@
 """Entries that touch many rows leave the event loop, with the results that they would have on it."""
 
 import asyncio
+import itertools
 import threading
 import time
 from concurrent.futures import wait
@@ -16,7 +17,7 @@ from raftos.member.member import Member
 from raftos.member.policy.etcd import check_lease
 from raftos.node.checkpoints import checkpoint
 from raftos.rpc.base import Identity
-from raftos.state import dedup
+from raftos.state import dedup, disk_waits
 from raftos.state.background_apply import BackgroundApply
 from raftos.state.digest import digest_of
 from raftos.state.domain import MAX_LOOP_ROWS
@@ -99,6 +100,28 @@ def test_bulk_work_is_applied_on_a_thread_with_the_same_result(feeders, name):
     assert changed < max_changed
     assert results == direct.apply(entry(direct, *commands))
     assert member.machine.state_hash == direct.machine.state_hash
+    assert digest_of(member.machine._db) == digest_of(direct.machine._db)
+
+
+def test_large_batches_leave_the_event_loop_while_the_writer_waits_for_the_disk(feeders, monkeypatch):
+    direct, member = feeders(), feeders()
+    as_member(member)
+    puts = [kv.Put(f"key-{number}", bytes(100)) for number in range(50)]
+    monkeypatch.setattr(disk_waits, "SLOW_S", 0)
+    monkeypatch.setattr(disk_waits, "RECENT_S", 600)
+    monkeypatch.setattr(disk_waits, "_blocks_read", lambda: 0)
+    for _ in range(2):  # Slow, but without reads.
+        assert member.do(*puts) == direct.do(*puts)
+    monkeypatch.setattr(disk_waits, "_blocks_read", itertools.count().__next__)
+    for _ in range(2):
+        assert member.do(puts[0]) == direct.do(puts[0])
+    monkeypatch.setattr(disk_waits, "_blocks_read", lambda: 0)
+    for _ in range(2):
+        results, _ = apply_on_thread(member, entry(member, *puts))
+        assert results == direct.apply(entry(direct, *puts))
+    monkeypatch.setattr(disk_waits, "RECENT_S", 0)
+    assert member.do(*puts) == direct.do(*puts)
+    member.machine.save()
     assert digest_of(member.machine._db) == digest_of(direct.machine._db)
 
 

@@ -1,0 +1,34 @@
+"""Notices when the writer waits for the disk, because its pages are not in the kernel's page cache."""
+
+from __future__ import annotations
+
+import math
+import resource
+import time
+
+SLOW_S = 0.05
+RECENT_S = 5.0
+
+
+class DiskWaits:
+    """Times a block of work. A slow block that read nothing only lacked CPU, which a thread cannot cure."""
+
+    def __init__(self) -> None:
+        self._began_s, self._blocks, self._waited_at = 0.0, 0, -math.inf
+
+    @property
+    def is_recent(self) -> bool:
+        return time.monotonic() - self._waited_at < RECENT_S
+
+    def begin(self) -> None:
+        self._began_s, self._blocks = time.monotonic(), _blocks_read()
+
+    def end(self) -> None:
+        """Call it on the thread that called `begin`."""
+        now = time.monotonic()
+        if now - self._began_s >= SLOW_S and _blocks_read() > self._blocks:
+            self._waited_at = now
+
+
+def _blocks_read() -> int:
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
