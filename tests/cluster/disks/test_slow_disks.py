@@ -27,7 +27,9 @@ def delayed_syncs(cluster, members, delay_ms, trace):
     pids = [str(cluster.dev.process(member).pid) for member in members]
     calls = "fsync,fdatasync"
     options = ["-fqqy", f"-o{trace}", f"-etrace={calls}", f"-einject={calls}:delay_exit={delay_ms * 1000}"]
-    with subprocess.Popen(["strace", *options, *(f"-p{pid}" for pid in pids)]) as tracer:
+    command = ["strace", *options, *(f"-p{pid}" for pid in pids)]
+    # Every system call of the members waits for strace, and Linux shares the CPU between sessions.
+    with subprocess.Popen(command, start_new_session=True) as tracer:
         try:
             statuses = [Path(f"/proc/{pid}/status") for pid in pids]
             wait_until("strace", lambda: all("TracerPid:\t0" not in each.read_text() for each in statuses))
