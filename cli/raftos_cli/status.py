@@ -232,7 +232,7 @@ def skew(value: Value) -> list[str]:
     levels = {node["name"]: node.get("level") or FIRST_LEVEL for node in members}
     highest = max(levels.values(), default=FIRST_LEVEL)
     behind = sorted(name for name, level in levels.items() if level < highest)
-    if enabled is not None and behind and enabled < highest:
+    if enabled and behind and enabled < highest:  # A cluster at level 0 is still forming.
         messages.append(
             f"The cluster stays at level {enabled} of {highest} until {listed(behind)} "
             f"{'are' if len(behind) > 1 else 'is'} upgraded."

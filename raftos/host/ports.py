@@ -23,7 +23,9 @@ def hold_port(held: contextlib.ExitStack, last: int, wanted: int | None, host: s
     """
     if wanted is not None:
         if (listener := _bind(wanted, host)) is None:
-            raise StartupError(f"port {wanted} is in use; choose another with --port, or omit it")
+            raise StartupError(
+                f"port {wanted} is in use; stop the program that uses it, or choose another with --port"
+            )
     elif last == 0 or (listener := _bind(last, host)) is None:
         listener = _bind_any(host)
     held.enter_context(listener)

@@ -32,6 +32,7 @@ DIFFERENT = "The nodes run different versions: 0.1 on n2; 0.2 on n1."
         (status({}, {}, level=1), ["Level 2 is not enabled yet; `raftos level show` says why."]),
         (status(OLD, OLD, level=1), []),
         (status({}, {"version": None, "level": None}), []),
+        (status({}, {"version": None, "level": None}, level=0), []),
         (
             status({}, OLD, level=1),
             [DIFFERENT, "The cluster stays at level 1 of 2 until n2 is upgraded."],
