@@ -68,6 +68,21 @@ def writers(cluster: Kubernetes) -> Iterator[Writers]:
         yield found
 
 
+def test_power_failure_of_the_leaders_node(cluster: Kubernetes, writers: Writers) -> None:
+    """Writes continue, and the member returns once its node is restarted."""
+    hosts = cluster.run(f"kubectl get pods -l {MEMBERS} -o 'jsonpath={{.items[*].spec.nodeName}}'").split()
+    assert len(set(hosts)) == 3, "this test must run before the one that removes the anti-affinity"
+    here = cluster.run("kubectl get pod writers -o jsonpath={.spec.nodeName}")
+    elsewhere = f"kubectl get pods -o name -l {MEMBERS} --field-selector=spec.nodeName!={here}"
+    leader = cluster.run(elsewhere).split()[0].removeprefix("pod/")
+    follow(cluster, None, f"raftos leader transfer {leader}")
+    machine = cluster.run(f"kubectl get pod {leader} -o jsonpath={{.spec.nodeName}}")
+    cluster.pull_plug(machine)
+    cluster.wait(f"kubectl wait --for=condition=Ready=false pod/{leader} --timeout=60s")
+    cluster.start_machine(machine)
+    follow(cluster, None, READY)
+
+
 def test_maintenance_procedures_fail_no_writes(cluster: Kubernetes, writers: Writers) -> None:
     """Adds agents, upgrades, scales up and down, and replaces a lost volume."""
     follow(cluster, "apply -k deploy/kubernetes/agents", AGENTS_READY)
@@ -78,19 +93,6 @@ def test_maintenance_procedures_fail_no_writes(cluster: Kubernetes, writers: Wri
     follow(cluster, "node remove raftos-4")
     follow(cluster, "kubectl delete pvc data-raftos-1", READY)
     cluster.wait(f"{ALIAS}\nraftos status --check")
-
-
-def test_power_failure_of_the_leaders_node(cluster: Kubernetes, writers: Writers) -> None:
-    """Writes continue, and the member returns once its node is restarted."""
-    here = cluster.run("kubectl get pod writers -o jsonpath={.spec.nodeName}")
-    elsewhere = f"kubectl get pods -o name -l {MEMBERS} --field-selector=spec.nodeName!={here}"
-    leader = cluster.run(elsewhere).split()[0].removeprefix("pod/")
-    follow(cluster, None, f"raftos leader transfer {leader}")
-    machine = cluster.run(f"kubectl get pod {leader} -o jsonpath={{.spec.nodeName}}")
-    cluster.pull_plug(machine)
-    cluster.wait(f"kubectl wait --for=condition=Ready=false pod/{leader} --timeout=60s")
-    cluster.start_machine(machine)
-    follow(cluster, None, READY)
 
 
 def test_secret_rotation_fails_no_writes(cluster: Kubernetes, writers: Writers) -> None:
