@@ -250,6 +250,7 @@ def test_mounted_data_directory_is_repaired_but_not_an_unmounted_one(hosts):
         hosts.start(1)
         wait_healthy(hosts)
         assert (data / "notes").exists()
+        hosts.kill(1)  # It would log errors once its directory is unmounted.
     finally:
         subprocess.run(["umount", "--lazy", data], check=False)
 
