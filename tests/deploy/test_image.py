@@ -45,8 +45,12 @@ def cluster(containers: Engine) -> Engine:
 def up(containers: Engine) -> None:
     containers.pin_gateway(NETWORK)
     containers.run("podman-compose", *COMPOSE, "up", "--detach", "--no-build")
-    for name in ("n1", "n2", "n3", "agent"):
-        containers.wait("healthcheck", "run", member(name))
+    try:
+        for name in ("n1", "n2", "n3", "agent"):
+            containers.wait("healthcheck", "run", member(name))
+    except AssertionError:
+        print(containers.shell("podman ps -a; podman logs --names --tail 20 $(podman ps -aq) 2>&1"))
+        raise
 
 
 def member(name: str) -> str:

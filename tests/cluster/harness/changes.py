@@ -13,6 +13,7 @@ partitioned.
 
 from __future__ import annotations
 
+import io
 import random
 import secrets
 import shutil
@@ -160,3 +161,7 @@ def outgrow_journals(cluster: Cluster) -> None:
         for number in range(VALUES):
             client.kv.put(f"ballast/{number}", noise.randbytes(VALUE_BYTES))
     cluster.settle()
+    for member in cluster.members:  # After a slow snapshot, a member postpones its next one.
+        with cluster.client(member, timeout_s=CHANGE_S) as client:
+            client.snapshot.save(io.BytesIO(), stale=True)
+    wait_until("compaction", lambda: all("trimmed the log" in cluster.log(each) for each in cluster.members))
