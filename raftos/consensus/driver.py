@@ -176,6 +176,7 @@ class Driver:
             await self.stop()
             await self.failed
         await self._transport.start()
+        self._machine.disk_waits.clock = time.monotonic
         self._started = self._machine.write_behind = self._machine.applies_in_background = True
         self._tick()
 

@@ -35,6 +35,7 @@ from raftos.state.apply_batch import STAMPS, ApplyBatch, CommandTable, Stamp
 from raftos.state.background_apply import BackgroundApply
 from raftos.state.command import Command
 from raftos.state.db_files import Place, beside, current_file, put_in_place, remove
+from raftos.state.disk_waits import DiskWaits
 from raftos.state.domain import Domain, upgrades_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.events import EventBatch
@@ -101,6 +102,7 @@ class Machine:
         """Whether `apply` leaves its SQLite transaction open; the caller must then commit regularly with
         `save`.
         """
+        self.disk_waits = DiskWaits()
         self.applies_in_background = False
         self.background: BackgroundApply | None = None
         self.faults = 0
@@ -125,7 +127,15 @@ class Machine:
 
     def _new_writer(self, db: sqlite3.Connection, previous: StateWriter | None = None) -> StateWriter:
         declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
-        return StateWriter(db, self._commands, declared, self._max_requests, self._file.note_error, previous)
+        return StateWriter(
+            db,
+            self._commands,
+            declared,
+            self._max_requests,
+            self._file.note_error,
+            previous,
+            disk_waits=self.disk_waits,
+        )
 
     @property
     def is_applying(self) -> bool:

@@ -46,6 +46,8 @@ class StateWriter:
         max_requests: int,
         on_error: Callable[[BaseException], None],
         previous: StateWriter | None = None,
+        *,
+        disk_waits: DiskWaits,
     ) -> None:
         """`previous` is an idle writer of the same saved state, whose request ids need not be read again."""
         self._db = db
@@ -56,7 +58,7 @@ class StateWriter:
         self._rows = RowBuffer()
         known = previous.requests.known.copy() if previous else None
         self.requests: DedupTable = DedupTable(db, self._rows, self.saved.horizon_ms, max_requests, known)
-        self.disk_waits: DiskWaits = previous.disk_waits if previous else DiskWaits()
+        self._disk_waits = disk_waits
         self.tallies = Tallies(db, declared)
         self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
         self.has_failed = False
@@ -77,9 +79,9 @@ class StateWriter:
         """Apply all of the entries or none. Raises CannotApply, and unless `guarded` a domain's bug."""
         batch_bytes = sum([len(payload) for _, payload in entries])
         size_bytes = self._unsaved_bytes + batch_bytes
-        if batch_bytes > MAX_UNCACHED_BYTES and not may_block and self.disk_waits.is_recent:
+        if batch_bytes > MAX_UNCACHED_BYTES and not may_block and self._disk_waits.is_recent:
             raise Applying(0)
-        self.disk_waits.begin()
+        self._disk_waits.begin()
         try:
             self._begin()
             batch, results = self._run(
@@ -95,18 +97,18 @@ class StateWriter:
         except BaseException as error:
             self._roll_back(error)
             raise
-        self.disk_waits.end()
+        self._disk_waits.end()
         self.applied, self._applied_tallies = position, self.tallies.copy()
         return batch, results
 
     def save(self) -> None:
         """Commit what is applied. Raises CannotApply, and may be retried."""
         if self._unsaved:
-            self.disk_waits.begin()
+            self._disk_waits.begin()
             try:
                 self._begin()
                 self._commit(self.applied, self._unsaved_bytes)
-                self.disk_waits.end()
+                self._disk_waits.end()
             except BaseException as error:
                 self._roll_back(error)
                 raise

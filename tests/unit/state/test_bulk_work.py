@@ -265,6 +265,19 @@ async def test_wal_restart_does_not_count_as_a_lost_leader(tmp_path, monkeypatch
             assert member.reads.out_of_contact_ms() == 6_000
 
 
+@pytest.mark.real_time
+async def test_driver_times_the_waits_for_the_disk(tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_waits, "SLOW_S", 1e-9)
+    monkeypatch.setattr(disk_waits, "RECENT_S", 600)
+    monkeypatch.setattr(disk_waits, "_blocks_read", itertools.count().__next__)
+    async with leading(tmp_path) as (driver, machine):
+        with closing(Member(config(tmp_path), driver, machine)) as member:
+            await member.submit_own(kv.Put("small", b""), time.monotonic() + 30)
+            before = machine._db
+            await member.submit_own(kv.Put("large", bytes(5_000)), time.monotonic() + 30)
+            assert machine._db is not before
+
+
 async def test_end_of_bulk_work_is_noticed_without_a_tick(tmp_path, monkeypatch):
     monkeypatch.setattr("raftos.state.domain.MAX_LOOP_ROWS", 50)
     async with leading(tmp_path) as (driver, machine):
