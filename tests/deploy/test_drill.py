@@ -74,15 +74,16 @@ def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_image(cluster, bu
         command = cluster.inside("bash", "-ec", on_workstation(cluster, f"cd {cluster.folder}\n{script}"))
         return on_terminal(command, env=cluster.environment)
 
-    user, job, result, backup_values, enable, backup, restore_values, restore, read, content, upgrade = STEPS
+    user, job, result, backup_values, variables, enable, backup, *rest = STEPS
+    restore_values, restore, read, content, upgrade = rest
     run(user)
     with background(cluster, "kubectl port-forward service/raftos 4001", listens(4001)):
         assert result in run(job)
     values = {"backup": yaml.safe_load(backup_values)["backup"] | PRIVATE_CA}
     (cluster.folder / "backup.yaml").write_text(json.dumps(values))
-    for line in bucket.splitlines():
-        blank, more = f"{line.partition('=')[0]}=...", f"raftos-backup --from-literal={line}"
-        enable = enable.replace(blank, line) if blank in enable else enable.replace("raftos-backup", more)
+    filled = {line.partition("=")[0]: line for line in variables.splitlines() + bucket.splitlines()}
+    assert not [line for line in filled.values() if line.endswith("=...")]
+    (cluster.folder / "backup.env").write_text("\n".join(filled.values()))
     run(enable + backup)
     (cluster.folder / "restore.yaml").write_text(json.dumps(yaml.safe_load(restore_values) | PRIVATE_CA))
     run(restore.replace("\n", f"\n{COPY.format('configmap storage-ca', 'drill')}\n", 1))
