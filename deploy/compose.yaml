@@ -72,6 +72,14 @@ services:
     image: raftos:0.6.0
     build: *build
     hostname: agent
+    # Waits for the token, because podman-compose 1.0 ignores the condition below.
+    entrypoint:
+      - tini
+      - --
+      - sh
+      - -c
+      - timeout 300 sh -c 'until [ -s /etc/raftos/token ]; do sleep 1; done'; exec raftos "$$@"
+      - sh
     command: [start, --agent]
     user: "0:0"
     environment:
