@@ -42,6 +42,12 @@ LEVEL_6_COMMANDS = (
     "backup status --max-age 36h",
 )
 LEVEL_6_QUERIES = ("tasks/defaults", "files/policy?path=/docs", "inodes/list?path=/docs", "cluster/backup")
+LEVEL_7_COMMANDS = (
+    f"kv put app/large {'0123456789' * 500}",
+    "kv increment app/expiring --ttl 250000000",
+    "chat archive room",
+    "chat reopen room",
+)
 SECRET_NAME, SECRET_VALUE = "db/password", "a test secret"
 
 
@@ -76,7 +82,7 @@ def write(release, home):
 
     routes = json.loads(Api(home).get("/openapi.json"))["paths"]
     has_files, has_level_5 = "/v1/files/log" in routes, "/v1/volumes/list" in routes
-    has_level_6 = "/v1/inodes/list" in routes
+    has_level_6, has_level_7 = "/v1/inodes/list" in routes, "/v1/chat/reopen" in routes
     for line in ("kv put app/a 1", "kv put app/gone 1", "chat create room", "chat send room first"):
         cli(line)
     if has_files:
@@ -87,7 +93,7 @@ def write(release, home):
         cli("token create --role user --name program")
     if has_level_5:
         cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
-        for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6:
+        for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6 + LEVEL_7_COMMANDS * has_level_7:
             cli(line)
     cli("dev kill 3")
     for line in (
