@@ -1,4 +1,4 @@
-"""Measures the resources of each daemon and supervisor from outside, and checks them for leaks.
+"""Measures the resources of each daemon, supervisor and lease renewer from outside, and finds leaks.
 
 To watch another resource, add its metric to `IDLE_GAUGES` or its files to `SCRATCH`.
 """
@@ -44,6 +44,7 @@ def find_processes(cluster):
         guard_pid = int(Path(_config(cluster, member).data_dir, "agent/lock").read_bytes())
         found[member.name, "daemon"] = psutil.Process(member.pid)
         [found[member.name, "supervisor"]] = psutil.Process(guard_pid).children()
+        [found[member.name, "renewer"]] = found[member.name, "supervisor"].children()
     return found
 
 
@@ -56,7 +57,7 @@ def measure(cluster, processes):
         internal = sum((each.raddr, each.laddr) in ends for each in sockets[key])
         counts[*key, "descriptors"] = process.num_fds() - internal
         counts[*key, "threads"] = process.num_threads()
-        counts[*key, "child processes"] = len(process.children(recursive=True))
+        counts[*key, "child processes"] = len({*process.children(recursive=True)} - {*processes.values()})
         if internal:
             counts[*key, "connections between members"] = internal
     for member in cluster.members:
