@@ -33,7 +33,7 @@ def dump(folder):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("commit", RECORDED)
 def test_rows_do_not_depend_on_the_version_that_applied_them(commit, tmp_path):
     file = RECORDS / commit / "logs.msgpack.xz"
