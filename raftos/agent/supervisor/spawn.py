@@ -36,6 +36,7 @@ NODE_FAULTS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN}
 OOM_MARGIN = 500
 """Added to the daemon's OOM score adjustment, so that the kernel kills a command first."""
 MAX_OOM_SCORE = 1_000
+OWN_OOM_SCORE = "/proc/self/oom_score_adj"
 SHELL_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -162,7 +163,7 @@ def launch(
     place = entered(folder, account) if changes_user and not is_ours else None
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(open_files or FILES, hard_limit), hard_limit))
     try:
-        with place or nullcontext(), group.entered():
+        with place or nullcontext(), group.entered(), _raised_oom_score():
             spawn = partial(
                 subprocess.Popen, argv, env=environment, cwd=None if place else folder,
                 stdin=stdin, stdout=stdout, stderr=stderr,
@@ -183,8 +184,6 @@ def launch(
         resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard_limit))
     # Keep `Popen` from waiting for the child, because the supervisor reaps all its children itself.
     process.returncode = 0
-    with suppress(OSError):
-        write(f"/proc/{process.pid}/oom_score_adj", str(oom_score()))
     lower_session(process.pid)
     return process.pid
 
@@ -261,8 +260,21 @@ def _first_in_path(command: str, search_path: str) -> str | None:
 
 def oom_score() -> int:
     """A command's `oom_score_adj`: above the daemon's if possible; the kubelet may set that to 1000."""
-    own = int(read("/proc/self/oom_score_adj") or 0)
+    own = int(read(OWN_OOM_SCORE) or 0)
     return min(max(own, 0) + OOM_MARGIN, MAX_OOM_SCORE)
+
+
+@contextmanager
+def _raised_oom_score() -> Iterator[None]:
+    """Let a child inherit a command's OOM score. Setting it later would miss the child's first children."""
+    own = read(OWN_OOM_SCORE)
+    with suppress(OSError):
+        write(OWN_OOM_SCORE, str(oom_score()))
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            write(OWN_OOM_SCORE, own)
 
 
 def _classify_error(

@@ -7,8 +7,10 @@ import os
 import resource
 import signal
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -16,7 +18,7 @@ import psutil
 import pytest
 
 from raftos.agent.output import STDERR
-from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor import procfs, spawn
 from raftos.agent.supervisor.run import boot_s
 from tests.cluster.harness.disks import fill, may_mount, mounted
 from tests.unit.agent.supervisor_harness import SupervisorHarness, is_alive, supervised
@@ -387,6 +389,23 @@ async def test_a_command_has_a_higher_oom_score_than_its_supervisor(tmp_path: Pa
         procfs.write(f"/proc/{await harness.supervisor_pid()}/oom_score_adj", "998")
         pid = await harness.pid(harness.start("sleep", "60"))
         assert int(procfs.read(f"/proc/{pid}/oom_score_adj")) == 1000
+
+
+def test_earliest_children_inherit_the_oom_score(tmp_path, monkeypatch):
+    class Descheduled(subprocess.Popen):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT)
+
+    monkeypatch.setattr(subprocess, "Popen", Descheduled)
+    file, group = "/proc/self/oom_score_adj", SimpleNamespace(entered=nullcontext)
+    own = int(procfs.read(file))
+    rest = ({"PATH": spawn.SHELL_PATH}, str(tmp_path), group, [subprocess.DEVNULL] * 3, spawn.user(None))
+    os.waitpid(spawn.launch(["sh", "-c", f"cat {file} >score; true"], *rest), 0)
+    assert int((tmp_path / "score").read_text()) == min(max(own, 0) + 500, 1000)
+    with pytest.raises(spawn.CannotRun):
+        spawn.launch(["no-such-program"], *rest)
+    assert int(procfs.read(file)) == own
 
 
 def make_tools(root):
