@@ -44,7 +44,7 @@ FOUND_DURING_RUN = {
 }
 """For each safeguard, a pattern for the violation reported during a run with it disabled."""
 
-FIRST_SEED = {"keeps_time": 20, "loads_snapshots": 10}
+FIRST_SEED = {"keeps_time": 28, "loads_snapshots": 10}
 """The first seed to try, for safeguards whose failure the lowest seeds do not trigger."""
 
 FOUND_AFTER_RUN = {
