@@ -1,16 +1,13 @@
 """Failures, flows and projects of a second user's triggers, on the cluster of docs/howto/team.md."""
 
 import json
-import sys
-import sysconfig
-import tempfile
-from pathlib import Path
 
 import pytest
 
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.hosts import free_pair
+from tests.cluster.harness.team import public_installation
 from tests.cluster.security.test_team import INIT, SET_UP, Person
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
@@ -24,23 +21,14 @@ script = "work.sh"
 args = ["{}"]
 secrets = ["ann/key=KEY"]
 """
-CLI = f"""#!/usr/bin/python{sys.version_info.major}.{sys.version_info.minor}
-import site, sys
-site.addsitedir({sysconfig.get_path("purelib")!r})
-from raftos_cli.entry import main
-sys.exit(main())
-"""
 
 
 @pytest.fixture(scope="module")
 def people(tmp_path_factory):
-    """The member has one core. Its tasks get a `raftos` that does not need this user's Python."""
+    """The member has one core."""
     folder, port = tmp_path_factory.mktemp("team"), free_pair()
     admin, ann, bob = (Person(folder, name) for name in ("db1", "ann", "bob"))
-    with tempfile.TemporaryDirectory() as public:
-        Path(public, "raftos").write_text(CLI)
-        for each in (Path(public), Path(public, "raftos")):
-            each.chmod(0o755)
+    with public_installation() as public:
         variables = {"RAFTOS_RESOURCES": "cpu=1000", "RAFTOS_TASK_ENV": f"PATH={public}:/usr/bin:/bin"}
         with admin.daemon(INIT, port, **variables):
             for line in SET_UP.splitlines():
@@ -106,8 +94,7 @@ def test_replace_unblocks_a_schedule_whose_run_cannot_start(people):
 
 def test_flow_runs_with_secrets_and_reports_its_steps(people):
     admin, ann, _ = people
-    if '"cli":"yes"' not in "".join(admin.ok("raftos node show db1 -o json").split()):
-        pytest.skip("needs an installation that other users can read")
+    assert '"cli":"yes"' in "".join(admin.ok("raftos node show db1 -o json").split())
     ann.ok("raftos secret set ann/key", "value\n")
     (ann.folder / "flow.toml").write_text(FLOW)
     add = "raftos trigger add ann--flow --cron @yearly --flow flow.toml --replace"
