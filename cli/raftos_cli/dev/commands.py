@@ -249,7 +249,7 @@ def restart(run: Invocation, number: int) -> None:
             cluster.check_startable(member)
             cluster.stop([member], keep_tasks=True)
             cluster.spawn(member)
-            caught_up = startup.wait_until_back(cluster, member, run.timeout_s)
+            caught_up = startup.wait_until_back(cluster, member, run.chosen_timeout_s or START_TIMEOUT_S)
     outcome = "is back" if caught_up else "is running, but has not caught up yet"
     report_member(run, cluster, member, f"{member.name} {outcome}.")
 

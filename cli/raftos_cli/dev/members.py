@@ -22,7 +22,7 @@ from raftos.host.home import Role
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.dev.commands import number_argument, report_member, show
+from raftos_cli.dev.commands import START_TIMEOUT_S, number_argument, report_member, show
 from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
@@ -231,7 +231,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
             run_recovery(cluster.home(member).config_file, name)
         _refresh(cluster)
         cluster.spawn(member)
-        startup.wait_until_back(cluster, member, run.timeout_s)
+        startup.wait_until_back(cluster, member, run.chosen_timeout_s or START_TIMEOUT_S)
     report_member(
         run,
         cluster,

@@ -18,6 +18,8 @@ from typing import IO, Any
 import psutil
 import pytest
 
+from raftos_cli.common.base import DEFAULT_TIMEOUT_S
+
 pytestmark = pytest.mark.timeout(120)
 
 COMMAND_TIMEOUT_S = 45
@@ -204,6 +206,23 @@ def test_paused_member_stops_gracefully(terminal: Terminal) -> None:
     terminal.ok("dev", "stop")
     assert b"stopping" in terminal.ok("dev", "logs", "1")
     assert terminal.daemons() == []
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("verb", [["restart", "1"], ["recover", "1", "--yes", "dev"]], ids=" ".join)
+def test_slow_start_may_outlast_the_request_timeout(terminal, verb):
+    """A member reads its whole log before it responds."""
+    terminal.ok("dev", "start", "--nodes", "1", "--detach")
+    terminal.ok("dev", "stop")
+    command = [*terminal.command, "dev", *verb]
+    with subprocess.Popen(command, env=terminal.environment, stderr=subprocess.PIPE) as starting:
+        wait_until(lambda: any("recover" not in each.info["cmdline"] for each in terminal.daemons()))
+        (daemon,) = terminal.daemons()
+        daemon.suspend()
+        time.sleep(DEFAULT_TIMEOUT_S + 1)
+        daemon.resume()
+        stderr = starting.communicate(timeout=COMMAND_TIMEOUT_S)[1]
+    assert starting.returncode == 0, stderr
 
 
 @pytest.mark.nightly
