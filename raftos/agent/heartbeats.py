@@ -263,6 +263,8 @@ class Heartbeats:
 
     def _delay_after(self, heartbeat: Sync, response: agents.Told) -> float:
         is_repeated, self._stopping = response.stop == self._stopping, response.stop
+        if response.is_copy and heartbeat.holder and not heartbeat.is_copy:
+            return 0.0  # Until the copy has confirmed this, the leader would not notice its restart.
         if response.refused:
             return RETRY_S if response.introduce and not response.is_copy else REFUSED_S
         if response.introduce or self._has_unreported(heartbeat):

@@ -7,6 +7,7 @@ import pytest
 
 from raftos.consensus.takeover import Takeover
 from raftos.node.copies import repair_endpoints
+from raftos.scheduler.holders import Holders
 from tests.simulation.system import copies, faults
 from tests.simulation.system.cluster import simulate
 
@@ -101,6 +102,26 @@ def test_copied_majority_never_contacts_the_missing_original():
         assert repair_endpoints(config, [moved[1].endpoint]) == [moved[1].endpoint]
 
     simulate(scenario)
+
+
+@pytest.mark.slow
+def test_agents_copy_takes_over_if_restarted_just_after_its_rejection():
+    async def scenario(cluster):
+        (original,), responses, reject = cluster.agents, [], Holders.rejection
+        cluster.patch.setattr(
+            Holders, "rejection", lambda *args: responses.append(reject(*args)) or responses[-1]
+        )
+        cluster.boot(copy := cluster.copy(original))
+        await cluster.until("the rejection as a copy", lambda: any(each.is_copy for each in responses))
+        await asyncio.sleep(0.2)
+        cluster.kill(original, power_cut=True)
+        cluster.kill(copy)
+        cluster.boot(copy)
+        async with cluster.client() as client:
+            task = await client.tasks.submit(("work", "0.2", "0"))
+            assert (await client.tasks.wait(task.id, timeout_s=20)).state == "succeeded"
+
+    simulate(scenario, agents=1)
 
 
 @pytest.mark.nightly
