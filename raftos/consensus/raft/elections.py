@@ -167,7 +167,11 @@ class Elections:
             or (self.has_live_leader and not request.transfer)
         ):
             return False
-        return (request.last_term, request.last_index) >= (core.journal.last_term, core.journal.last_index)
+        return self._is_up_to_date(request)
+
+    def _is_up_to_date(self, request: PreVote | VoteRequest) -> bool:
+        log = self._core.journal
+        return (request.last_term, request.last_index) >= (log.last_term, log.last_index)
 
     @property
     def has_live_leader(self) -> bool:
@@ -195,9 +199,14 @@ class Elections:
         return is_present and response.term == self._pre_vote_term == core.term + 1
 
     def handle_vote_request(self, peer: str, request: VoteRequest) -> None:
-        """Pass a vote request to PySyncObj. The response is sent once the vote is durable."""
+        """Pass a vote request to PySyncObj. The response is sent once the vote is durable.
+
+        PySyncObj ignores a repeated request, although the first response may have been lost with its link.
+        """
         core = self._core
-        if request.term > core.term:
+        if (request.term, peer) == (core.term, core.journal.vote) and self._is_up_to_date(request):
+            core.send_after_sync(peer, VoteGranted(core.term))
+        elif request.term > core.term:
             self._pre_votes.clear()
             self._reset_timer()
         core.engine.vote_requested(core.now, peer, request)

@@ -3,8 +3,9 @@
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 
-from raftos.consensus.raft.messages import PreVote, PreVoteAnswer, VoteRequest
+from raftos.consensus.raft.messages import PreVote, PreVoteAnswer, VoteGranted, VoteRequest
 from tests.simulation.plan import Plan
 from tests.simulation.run import circumstances
 from tests.simulation.workload import Client
@@ -69,6 +70,49 @@ def test_vote_request_is_repeated_on_a_new_link_once_the_vote_is_durable():
     wire.link("a", "b")
     assert not wire.waiting(VoteRequest)
     wire.repair_disk("a")
+    wire.deliver()
+    assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
+
+
+def election_with_a_lost_vote():
+    """Member b has voted for a, but its response was lost with their link."""
+    wire = Wire(2)
+    wire["a"].elections._election_deadline = wire.now
+    wire.tick("a")
+    wire.deliver(lambda frame: not isinstance(frame.message, VoteGranted))
+    assert wire.waiting(VoteGranted)
+    wire.unlink("a", "b")
+    return wire
+
+
+def test_vote_is_granted_again_on_a_new_link():
+    wire = election_with_a_lost_vote()
+    wire.link("a", "b")
+    wire.deliver()
+    assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
+
+
+@pytest.mark.parametrize("change", [{"term": 0}, {"last_index": 0, "last_term": 0}])
+def test_vote_is_not_repeated_for_an_older_term_or_log(change):
+    wire = election_with_a_lost_vote()
+    wire.link("a", "b")
+    (frame,) = wire.waiting(VoteRequest)
+    wire["b"].received(wire.now, "a", frame.generation, replace(frame.message, **change))
+    wire.step("b")
+    assert not wire.waiting(VoteGranted)
+
+
+def test_repeated_vote_waits_for_the_disk():
+    wire = Wire(2)
+    wire["a"].elections._election_deadline = wire.now
+    wire.tick("a")
+    wire.members["b"].disk_stuck = True
+    wire.deliver()
+    wire.unlink("a", "b")
+    wire.link("a", "b")
+    wire.deliver()
+    assert wire.leaders() == []
+    wire.repair_disk("b")
     wire.deliver()
     assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
 
