@@ -39,15 +39,16 @@ never falls.
 |       |         | the number of each principal's queued tasks                                       |
 |       |         | volumes keep their path, encrypted moves, transfers on a drained node             |
 |       |         | late claims of a mount's small files                                              |
+| 8     | 0.7.0   | members report what makes a stop unsafe                                           |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-VERSION = "0.6.0"
+VERSION = "0.7.0"
 """The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
 
-LEVEL = 7
+LEVEL = 8
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1

@@ -20,7 +20,7 @@ from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
 
 ROOT = DEPLOY.parent
-IMAGE = "raftos:0.6.0"
+IMAGE = "raftos:0.7.0"
 RELEASE = "69f7414"
 RELEASED_IMAGE = "registry.example/raftos:0.3.0"
 SOURCES = (

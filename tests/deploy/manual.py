@@ -22,7 +22,7 @@ from tools.markdown import blocks
 
 PAGES = sorted(ROOT.glob("docs/operations/*.md"))
 REGISTRY = "registry.example/raftos"
-VERSIONS = (f"{REGISTRY}:0.6.0", f"{REGISTRY}:0.7.0")
+VERSIONS = (f"{REGISTRY}:0.7.0", f"{REGISTRY}:0.8.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 SMALL = "resources.requests.cpu=50m"
 IN_FLIGHT = 16
