@@ -144,9 +144,9 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
     async def close(self) -> None:
-        """Close the connection and wait until its socket is gone."""
+        """Abort the connection and wait until its socket is gone. A TLS shutdown would wait for the peer."""
         if self._transport is not None:
-            self._transport.close()
+            self._transport.abort()
             await self._lost
 
     # Callbacks of `asyncio.Protocol`, which the event loop calls

@@ -124,3 +124,28 @@ async def test_host_of_another_cluster_is_skipped(has_member: bool) -> None:
             assert await core.request(Request("GET", "/any"), bytes)
         await core.close()
     assert TOKEN.secret.encode() not in foreign.received
+
+
+async def test_close_does_not_wait_for_an_unresponsive_host():
+    writers = []
+
+    async def serve(reader, writer):
+        writers.append(writer)
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+        writer.transport.pause_reading()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=OWN.api) as server:
+        endpoint = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        core = Core(
+            Target((endpoint,), str(TOKEN), authority=OWN.authorities_pem), timeout_s=5, attempt_timeout_s=5
+        )
+        await core.request(Request("GET", "/livez"), bytes)
+        closing = asyncio.create_task(core.close())
+        for _ in range(100):
+            await asyncio.sleep(0)
+        is_closed = closing.done()
+        for writer in writers:
+            writer.transport.abort()
+        await closing
+    assert is_closed
