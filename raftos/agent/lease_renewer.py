@@ -9,6 +9,9 @@ supervisor. New tasks and the reporting of exits wait for the daemon. After `MAX
 gives up, and the leases expire. It continues after the last task has ended, or the cluster would run it
 again. The supervisor starts the renewer before its first task, because that is also slow on a busy host.
 
+As the daemon's urgent heartbeats do, the renewer's overlap, so that slow responses still renew in time. It
+keeps a connection open beforehand, since the rest of a lease may be too short for a TLS handshake.
+
 The renewer follows the same lease rules as the daemon (`raftos/rpc/agents.py`), and the cluster sees the same
 agent. A paused or partitioned daemon does not count as down, as it is still connected to the supervisor.
 """
@@ -29,15 +32,17 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Here, Running, connect, decode_event
 from raftos.client.contexts import Target
 from raftos.client.core import Core
+from raftos.client.http.pool import Request
 from raftos.common.durable import write_json
 from raftos.errors import UNDECODABLE, RaftosError
 from raftos.levels import AGENT_HOLDERS_SINCE
-from raftos.rpc.agents import SYNC, Sync, Told
+from raftos.rpc.agents import URGENT_SYNC, Sync, Told
 
 MAX_DAEMON_DOWN_S = 10.0
 """How long leases are renewed after the daemon disconnects, in seconds."""
 HEARTBEAT_INTERVAL_S = 0.5
-ANSWER_S = 1.0
+ANSWER_S = 3.5
+KEEP_ALIVE_S = 20.0
 ENDPOINTS_FILE = "endpoints.json"
 """In the supervisor's directory: the current members, which may have changed since the renewer started."""
 
@@ -82,23 +87,25 @@ class LeaseRenewer:
         self._writer.write(b'{"do":"stand_in"}\n')
         listening = asyncio.create_task(self._listen())
         listening.add_done_callback(lambda _: self._updated.set())
-        core = Core(access := self._access(), timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
+        core = Core(access := self._access(), timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S)
+        requests: set[asyncio.Task[None]] = set()
         try:
             while not listening.done():
                 is_needed = boot_s() < self._until_s
                 if self._until_s and not is_needed and not self._runs:
                     break
                 self._updated.clear()
-                if is_needed:
-                    if (current := self._access()) != access:
-                        await core.close()
-                        core = Core(access := current, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S / 2)
-                    await self._renew(core)
+                if (current := self._access()) != access:
+                    core.open_pool().set_members((access := current).endpoints)
+                if is_needed or not self._until_s:
+                    requests = {each for each in requests if not each.done()}
+                    requests.add(asyncio.create_task(self._renew(core) if is_needed else _keep_alive(core)))
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(HEARTBEAT_INTERVAL_S if self._until_s else None):
+                    async with asyncio.timeout(HEARTBEAT_INTERVAL_S if self._until_s else KEEP_ALIVE_S):
                         await self._updated.wait()
         finally:
-            listening.cancel()
+            for task in (listening, *requests):
+                task.cancel()
             self._writer.close()
             await core.close()
 
@@ -125,17 +132,17 @@ class LeaseRenewer:
 
     async def _renew(self, core: Core) -> None:
         sync = Sync(agent=self._part.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder)
-        sent_s = boot_s()
+        sent_s, runs = boot_s(), dict(self._runs)
         with suppress(RaftosError):  # The next heartbeat may succeed before the lease expires.
-            response = await core.ask(SYNC, sync)
+            response = await core.ask(URGENT_SYNC, sync)
             self._holder = self._part.holder if response.level >= AGENT_HOLDERS_SINCE else ""
-            self._forward_to_supervisor(response, sent_s)
+            self._forward_to_supervisor(response, sent_s, runs)
 
-    def _forward_to_supervisor(self, response: Told, sent_s: float) -> None:
+    def _forward_to_supervisor(self, response: Told, sent_s: float, runs: dict[str, Allocation]) -> None:
         stopped = {run_of(each.task, each.attempt): each.cancelled for each in response.stop}
         leases = {
             run: sent_s + max(response.lease_ms / 1000, allocation.lease_s)
-            for run, allocation in self._runs.items()
+            for run, allocation in runs.items()
             if response.lease_ms and stopped.get(run, True)
         }
         messages: list[dict[str, object]] = [{"do": "cover", "runs": leases}]
@@ -143,6 +150,11 @@ class LeaseRenewer:
             grace_s = self._runs.get(run, Allocation({})).grace_for(cancelled=cancelled)
             messages.append({"do": "stop", "run": run, "grace_s": grace_s})
         self._writer.write(b"".join(msgspec.json.encode(message) + b"\n" for message in messages))
+
+
+async def _keep_alive(core: Core) -> None:
+    with suppress(RaftosError):
+        await core.request(Request("GET", "/livez"), bytes)
 
 
 async def stand_in(folder: Path, part: Part) -> None:

@@ -139,6 +139,8 @@ class SupervisorClient:
         self._to_forget: set[str] = set()
         """The ids of ended commands to drop from the supervisor's record once it is connected again."""
         self._exec_count = 0
+        self._has_launched = False
+        """Whether this daemon started the supervisor. After a rollback, its replacement would be as old."""
         self._writer: asyncio.StreamWriter | None = None
         self._guard: socket.socket | None = None
         self._pid_requests: list[asyncio.Future[dict[int, str]]] = []
@@ -232,6 +234,7 @@ class SupervisorClient:
             or self.level == LEVEL
             or self._in_use
             or self._exec_count
+            or self._has_launched
         ):
             return False
         try:
@@ -274,10 +277,10 @@ class SupervisorClient:
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect to the supervisor, starting it if it is not running. Raises OSError."""
         try:
-            connection = connect(self.folder)
+            connection, self._has_launched = connect(self.folder), False
         except (FileNotFoundError, ConnectionRefusedError):
             await self._launch()
-            connection = connect(self.folder)
+            connection, self._has_launched = connect(self.folder), True
         with suppress(OSError):  # The guard of version 0.4.0 has no socket.
             self._guard = connect(self.folder, GUARD_SOCKET, socket.SOCK_DGRAM)
         return await asyncio.open_unix_connection(sock=connection, limit=MAX_LINE_BYTES)

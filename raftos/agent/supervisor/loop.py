@@ -135,6 +135,8 @@ class Supervisor:
         self._owners: dict[str, Peer] = {}
         self._daemon: Peer | None = None
         self._renewer: Peer | None = None
+        self._is_handing_over = False
+        """Whether the renewer continues, because a restarted daemon has not reached the cluster yet."""
         self._renewer_launch: dict[str, Any] | None = None
         """The daemon's message with the argv and stdin for starting the lease renewer process."""
         self._renewer_process: subprocess.Popen[bytes] | None = None
@@ -257,6 +259,13 @@ class Supervisor:
             self._disconnect(peer)
             return
         for message in messages:
+            if (
+                self._is_handing_over
+                and peer is self._daemon
+                and message["do"] in {"cover", "forget", "start"}
+            ):
+                self._is_handing_over = False
+                self._notify_renewer()
             if message["do"] == "cover":
                 self._extend_leases(message["runs"])
             elif message["do"] == "stand_in":
@@ -288,7 +297,9 @@ class Supervisor:
                 self._commands.resume_limits()
                 if self._commands.runs:
                     self._ensure_renewer()
-                self._notify_renewer()
+                self._is_handing_over = self._renewer is not None and bool(self._record.known)
+                if not self._is_handing_over:
+                    self._notify_renewer()
             case "protect":
                 self._locks.release()
                 self._locks = DirectoryLocks(message["paths"])
@@ -341,7 +352,7 @@ class Supervisor:
         if run in self._commands.runs and (paused_s := self._commands.runs[run].total_paused_s):
             event["paused_s"] = round(paused_s, 1)
         for peer in self._peers if owner is None else self._peers & {owner}:
-            if peer is self._renewer and self._daemon is not None:
+            if peer is self._renewer and self._daemon is not None and not self._is_handing_over:
                 continue  # It gets the whole state when the daemon disconnects.
             may_wait = peer is self._daemon and run in self._commands.runs
             (peer.send_soon if may_wait else peer.send)(event)

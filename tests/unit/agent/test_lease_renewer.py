@@ -24,7 +24,7 @@ class Script:
 
     def __init__(self):
         self.now_s, self.heartbeats, self.messages = 100.0, [], []
-        self._responses = []
+        self._responses, self.probes = [], []
 
     async def play(self, events, *responses):
         """Run a renewer until it has had the time to use all responses."""
@@ -46,6 +46,9 @@ class Script:
         if response := self._responses and self._responses.pop(0):
             return response
         raise Unreachable("partitioned")
+
+    async def request(self, request, _decode):
+        self.probes.append(request.path)
 
     def write(self, lines):
         self.messages += map(json.loads, lines.splitlines())
@@ -107,3 +110,18 @@ async def test_node_stays_alive_after_its_last_task_has_ended(script):
     events = [running("1-1"), down, Ended("1-1", End("exited", 0, ""))]
     await script.play(events, Told(level=6), *[Told(level=7)] * 20)
     assert [each.holder for each in script.heartbeats] == ["", "", *["own"] * 8]
+
+
+async def test_connection_is_opened_while_the_daemon_is_up(script):
+    await script.play([running("1-1"), UP])
+    assert set(script.probes) == {"/livez"}
+
+
+async def test_heartbeat_does_not_wait_for_a_slow_one(script, monkeypatch):
+    async def ask(_verb, heartbeat):
+        script.heartbeats.append(heartbeat)
+        return await asyncio.Future() if len(script.heartbeats) == 1 else LEASE
+
+    monkeypatch.setattr(script, "ask", ask)
+    await script.play([running("1-1"), DOWN])
+    assert script.leases[0] == {"1-1": 104}
