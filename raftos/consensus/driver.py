@@ -43,7 +43,7 @@ from raftos.consensus.snapshots.manager import Copier, HeldSnapshot, Policy, Sna
 from raftos.consensus.snapshots.worker import Worker
 from raftos.consensus.startup import Opened, first_configuration
 from raftos.consensus.sync_times import SyncTimes
-from raftos.consensus.takeover import Takeover
+from raftos.consensus.takeover import AddressCheck, Takeover
 from raftos.errors import NotReady, RaftosError, Unreachable
 from raftos.levels import FIRST_LEVEL
 from raftos.security.tls import Links
@@ -76,6 +76,7 @@ class Driver:
         refused: Callable[[], None] = lambda: None,
         addresses: Mapping[str, str] | None = None,
         version: str = "",
+        check_address: AddressCheck | None = None,
     ) -> None:
         """Set up the driver. `addresses` maps member ids to their last known peer addresses.
 
@@ -84,7 +85,7 @@ class Driver:
         """
         self._config = config
         self._addresses = PeerAddresses(config, addresses or {})
-        self.takeover = Takeover(config, opened.journal, self._addresses)
+        self.takeover = Takeover(config, opened.journal, self._addresses, check_address)
         self._secrets, self._links, self._refused = secrets, links, refused
         self._min_peer_level = min_peer_level
         self._version = version

@@ -119,6 +119,8 @@ class Holders:
         self._reserved.pop(peer, None)
         self._rivals.pop((peer, about.address), None)
         self.abandoned.discard((peer, about.address))
+        if about.address != self.address_of(peer):  # It was rejected only while the last holder ran.
+            self._copies.pop((peer, about.address), None)
         if peer not in self.known or self.known[peer].boot != boot_of(about):
             self.known[peer] = Holder(about.address, boot_of(about))
         if about.claim:
@@ -137,6 +139,11 @@ class Holders:
         """The ids and addresses of the recently rejected copies."""
         self._copies = {copy: until_s for copy, until_s in self._copies.items() if until_s > time.monotonic()}
         return list(self._copies)
+
+    def copies_to_report(self) -> list[tuple[str, str]]:
+        """The copies, except those of removed members and those that have rejoined under another id."""
+        ids = {holder.address: each for each, holder in self.known.items()}
+        return [(each, at) for each, at in self.copies() if each in self.known and ids.get(at, each) == each]
 
     async def save(self) -> None:
         """Write the file if it has changed. After a failure, as on a full disk, the next call retries."""

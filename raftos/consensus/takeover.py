@@ -1,7 +1,7 @@
 """Takes over this member's id at a start, and stops the process if it turns out to be a copy.
 
-These are rules 3 to 5 of docs/decisions/consensus.md. Linked members also exchange their positions and their
-peers' addresses, so two members that have both moved find each other through a third.
+`identity.py` has the rules. Linked members also exchange their positions and their peers' addresses, so two
+members that have both moved find each other through a third.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 import os
 import random
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from raftos.config import Config
 from raftos.consensus.addresses import PeerAddresses
 from raftos.consensus.base import Duplicate
 from raftos.consensus.holders import Holder, Holders
+from raftos.consensus.identity import Decision, Mover, Replies, decide, proof_of_copy
 from raftos.consensus.journal import Journal
 from raftos.consensus.links.handshake import About, Claim
 from raftos.consensus.links.inquiry import Reply
@@ -30,7 +31,10 @@ from raftos.consensus.raft.core import Core
 
 PROBE_S = 0.25
 """How long a restart waits for its own address, which may drop packets. A later reply still counts."""
-ROUND_S, GRACE_S, GOSSIP_S, SAVE_S = 0.3, 5.0, 2.0, 10.0
+ROUND_S, GOSSIP_S, SAVE_S = 0.3, 2.0, 10.0
+
+AddressCheck = Callable[[], Awaitable[bool]]
+"""Returns whether the daemon will restart, because it should advertise another address."""
 
 log = structlog.get_logger("raftos.consensus")
 
@@ -38,13 +42,15 @@ log = structlog.get_logger("raftos.consensus")
 class Takeover:
     """The guard of a member's transport."""
 
-    def __init__(self, config: Config, journal: Journal, book: PeerAddresses) -> None:
+    def __init__(
+        self, config: Config, journal: Journal, book: PeerAddresses, check_address: AddressCheck | None
+    ) -> None:
         self._config, self._id, self._seeds = config, config.member_id, config.peer_seeds
         self._boot, self._address = os.urandom(8).hex(), config.told_peer_address
         self.holders = Holders(Path(config.data_dir), journal)
         if self._id not in self.holders.known:  # The file is missing, or from before a rejoin.
             self.holders.known = {each: Holder(address) for each, address in book.known.items()}
-        self._book = book
+        self._book, self._check_address = book, check_address
         for peer, holder in self.holders.known.items():
             book.note(peer, holder.address)
         self._former = self.holders.known.setdefault(self._id, Holder(self._address)).address
@@ -146,14 +152,9 @@ class Takeover:
         found = zip(expected, replies, strict=True)
         return {address: reply for address, reply in found if reply and reply.boot != self._boot}
 
-    def _check(self, replies: Mapping[str, Reply]) -> None:
-        """Raise Duplicate if a reply shows that this process is a copy."""
-        for address, reply in replies.items():
-            if reply.member_id == self._id and not reply.is_moving:
-                raise self._duplicate(f"is already running at {address}")
-            objection = reply.objection
-            if objection and (objection.is_outdated or (objection.is_final and not self._core.links)):
-                raise self._duplicate(objection.reason)
+    def _check(self, replies: Replies) -> None:
+        if proof := proof_of_copy(self._id, replies, has_links=bool(self._core.links)):
+            raise self._duplicate(proof)
 
     def _duplicate(self, reason: str) -> Duplicate:
         return Duplicate(
@@ -168,10 +169,9 @@ class Takeover:
         configured = {(each.id, each.peer_address) for each in self._config.voters} - holders.abandoned
         old = {*self._transport.peers.items(), (self._id, self._former), *configured} - holders.abandoned
         given = set(self._seeds or (address for _, address in configured))
-        replies = {} if self._is_alone else await self._reserve(sorted(old))
+        replies, is_apart = ({}, True) if self._is_alone else await self._reserve(sorted(old))
         found = {reply.member_id: address for address, reply in replies.items()}
-        is_apart = [each.is_moving or (self._id, self._former) in each.abandoned for each in replies.values()]
-        if self._is_alone or (replies and all(is_apart)):
+        if is_apart:
             log.warning("the cluster has moved or was copied; its old addresses will not be contacted")
             old |= {(each.id, each.address) for each in self._core.configuration.peers}
             awaited = {*self._core.followers} - found.keys()
@@ -183,43 +183,36 @@ class Takeover:
         self._found(found)
         await holders.save()
 
-    async def _reserve(self, old: list[tuple[str, str]]) -> dict[str, Reply]:
-        """Wait, as for a quorum, until enough members have reserved this id. Returns their replies."""
-        log.info(
-            "asking the other members before using a new address; if all have moved, start with --seeds",
-            old=self._former,
-        )
-        grace_ends_s = time.monotonic() + GRACE_S
+    async def _reserve(self, old: list[tuple[str, str]]) -> tuple[Replies, bool]:
+        """Wait until enough members have reserved this id. Returns the replies, and whether to run apart."""
+        began_s, logged = time.monotonic(), None
         while True:
-            is_late = time.monotonic() >= grace_ends_s
+            waited_s = time.monotonic() - began_s
             seeds = [(self._id, seed) for seed in self._seeds if seed != self._address]
             replies = await self._inquire([*self._movers.items(), *seeds, *old])
-            if self._may_move(replies, is_late=is_late):
+            if (decision := await self._decide(replies, waited_s)).action != "wait":
                 asked = [(reply.member_id, address) for address, reply in replies.items()]
                 replies = await self._inquire(asked, reserves=True)
-                if self._may_move(replies, is_late=is_late):
-                    return replies
+                decision = await self._decide(replies, waited_s)
+            if decision != logged:
+                logged = decision
+                log.info("at a new address", old=self._former, action=decision.action, reason=decision.reason)
+            if decision.action != "wait":
+                return replies, decision.action == "run apart"
             self._probed.set()
             await asyncio.sleep(ROUND_S * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
 
-    def _may_move(self, replies: Mapping[str, Reply], *, is_late: bool) -> bool:
-        self._check(replies)
-        found = {reply.member_id for reply in replies.values()}
-        if any(reply.objection for reply in replies.values()) or self._sees_two_clusters(replies):
-            return False
-        has_witness = any(not reply.is_moving for reply in replies.values())
-        is_majority = len({self._id, *found} & {*self._core.configuration.voters}) >= self._core.majority
-        return found >= self._transport.peers.keys() or (is_late and (has_witness or is_majority))
-
-    def _sees_two_clusters(self, replies: Mapping[str, Reply]) -> bool:
-        """Whether this member was copied together with others, and their originals respond."""
-        processes = {(each.member_id, each.boot) for each in replies.values()}
-        responding = {(each.member_id, at) for at, each in replies.items() if at not in self._seeds}
-        new_seeds = {*self._seeds} - {self._address, *(each.peer_address for each in self._config.voters)}
-        return len(processes) > len(dict(processes)) or any(
-            each.abandoned & responding or (at not in self._seeds and each.copies & new_seeds)
-            for at, each in replies.items()
-        )
+    async def _decide(self, replies: Replies, waited_s: float) -> Decision:
+        """Raises Duplicate. The address is checked last, as a late network may have carried the replies."""
+        seeds, configured = {*self._seeds}, {each.peer_address for each in self._config.voters}
+        mover = Mover(
+            self._id, self._former, {*self._transport.peers}, {*self._core.configuration.voters},
+            seeds=seeds, new_seeds=seeds - configured - {self._address},
+            is_address_outdated=self._check_address is not None and await self._check_address(),
+        )  # fmt: skip
+        if (decision := decide(mover, replies, waited_s)).action == "stop":
+            raise self._duplicate(decision.reason)
+        return decision
 
     async def _gossip(self) -> None:
         """From the first link on, send this member's position and its peers' addresses, and save them."""

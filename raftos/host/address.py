@@ -71,19 +71,23 @@ class MemberAddress(msgspec.Struct):
         return Voter(self.id, self.name, self.peer_address, self.endpoint)
 
 
-def own_address(towards: str = _ROUTE_PROBES[0]) -> str:
-    """Return this host's source address on the route to `towards`, or another without a route, IPv4 first.
+def own_address(towards: str | None = None) -> str:
+    """Return this host's source address on the route to `towards`, else on a default route, else another.
 
     Raises Unreachable if the name cannot be resolved.
     """
+    import psutil
+
     try:
-        targets = [str(each[4][0]) for each in socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)]
+        targets = [] if towards is None else socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)
     except socket.gaierror as error:
         raise Unreachable(f"cannot resolve {towards}: {error.strerror}") from error
-    local = _local_addresses()
-    ipv4 = (each for each in local if ":" not in each and not ip_address(each).is_loopback)
-    others = filter(_is_routable, (*_sources(*_ROUTE_PROBES), *local))
-    return [*_sources(*targets), *ipv4, *others, LOOPBACK][0]
+    down = _local_addresses({name for name, each in psutil.net_if_stats().items() if not each.isup})
+    # A link-local IPv6 address is useless without the other host's name for the interface.
+    local = [each for each in _local_addresses() if _is_routable(each) or each.startswith("169.254.")]
+    local.sort(key=lambda each: (each in down, not _is_routable(each), ":" in each))
+    routed = _sources(*(str(each[4][0]) for each in targets))
+    return [*routed, *filter(_is_routable, _sources(*_ROUTE_PROBES)), *local, LOOPBACK][0]
 
 
 def _sources(*targets: str) -> Iterator[str]:
@@ -97,10 +101,11 @@ def _sources(*targets: str) -> Iterator[str]:
             yield probe.getsockname()[0]
 
 
-def _local_addresses() -> list[str]:
+def _local_addresses(interfaces: set[str] | None = None) -> list[str]:
     import psutil
 
-    found = (each for _, addresses in sorted(psutil.net_if_addrs().items()) for each in addresses)
+    by_name = sorted(psutil.net_if_addrs().items())
+    found = (each for name, own in by_name if interfaces is None or name in interfaces for each in own)
     return [each.address for each in found if each.family in {socket.AF_INET, socket.AF_INET6}]
 
 
@@ -146,7 +151,9 @@ def follow_host(config_file: Path, config: Config, current: str = "") -> Config:
     if not is_detected(config_file, config) or (first := host_of(config)) in (local := _local_addresses()):
         return config
     found = filter(_is_routable, _sources(*_peer_hosts(config), first, *_ROUTE_PROBES))
-    return advertising(config, current if current in local else next(found, current or first))
+    # The default route's address gives way to that of a route to the cluster which has come up since.
+    stays = current in local and current not in _sources(*_ROUTE_PROBES)
+    return advertising(config, current if stays else next(found, current or first))
 
 
 def advertising(config: Config, address: str) -> Config:
@@ -174,6 +181,6 @@ async def can_connect(endpoint: str, timeout_s: float, tls: SSLContext | None = 
         async with asyncio.timeout(timeout_s):
             port = url.port or (443 if url.scheme == "https" else 80)
             _, writer = await asyncio.open_connection(url.hostname, port, ssl=tls)
-        writer.close()
+        writer.transport.abort()
         return True
     return False

@@ -38,10 +38,14 @@ class OwnAddress:
             {} if is_local else {"address": self._check, "endpoints": EndpointCheck(member, authority).check}
         )
 
+    async def is_outdated(self) -> bool:
+        await self._check()
+        return self.has_changed.is_set()
+
     async def _check(self) -> None:
         current = host_of(self.config)
         found = host_of(await asyncio.to_thread(follow_host, self._file, self._stored, current))
-        if found != current:
+        if found != current and not self.has_changed.is_set():
             _log.warning("restarting, because this host has another address", before=current, now=found)
             self.has_changed.set()
 

@@ -127,11 +127,13 @@ async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
     while True:
         with suppress(RaftosError):
             status = await core.ask(STATUS, ShowStatus())
-            found = {
-                node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint
-            } or known
+            members = {node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint}
+            # The endpoint that has responded stays as the last choice: the advertised ones may not work.
+            pool = core.open_pool()
+            found = {*members, pool.pick().address.url} if members else known
             if found != known or core.trust.authority != config.authority:
-                core.open_pool().set_members(sorted(found))
+                pool.set_members(sorted(members or found))
+                pool.add_members(sorted(found))
                 known = found
                 config = msgspec.structs.replace(
                     config, endpoints=tuple(sorted(found)), authority=core.trust.authority

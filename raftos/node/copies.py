@@ -20,7 +20,7 @@ def attach(member: Member, takeover: Takeover) -> None:
         return Alarm("DUPLICATE_MEMBER", message, member.roster.name_of(member_id))
 
     member.roster.avoids = takeover.avoids
-    member.warning_sources.append(lambda: [warning(*each) for each in takeover.holders.copies()])
+    member.warning_sources.append(lambda: [warning(*each) for each in takeover.holders.copies_to_report()])
 
 
 def without_originals(member: Member) -> Config:

@@ -266,8 +266,7 @@ async def running(
     certificates, refusals = _certificates(config, secrets), AuthThrottle()
     async with AsyncExitStack() as stack:
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
-        machine = opened.machine
-        stack.callback(machine.close)
+        stack.callback((machine := opened.machine).close)
         _record_start(directory, opened, begun, record)
         driver = Driver(
             config,
@@ -278,6 +277,7 @@ async def running(
             refused=refusals.count_peer,
             addresses=_addresses(machine),
             version=version("raftos-cluster"),
+            check_address=address.is_outdated if address else None,
         )
         probe = LoadSampler(config.data_dir, encrypted=fscrypt.key_id_of(path) is not None)
         member = Member(

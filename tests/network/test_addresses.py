@@ -20,13 +20,16 @@ MEMBERS = ("n1", "n2", "n3")
 class Site:
     def __init__(self, folder, switch):
         self.folder, self.switch, self.daemons = folder, switch, {}
+        self.wrapper = ()
 
     def spawn(self, name, *arguments, **streams):
         environment = {key: value for key, value in os.environ.items() if not key.startswith("RAFTOS_")}
         environment |= {"RAFTOS_TASK_USER": getpass.getuser(), "RAFTOS_TASK_UID_BASE": "0"}
         environment["RAFTOS_HOME"] = str(self.folder / name)
         with inside(self.switch.namespace(name)):
-            return subprocess.Popen([RAFTOS, *arguments], env=environment, text=True, **streams)
+            return subprocess.Popen(
+                [*self.wrapper, RAFTOS, *arguments], env=environment, text=True, **streams
+            )
 
     def run(self, name, *arguments, check=True):
         with self.spawn(name, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -50,17 +53,25 @@ class Site:
             added = [f"{address}/64", "nodad"] if ":" in address else [f"{address}/24"]
             subprocess.run([*ip, "add", *added, "dev", "eth0"], check=True)
 
-    def create(self, **options):
+    def create(self, members=MEMBERS, **options):
         made = json.loads(self.run("n1", "init", "--name", "n1", "--prepare", "-o", "json"))
         self.start("n1")
         self.wait("n1 leads", lambda status: status["leader"])
-        for name in MEMBERS[1:]:
+        for name in members[1:]:
             self.run(name, *made["join"].split()[1:], "--name", name, "--prepare", *options.get(name, ()))
             self.start(name)
+        followers = len(members) - 1
         self.wait(
-            "all vote", lambda status: [each["role"] for each in status["nodes"]].count("follower") == 2
+            "all vote",
+            lambda status: [each["role"] for each in status["nodes"]].count("follower") == followers,
         )
         return made["endpoint"]
+
+    def add_agent(self, endpoint):
+        token = self.run("n1", "token", "create", "--role", "admin")
+        self.run("a1", "login", endpoint, "--token", token)
+        self.start("a1", "--agent", "--name", "a1")
+        self.wait("the agent has joined", lambda status: "a1" in [each["name"] for each in status["nodes"]])
 
     def wait(self, what, holds, at="n1"):
         wait_until(what, lambda: holds(json.loads(self.run(at, "status", "-o", "json", check=False))), 60)
@@ -98,11 +109,7 @@ def site(tmp_path):
 def test_hosts_reboot_with_new_addresses_one_after_another(site, prefix):
     for number, name in enumerate([*MEMBERS, "a1"], 1):
         site.set_address(name, f"{prefix}{number}")
-    endpoint = site.create()
-    token = site.run("n1", "token", "create", "--role", "admin")
-    site.run("a1", "login", endpoint, "--token", token)
-    site.start("a1", "--agent", "--name", "a1")
-    site.wait("the agent has joined", lambda status: len(status["nodes"]) == 4)
+    site.add_agent(site.create())
     for name, number in (("n3", 13), ("n1", 11 if ":" in prefix else 3), ("n2", 12), ("a1", 14)):
         if name == "a1":
             saved = site.folder / "a1/member/member.json"

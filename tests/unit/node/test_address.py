@@ -3,7 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from raftos.errors import InvalidInput
 from raftos.host import address
+from raftos.host.home import Home
+from raftos.host.relocation import relocate
 from tests.unit.api.harness import members_config
 
 NAT = "203.0.113.7"
@@ -47,3 +50,14 @@ def test_edited_or_overridden_address_counts_as_given(config, tmp_path, monkeypa
 def test_given_address_changes_only_what_is_advertised(config, given, endpoint, peer):
     expected = replace(config, advertised_endpoint=f"https://{endpoint}", advertised_peer_address=peer)
     assert address.advertising(config, given) == expected
+
+
+def test_unmounted_data_is_not_replaced_by_an_old_local_directory(config, tmp_path):
+    (home := tmp_path / "home").mkdir()
+    (home / "data").mkdir()
+    (home / "secret").touch()
+    config = replace(config, data_dir=str(tmp_path / "mnt/data"), secret_file=str(home / "secret"))
+    with pytest.raises(InvalidInput):
+        relocate(Home(home), config)
+    (tmp_path / "mnt/data").mkdir(parents=True)
+    assert relocate(Home(home), config) == config
