@@ -136,13 +136,23 @@ class Agent:
         """Whether the attempt is assigned to this node and has not ended."""
         return self._attempts.holds(run)
 
-    def interrupt(self, min_grace_s: float = 0.0) -> float:
-        """Stop the tasks with at least this stop timeout, as a shutdown does. Returns the longest timeout."""
-        graces = {run: grace_s for run, grace_s in self._attempts.graces.items() if grace_s >= min_grace_s}
-        for run, grace_s in graces.items():
-            self._preparations.abandon(run, "its node shut down")
-            self.supervisor.stop(run, grace_s, "lost")
-        return max(graces.values(), default=0.0)
+    @property
+    def stop_timeouts(self) -> dict[str, float]:
+        """The stop timeout of each running attempt, in seconds."""
+        return self._attempts.graces
+
+    def interrupt(self, run: str, reason: str) -> None:
+        """Stop an attempt with its stop signal and timeout, for a cause that is not the task's. Idempotent.
+
+        A job stores its checkpoint. The attempt is reported as lost whatever its exit code, so the task is
+        queued again. `reason` is reported if its command has not started yet.
+        """
+        self._preparations.abandon(run, reason)
+        self.supervisor.stop(run, self._attempts.grace_of(run), "lost")
+
+    def stop_starting(self) -> None:
+        """Hand every attempt that has not started back to the cluster, until this agent exits."""
+        self._attempts.is_closed = True
 
     async def run(self) -> None:
         """Run the agent until cancelled. Commands then keep running until their leases expire."""

@@ -133,6 +133,8 @@ class Attempts:
         self._gpus = gpus
         self._pick_ports = pick_ports
         self._held: dict[str, Held] = {}
+        self.is_closed = False
+        """Whether attempts are handed back instead of started."""
 
     @property
     def has_queued(self) -> bool:
@@ -309,7 +311,7 @@ class Attempts:
             (run, held) for run, held in self._held.items()
             if held.state == "waiting" and held.granted and held.until_s >= now_s + MIN_LEASE_S
         ]  # fmt: skip
-        if not ready:
+        if not ready or self.is_closed:
             return
         free = dict(self._capacity)
         for held in self._held.values():
@@ -329,8 +331,9 @@ class Attempts:
 
     def _return_overdue(self, now_s: float) -> None:
         """Hand back to the leader, as not started, attempts that have waited too long for capacity."""
+        max_queued_s = 0.0 if self.is_closed else MAX_QUEUED_S
         for held in self._held.values():
-            if held.state == "waiting" and held.granted and now_s >= held.since_s + MAX_QUEUED_S:
+            if held.state == "waiting" and held.granted and now_s >= held.since_s + max_queued_s:
                 held.state = "ended"
                 held.end = Ended(held.attempt.task, held.attempt.attempt, started=False)
 

@@ -1,12 +1,19 @@
-"""Stops the tasks of a daemon whose container ends with it, before the kernel kills them."""
+"""Stops the tasks of a daemon whose container or host ends with it, while they can still use the network.
+
+Any other exit leaves the tasks running, for the next daemon to adopt.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import socket
+import subprocess
+from contextlib import suppress
 
 import structlog
 
+from raftos.agent import programs
 from raftos.agent.agent import Agent
 from raftos.agent.attempts import GRACE_S
 from raftos.agent.heartbeats import ANNOUNCE_S, DRAIN_POLL_S
@@ -15,11 +22,30 @@ from raftos.agent.supervisor.run import boot_s
 
 INITS = ("tini", "docker-init", "podman-init", "catatonit", "dumb-init")
 """Programs that exit when their first child does."""
+SYSTEMCTL_S = 10.0
+EXIT_S = 30.0
+"""The time that the daemon needs after its tasks, to report them and exit."""
 
 _log = structlog.get_logger(__name__)
 
 
-def is_container_command() -> bool:
+async def is_node_ending() -> bool:
+    """Whether the tasks cannot outlive this daemon, which is about to exit."""
+    return _is_container_command() or await _is_host_stopping()
+
+
+async def _is_host_stopping() -> bool:
+    if "INVOCATION_ID" not in os.environ:  # systemd sets it for the processes of a unit.
+        return False
+    try:
+        state = await programs.run(["systemctl", "show", "--property=SystemState"], SYSTEMCTL_S)
+    except (OSError, subprocess.SubprocessError) as error:
+        _log.warning("cannot tell whether the host shuts down, so tasks keep running", reason=repr(error))
+        return False
+    return state.strip() == "SystemState=stopping"
+
+
+def _is_container_command() -> bool:
     """Whether this process is the first of a container, apart from its init."""
     pid = os.getpid()
     while (stat := procfs.read_stat(pid)) and (parent := stat.parent):
@@ -32,23 +58,44 @@ def is_container_command() -> bool:
 
 async def stop_slow_tasks(agent: Agent, drain_s: float) -> None:
     """During a drain, signal each task whose stop timeout would end more than `GRACE_S` after it."""
+    _extend_stop_timeout(drain_s)
     end_s = boot_s() + drain_s + GRACE_S
     while True:
-        agent.interrupt(min_grace_s=end_s - boot_s())
+        _interrupt(agent, min_timeout_s=end_s - boot_s())
         await asyncio.sleep(DRAIN_POLL_S)
 
 
 async def stop_remaining_tasks(agent: Agent) -> None:
-    """Signal all tasks, wait for their stop timeouts at most, and report them as lost."""
-    if not agent.running:
+    """Start no more tasks, signal those that run, wait for their stop timeouts at most, and report them."""
+    if not (agent.running or agent.heartbeats.registered.is_set()):
         return
-    _log.info("stopping the tasks, which cannot outlive this container", tasks=agent.running)
+    _log.info("stopping the tasks, because this node shuts down", tasks=agent.running)
+    agent.stop_starting()
     reporting = asyncio.create_task(agent.heartbeats.drain())
-    deadline_s = boot_s() + agent.interrupt()
+    longest_s = max(agent.stop_timeouts.values(), default=0.0)
+    _extend_stop_timeout(longest_s)
+    deadline_s = boot_s() + longest_s
     try:
-        while agent.running and boot_s() < deadline_s:
+        while _interrupt(agent) and boot_s() < deadline_s:  # noqa: ASYNC110 - once per process
             await asyncio.sleep(DRAIN_POLL_S)
-            agent.interrupt()  # One that was queued here may have started.
         await asyncio.wait([reporting], timeout=ANNOUNCE_S)
     finally:
         reporting.cancel()
+
+
+def _interrupt(agent: Agent, min_timeout_s: float = 0.0) -> bool:
+    """Interrupt the tasks with at least this stop timeout, and return whether there are any."""
+    runs = [run for run, timeout_s in agent.stop_timeouts.items() if timeout_s >= min_timeout_s]
+    for run in runs:
+        agent.interrupt(run, "its node shut down")
+    return bool(runs)
+
+
+def _extend_stop_timeout(wait_s: float) -> None:
+    """Ask systemd not to kill this daemon during a wait (sd_notify(3)). The unit needs `NotifyAccess`."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        message = b"EXTEND_TIMEOUT_USEC=%d" % ((wait_s + EXIT_S) * 1e6)
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifier:
+            notifier.sendto(
+                message, socket.MSG_DONTWAIT, f"\0{address[1:]}" if address[0] == "@" else address
+            )

@@ -23,7 +23,7 @@ from raftos.agent.heartbeats import RETRY_S, first_of
 from raftos.agent.lease_renewer import save_endpoints
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
-from raftos.agent.shutdown import is_container_command, stop_remaining_tasks, stop_slow_tasks
+from raftos.agent.shutdown import is_node_ending, stop_remaining_tasks, stop_slow_tasks
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.background import Jobs
@@ -44,7 +44,7 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     """Run the agent until SIGTERM or SIGINT. Raises StartupError.
 
     With `drain_timeout_s` it drains first, unless a second signal arrives. After the agent exits, its
-    remaining tasks keep running until their leases expire; in a container, it stops them first.
+    remaining tasks keep running until their leases expire. If its container or host ends too, it stops them.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -69,12 +69,12 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     _log.info("serving tasks", cluster=config.cluster)
     try:
         await _wait_for_stop(agent, stop, effective.ready_file)
-        if is_container := is_container_command():
+        stop.clear()
+        if is_ending := await is_node_ending():
             jobs.start("shutdown", lambda: stop_slow_tasks(agent, effective.drain_timeout_s))
         if effective.drain_timeout_s:
-            stop.clear()
             await _drain(agent, stop, effective.drain_timeout_s)
-        if is_container:
+        if is_ending:
             await stop_remaining_tasks(agent)
     finally:
         await jobs.stop()

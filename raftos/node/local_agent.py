@@ -29,7 +29,7 @@ from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import CallAgent, NodeRouter
 from raftos.agent.settings import Settings, holder_of
-from raftos.agent.shutdown import is_container_command, stop_remaining_tasks
+from raftos.agent.shutdown import is_node_ending, stop_remaining_tasks
 from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
@@ -97,7 +97,7 @@ class LocalAgent:
         self._agent.locks.acquire()  # Also without tasks, it may have homes and volumes.
         try:
             yield
-            if is_container_command() and not (repair_due and repair_due.is_set()):
+            if self._takes_tasks and not (repair_due and repair_due.is_set()) and await is_node_ending():
                 await stop_remaining_tasks(self._agent)
         finally:
             await jobs.stop()

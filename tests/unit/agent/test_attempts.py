@@ -158,3 +158,11 @@ def test_attempt_with_a_lease_starts_only_on_its_own_grant() -> None:
     assert executor.done == []
     attempts.apply_response(Sync(agent="a"), 11, Told(granted=(Attempt("1", 1),)), 11)
     assert executor.done == [("start", "1-1", (), 14)]
+
+
+def test_closed_node_hands_attempts_back_instead_of_starting_them() -> None:
+    attempts, executor = make_attempts()
+    attempts.is_closed = True
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 10)
+    assert executor.done == []
+    assert attempts.report() == ((), (), (Ended("1", 1, started=False),))
