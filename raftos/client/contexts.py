@@ -241,7 +241,7 @@ def environment_token() -> str:
         raise InvalidInput(f"cannot read the token in {file} (RAFTOS_TOKEN_FILE): {error}") from error
     if not token:
         raise InvalidInput(
-            f"{file} is empty (RAFTOS_TOKEN_FILE); write the output of `raftos token show` to it"
+            f"{file} is empty (RAFTOS_TOKEN_FILE); write a token from `raftos token create` to it"
         )
     return token
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 import msgspec
 
 DRAFT = ".new"
 """The suffix of the temporary file that an atomic write fills and then renames over its target."""
+MAX_SINGLE_SYNCS = 16
+"""More files are synced with their whole filesystem, which also waits for the writes of other programs."""
 
 
 def write_file(file: Path, content: bytes) -> None:
@@ -55,5 +59,40 @@ def sync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_paths(paths: Collection[Path]) -> None:
+    """Make files and directories durable, as far as their filesystem supports that. Raises OSError."""
+    if sys.platform == "linux" and len(paths) > MAX_SINGLE_SYNCS:
+        folders = {path.parent for path in paths}
+        for folder in {each.stat().st_dev: each for each in folders}.values():
+            _sync(folder, sync_filesystem)
+    else:
+        for path in paths:
+            _sync(path, os.fsync)
+
+
+def sync_filesystem(descriptor: int) -> None:
+    """Linux's syncfs(2). Raises OSError, also for a write error since the descriptor was opened."""
+    import ctypes
+
+    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _sync(path: Path, call: Callable[[int], None]) -> None:
+    try:
+        descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
+    except PermissionError:  # It is write-only; on Windows, it is read-only or a directory.
+        if sys.platform != "win32":
+            os.sync()
+        return
+    try:
+        call(descriptor)
+    except OSError as error:
+        if error.errno not in {errno.EINVAL, errno.ENOTSUP, errno.ENOSYS}:
+            raise OSError(error.errno, error.strerror, str(path)) from error
     finally:
         os.close(descriptor)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.common.durable import write_file
+from raftos.common.durable import sync_paths, write_file
 from raftos.common.textinput import read_bytes
 from raftos.errors import Conflict, InvalidInput, TooLarge
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
@@ -136,6 +136,7 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
     for file, value in changed.items():
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(value)
+    sync_paths({*filter(Path.is_file, changed), *(file.parent for file in changed)})
     run.output.data({"files": [str(file) for file in files]}, lambda: "\n".join(map(str, changed)) or None)
     run.output.say(f"{len(changed)} written, {len(files) - len(changed)} unchanged.")
 

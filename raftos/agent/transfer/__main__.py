@@ -7,7 +7,6 @@ complete and durable. Every step can be repeated.
 
 from __future__ import annotations
 
-import ctypes
 import io
 import json
 import os
@@ -28,7 +27,7 @@ from raftos.agent.transfer.unpack import Unpacker, require_room
 from raftos.agent.trees import remove_tree
 from raftos.backup.cipher import Cipher
 from raftos.client import Client
-from raftos.common.durable import sync_folder
+from raftos.common.durable import sync_filesystem, sync_folder
 from raftos.errors import RaftosError
 from raftos.launcher.api import Api, JobError
 from raftos.state.domains.tasks.instance import STAGING, TRANSFER_KEY, TRANSFER_WARNING
@@ -60,8 +59,10 @@ def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> Non
         require_room(folder, archive.seek(0, io.SEEK_END))
         archive.seek(0)
         unpacker.unpack(decrypted(archive, path))
-    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
-        raise TransferError(f"cannot write to the disk: {os.strerror(ctypes.get_errno())}")
+    try:
+        sync_filesystem(descriptor)
+    except OSError as error:
+        raise TransferError(f"cannot write to the disk: {error.strerror}") from error
     os.close(descriptor)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
@@ -24,7 +24,7 @@ from raftos.client.files.attributes import attributes_of
 from raftos.client.files.dir_sync import Synced, synchronize
 from raftos.client.files.download import Download, Downloaded
 from raftos.client.files.excludes import Excludes
-from raftos.client.files.handles import AsyncReading, AsyncWriting, placed
+from raftos.client.files.handles import AsyncReading, AsyncWriting
 from raftos.client.files.modes import TextMode, WriteMode, only_reads
 from raftos.client.files.objects import Writing, open_object
 from raftos.client.files.remote import Found as Found
@@ -32,6 +32,7 @@ from raftos.client.files.salvage import drop_lost
 from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
 from raftos.client.files.small_downloads import download_small
+from raftos.client.files.staging import Staging
 from raftos.client.files.tree_copy import TreeDownload, TreeUpload
 from raftos.client.files.types import FileStatus as FileStatus
 from raftos.client.files.types import Usage as Usage
@@ -172,7 +173,7 @@ class AsyncFiles:
         progress: Progress | None = None,
         preserve: bool = False,
     ) -> Downloaded:
-        """Download a file to a local path, which is replaced atomically, or to a file object.
+        """Download a file to a local path, which is replaced atomically and durably, or to a file object.
 
         `preserve` gives a local path the stored mode and modification time, if any.
         Raises NotFound, Conflict (a folder), OSError, and subclasses of Unavailable.
@@ -182,8 +183,11 @@ class AsyncFiles:
             if preserve:
                 opened = await self._core.query(Open(path, version), Opened)
                 version, attributes = opened.version, Attributes.from_headers(opened.headers)
-            with placed(Path(to), attributes) as file:
-                return await Download(self._core, path, version, file.write, progress).run()
+            with closing(Staging()) as staging:
+                with staging.open(Path(to), attributes) as file:
+                    done = await Download(self._core, path, version, file.write, progress).run()
+                await asyncio.to_thread(staging.commit)
+            return done
         return await Download(self._core, path, version, to.write, progress).run()
 
     async def get_many(

@@ -6,22 +6,17 @@ import asyncio
 import io
 import logging
 import os
-import sys
 import weakref
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from functools import partial
+from contextlib import suppress
 from hashlib import sha256
-from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, BinaryIO, Self, cast
+from typing import IO, Self, cast
 
 import msgspec
 from blake3 import blake3
 
 from raftos.client.arguments import WrongType
 from raftos.client.core import Core
-from raftos.client.files.attributes import restore
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.chunker import Chunker
 from raftos.client.files.download import read_range
@@ -290,36 +285,3 @@ class AsyncWriting:
 def _warn_unclosed(path: str, pid: int) -> None:
     if pid == os.getpid():
         _log.warning("%r was never closed, so its changes were discarded; open it in a `with` block", path)
-
-
-@contextmanager
-def placed(target: Path, attributes: Attributes | None = None) -> Iterator[BinaryIO]:
-    """Yield a temporary file that atomically replaces `target` unless the block raises."""
-    if target.exists() and not target.is_file():
-        if target.is_dir():
-            raise InvalidInput(f"{target} is a directory; specify a file in it")
-        with target.open("wb") as device:
-            yield device
-        return
-    target = Path(os.path.realpath(target))  # Replace a symlink's target, not the link.
-    # A random name: the target's name plus a suffix may be too long, and PIDs collide between containers that
-    # share a directory.
-    part = target.with_name(f".raftos-{os.urandom(8).hex()}.part")
-    try:
-        # If a mode is to be restored, only the owner can read the temporary file until that mode is set.
-        is_private = attributes is not None and attributes.mode is not None
-        with open(part, "xb", opener=partial(os.open, mode=0o600 if is_private else 0o666)) as file:
-            if sys.platform != "win32":
-                with suppress(FileNotFoundError, PermissionError):
-                    former = target.stat()
-                    if not is_private:
-                        os.fchmod(file.fileno(), former.st_mode & 0o777)
-                    # Keep the replaced file's owner and group, so that they can still read the new file.
-                    os.fchown(file.fileno(), former.st_uid, former.st_gid)
-            yield file
-        if attributes is not None:
-            restore(part, attributes)
-        part.replace(target)
-    finally:
-        with suppress(FileNotFoundError):
-            part.unlink()

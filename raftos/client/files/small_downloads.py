@@ -10,12 +10,13 @@ from pathlib import Path
 
 from raftos.client.core import Core
 from raftos.client.files.download import Downloaded
-from raftos.client.files.handles import placed
+from raftos.client.files.staging import Staging
 from raftos.errors import RaftosError
 from raftos.rpc.chunks import GET_MANY, MAX_READ_FILES, GetMany, ReadFile
 from raftos.state.domains.files import Attributes
 
 BATCHES_IN_FLIGHT = 3
+FILES_PER_SYNC = 240
 
 Item = tuple[str, Path]
 
@@ -28,32 +29,55 @@ async def download_small(
     starts, writing = iter(range(0, len(items), MAX_READ_FILES)), asyncio.Lock()
     has_ended = False
 
-    def write(batch: Sequence[Item], found: dict[str, ReadFile]) -> None:
+    def write(staging: Staging, batch: Sequence[Item], found: dict[str, ReadFile]) -> dict[Item, Downloaded]:
+        written = {}
         for path, to in batch:
+            if (file := found.get(path)) and _stage(staging, file, to, preserve=preserve):
+                written[path, to] = Downloaded(path, file.version, len(file.content), file.sha256)
             if has_ended:
-                return
-            if (file := found.get(path)) and file.sha256 in {"", sha256(file.content).hexdigest()}:
-                with suppress(OSError, RaftosError):
-                    to.parent.mkdir(parents=True, exist_ok=True)
-                    with placed(to, Attributes.from_headers(file.headers) if preserve else None) as local:
-                        local.write(file.content)
-                    done[path, to] = Downloaded(path, file.version, len(file.content), file.sha256)
+                staging.close()
+                break
+        return written
 
-    async def work() -> None:
+    async def commit(staging: Staging, written: dict[Item, Downloaded]) -> None:
+        with suppress(OSError):
+            await asyncio.to_thread(staging.commit)
+            done.update(written)
+        for item in filter(done.__contains__, written):
+            report(done[item].size_bytes)
+
+    async def work(staging: Staging) -> None:
+        written: dict[Item, Downloaded] = {}
         with suppress(RaftosError, UnicodeError):  # Such as from a member older than 0.5.
             for start in starts:
                 batch = items[start : start + MAX_READ_FILES]
                 response = await core.ask(GET_MANY, GetMany([path for path, _ in batch]))
+                found = {each.path: each for each in response.items}
                 async with writing:  # More threads would only compete for the GIL.
-                    await asyncio.to_thread(write, batch, {each.path: each for each in response.items})
-                for item in filter(done.__contains__, batch):
-                    report(done[item].size_bytes)
+                    written |= await asyncio.to_thread(write, staging, batch, found)
+                if len(written) >= FILES_PER_SYNC:
+                    await commit(staging, written)
+                    written = {}
+        await commit(staging, written)
 
-    workers = [asyncio.create_task(work()) for _ in range(BATCHES_IN_FLIGHT)]
+    workers = {
+        asyncio.create_task(work(each)): each for each in [Staging() for _ in range(BATCHES_IN_FLIGHT)]
+    }
     try:
         await asyncio.gather(*workers)
     finally:
         has_ended = True
-        for worker in workers:
+        for worker, staging in workers.items():
             worker.cancel()
+            staging.close()
     return done
+
+
+def _stage(staging: Staging, file: ReadFile, to: Path, *, preserve: bool) -> bool:
+    if file.sha256 in {"", sha256(file.content).hexdigest()}:
+        with suppress(OSError, RaftosError):
+            to.parent.mkdir(parents=True, exist_ok=True)
+            with staging.open(to, Attributes.from_headers(file.headers) if preserve else None) as local:
+                local.write(file.content)
+            return True
+    return False

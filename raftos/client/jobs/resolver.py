@@ -9,9 +9,10 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
+from raftos.client.files.staging import Staging
 from raftos.common.home import home
 from raftos.errors import InvalidInput, RaftosError, needs_extra
 
@@ -25,16 +26,19 @@ def resolve_once(key: tuple[object, ...], resolve: Callable[[Path], bytes]) -> b
     settings = sorted((name, value) for name, value in os.environ.items() if name.startswith("UV_"))
     cached = home() / "job-locks" / hashlib.sha256(repr((*key, settings)).encode()).hexdigest()
     with suppress(FileNotFoundError):
-        return cached.read_bytes()
+        # Versions before 0.7.0 did not sync it, so a power cut may have left it empty or with zeros.
+        if (content := cached.read_bytes()) and b"\0" not in content:
+            return content
     import tempfile
 
     home().mkdir(mode=0o700, parents=True, exist_ok=True)
     cached.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         resolved = resolve(Path(directory))
-    draft = cached.with_suffix(f".{os.urandom(8).hex()}")  # Several clients may resolve concurrently.
-    draft.write_bytes(resolved)
-    draft.replace(cached)
+    with closing(Staging()) as staging:
+        with staging.open(cached) as file:
+            file.write(resolved)
+        staging.commit()
     return resolved
 
 

@@ -21,6 +21,7 @@ from typing import IO
 
 from raftos.client.machines import collect
 from raftos.client.sessions.streams import WRITE_BYTES
+from raftos.common.durable import sync_paths
 from raftos.errors import InvalidInput, NotFound, RaftosError
 from raftos.rpc.machines import Execution
 
@@ -40,6 +41,7 @@ part=$(mktemp -d "$parent.raftos-XXXXXX")
 trap 'find "$part" -type d ! -perm -700 -exec chmod u+rwx {{}} ";"; rm -rf "$part"' EXIT
 tar -xpf - --no-same-owner --warning=no-timestamp -C "$part"
 rm "$part/complete"
+sync -f "$part" 2>/dev/null || true
 [ ! -d "$part/item" ] || chmod u+w "$part/item"
 [ -d "$to" ] || {{ mv -fT "$part/item" "$to"; exit; }}
 chmod --reference="$to" "$part/item"
@@ -151,6 +153,7 @@ def _pack(source: Path, file: IO[bytes]) -> None:
 def _unpack(item: Path, file: IO[bytes]) -> None:
     """Unpack the archive's first member as `item`. Each other one must be in a directory unpacked before."""
     directories: dict[str, tuple[Path, tarfile.TarInfo]] = {}
+    files = []
     with tarfile.open(fileobj=file, mode="r|") as archive:
         for member in archive:
             parent, name = posixpath.split(member.name)
@@ -169,11 +172,13 @@ def _unpack(item: Path, file: IO[bytes]) -> None:
                 with path.open("xb") as copy:
                     shutil.copyfileobj(content, copy)
                 _set_attributes(path, member)
+                files.append(path)
             else:
                 raise _special(member.name)
     for path, member in reversed(directories.values()):
         _set_attributes(path, member)
     file.read()  # The padding after the last member.
+    sync_paths(files)  # Before they replace others.
 
 
 def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -292,15 +293,18 @@ def test_sync_skips_an_unreadable_directory(tmp_path: Path, monkeypatch: pytest.
 
 def test_temporary_download_names_do_not_collide(tmp_path: Path) -> None:
     """Two copies of the module simulate two containers with the same PID and counters."""
-    specification = importlib.util.find_spec("raftos.client.files.handles")
+    specification = importlib.util.find_spec("raftos.client.files.staging")
     assert specification is not None
     assert specification.loader is not None
     one, other = (importlib.util.module_from_spec(specification) for _ in range(2))
     for container in (one, other):
         specification.loader.exec_module(container)
-    with one.placed(tmp_path / "a") as first, other.placed(tmp_path / "b") as second:
+    stagings = one.Staging(), other.Staging()
+    with stagings[0].open(tmp_path / "a") as first, stagings[1].open(tmp_path / "b") as second:
         first.write(b"first")
         second.write(b"2nd")
+    for each in stagings:
+        each.commit()
     assert [(tmp_path / name).read_bytes() for name in "ab"] == [b"first", b"2nd"]
 
 
@@ -362,3 +366,28 @@ def test_sync_warns_about_what_it_skips(tmp_path, caplog) -> None:
         [skipped] = client.files.sync(local, "/copy").skipped
     [message] = caplog.messages
     assert repr(skipped.path) in message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 5, 60])
+def test_download_is_synced_before_it_replaces_a_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    """A sync that fails shows the order, and that no temporary file remains."""
+
+    def fail(_descriptor: int) -> None:
+        raise OSError(errno.EIO, "failed")
+
+    (local := tmp_path / "local").mkdir()
+    items = [(f"/{number}", local / str(number)) for number in range(count)]
+    with Client() as client:
+        client.files.put_many([(path, b"new") for path, _ in items])
+        for _, file in items:
+            file.write_bytes(b"old")
+        with monkeypatch.context() as patch:
+            patch.setattr("raftos.common.durable.sync_filesystem", fail)
+            patch.setattr("raftos.common.durable.os", SimpleNamespace(**{**vars(os), "fsync": fail}))
+            assert all(isinstance(each, RaftosError) for each in client.files.get_many(items))
+        assert [file.read_bytes() for file in local.iterdir()] == [b"old"] * count
+        client.files.get_many(items)
+    assert [file.read_bytes() for file in local.iterdir()] == [b"new"] * count

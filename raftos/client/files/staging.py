@@ -1,0 +1,72 @@
+"""Replaces local files so that each has its old or its new content, even after a power cut."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from raftos.client.files.attributes import restore
+from raftos.common.durable import sync_paths
+from raftos.errors import InvalidInput
+from raftos.state.domains.files import Attributes
+
+
+class Staging:
+    """Temporary files that `commit` syncs together and renames. `close` deletes the others, on any thread."""
+
+    def __init__(self) -> None:
+        self._parts: dict[Path, tuple[Path, Attributes | None]] = {}
+
+    @contextmanager
+    def open(self, target: Path, attributes: Attributes | None = None) -> Iterator[BinaryIO]:
+        """Yield a file that will replace `target`, unless the block raises. A device is written directly."""
+        if target.exists() and not target.is_file():
+            if target.is_dir():
+                raise InvalidInput(f"{target} is a directory; specify a file in it")
+            with target.open("wb") as device:
+                yield device
+            return
+        target = Path(os.path.realpath(target))  # Replace a symlink's target, not the link.
+        # A random name: the target's name plus a suffix may be too long, and PIDs collide between containers
+        # that share a directory.
+        part = target.with_name(f".raftos-{os.urandom(8).hex()}.part")
+        # If a mode is to be restored, only the owner can read the temporary file until that mode is set.
+        is_private = attributes is not None and attributes.mode is not None
+        try:
+            with open(part, "xb", opener=partial(os.open, mode=0o600 if is_private else 0o666)) as file:
+                if sys.platform != "win32":
+                    with suppress(FileNotFoundError, PermissionError):
+                        former = target.stat()
+                        if not is_private:
+                            os.fchmod(file.fileno(), former.st_mode & 0o777)
+                        # Keep the replaced file's owner and group, so that they can still read the new file.
+                        os.fchown(file.fileno(), former.st_uid, former.st_gid)
+                yield file
+            self._parts[part] = target, attributes
+        except BaseException:
+            part.unlink(missing_ok=True)
+            raise
+
+    def commit(self) -> None:
+        """Put the files in place durably. Blocks. Raises OSError, and may then have replaced only some."""
+        parts = self._parts.copy()
+        try:
+            sync_paths(parts)
+            for part, (target, attributes) in parts.items():
+                if attributes is not None:
+                    restore(part, attributes)
+                part.replace(target)
+                self._parts.pop(part, None)
+            sync_paths({target.parent for target, _ in parts.values()})
+        finally:
+            self.close()
+
+    def close(self) -> None:
+        with suppress(KeyError):
+            while True:
+                self._parts.popitem()[0].unlink(missing_ok=True)
