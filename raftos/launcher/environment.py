@@ -16,9 +16,10 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
+from raftos.launcher import unsynced
 from raftos.launcher.api import JobError
 from raftos.launcher.files import StagedFiles
 from raftos.launcher.layout import UV_OPTIONS_FILE, UV_VARIABLE, VERSION_VARIABLES, FileTable, Project
@@ -78,16 +79,51 @@ def _entry_of(table: FileTable) -> Path:
 @contextmanager
 def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> Iterator[Path]:
     entry = _entry_of(table)
+    unsynced.recover(cache_directory("unsynced"), lambda name: _discard(entry.with_name(name)), _caches)
     with (entry / "in-use").open("w") as in_use:
         fcntl.flock(in_use, fcntl.LOCK_SH)
         with (entry / "installing").open("w") as installing:
             fcntl.flock(installing, fcntl.LOCK_EX)
-            if not ((entry / "ready").exists() and (entry / "venv/bin/python3").exists()):
+            if not _is_ready(entry):
                 evict_unused(entry.parent)
-                staged.extract(table, entry)
-                _install(entry, work)
+                with _writing(entry):
+                    staged.extract(table, entry)
+                    _install(entry, work)
             (entry / "ready").touch()
         yield entry / "venv"
+
+
+def _is_ready(entry: Path) -> bool:
+    python, settings = entry / "venv/bin/python3", entry / "venv/pyvenv.cfg"
+    if not ((entry / "ready").exists() and python.exists() and settings.exists()):
+        return False
+    if not settings.read_bytes().strip(b"\0"):  # Versions before 0.7.0 did not sync, and the power failed.
+        _discard(entry)
+        return False
+    # A distribution upgrade points python3 to another version, which would not find the libraries.
+    name = python.resolve().name
+    return not re.fullmatch(r"python3\.\d+", name) or any(entry.glob(f"venv/lib/{name}*"))
+
+
+def _writing(entry: Path) -> AbstractContextManager[None]:
+    """Guards a block in which uv writes to an environment or to its own cache."""
+    if entry.is_relative_to(Path(os.environ["RAFTOS_RESULT"]).parent) and "UV_CACHE_DIR" not in os.environ:
+        return nullcontext()  # Both are deleted with the attempt.
+    return unsynced.marked(cache_directory("unsynced"), entry.name, _caches())
+
+
+def _caches() -> list[Path]:
+    jobs = cache_directory("jobs")
+    return [jobs, jobs / _uv(jobs, jobs, "cache", "dir", "--color=never").strip()]
+
+
+def _discard(entry: Path) -> None:
+    """Have an environment installed again, and not from uv's cache, whose files it may share."""
+    try:
+        _uv(entry, entry.parent, "cache", "clean", "--force")
+    except JobError:  # An older uv has no such option, and never waits for other processes.
+        _uv(entry, entry.parent, "cache", "clean")
+    (entry / "ready").unlink(missing_ok=True)
 
 
 def install_packages(venv: Path, project: Project, tree: Path) -> None:
@@ -102,14 +138,17 @@ def install_packages(venv: Path, project: Project, tree: Path) -> None:
             with suppress(JobError):
                 _uv(venv, tree, *command, "--offline", **variables)
                 continue
-        _uv(venv, tree, *command, **variables)
+        with _writing(venv.parent):
+            _uv(venv, tree, *command, **variables)
     built.touch()
     os.environ.update({SITE_VARIABLE: str(site), "PATH": f"{site}/bin:{os.environ['PATH']}"})
 
 
 def _install(entry: Path, work: Path) -> None:
+    import shutil
+
     (entry / "ready").unlink(missing_ok=True)
-    venv = entry / "venv"
+    shutil.rmtree(venv := entry / "venv", ignore_errors=True)  # uv would trust the packages in it.
     if (entry / "env.py").exists():
         _uv(venv, entry, "sync", "--frozen", "--active", "--script", "env.py")
         return
@@ -134,9 +173,9 @@ def _install(entry: Path, work: Path) -> None:
         (site / "raftos-project.pth").write_text(_SITE_HOOK)
 
 
-def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> None:
+def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> str:
     done = subprocess.run(
-        [os.environ.get(UV_VARIABLE, "uv"), "--quiet", *arguments],
+        [os.environ.get(UV_VARIABLE, "uv"), *["--quiet"] * (arguments[0] != "cache"), *arguments],
         env={"UV_PYTHON_DOWNLOADS": "never", **defaults, **os.environ, "VIRTUAL_ENV": str(venv)},
         cwd=directory,
         capture_output=True,
@@ -146,6 +185,7 @@ def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> None:
     )
     if done.returncode:
         raise JobError(f"cannot install the dependencies: {' '.join(done.stderr.split())}", "uv_failed")
+    return done.stdout
 
 
 def evict_unused(cache: Path) -> None:
