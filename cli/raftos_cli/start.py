@@ -232,7 +232,10 @@ def _prepare_agent(
         known = home.agent()
         if known is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
-        if known is None or through or _is_for_another_cluster(run, home, known):
+        may_stay = known is not None and (not through or (waits and name in {None, known.name}))
+        uses_context = run.context and (through or known is None)
+        has_token = uses_context or _can_read_join_token(run, is_needed=not may_stay)
+        if known is None or (has_token and (through or _is_for_another_cluster(run, home, known))):
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
             try:
                 require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
@@ -255,6 +258,22 @@ def _prepare_agent(
         },
         lambda: f"{known.name} runs tasks of {known.cluster}; its folder is {home.folder}",
     )
+
+
+def _can_read_join_token(run: Invocation, *, is_needed: bool) -> bool:
+    """False, with a warning, if the token's file is missing or empty. An agent that has joined needs none."""
+    from raftos.client import contexts
+
+    try:
+        contexts.environment_token()
+    except InvalidInput as error:
+        problem = error.message.partition("; ")[0]
+        if is_needed:
+            advice = "store the output of `raftos token create --role agent` in that file"
+            raise InvalidInput(f"{problem}; {advice}") from error
+        run.output.warn(f"{problem}; this agent has already joined, and stays in its cluster")
+        return False
+    return True
 
 
 def _has_joined(known: AgentConfig, access: Target) -> bool:

@@ -199,6 +199,8 @@ class Reader:
             if len(header) < _HEADER.size:
                 return None
             time_ms, stream, length = _HEADER.unpack(header)
+            if stream not in {STDOUT, STDERR}:  # A power cut left zeros, so the rest of the file is a gap.
+                return None
             data = self._file.read(length)
             if len(data) < length:
                 return None

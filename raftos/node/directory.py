@@ -14,13 +14,14 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
 import msgspec
 
 from raftos.client.contexts import Target
-from raftos.common.durable import make_folder, write_file
+from raftos.common.durable import make_folder, sync_paths, write_file
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import Config
 from raftos.consensus.base import Expelled
@@ -57,6 +58,8 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
         raise StartupError(
             f"the secret file {path} has to hold {SECRET_BYTES} bytes as hex, or two such lines, nothing else"
         )
+    with suppress(OSError):  # It may just have been written. Without it, no member starts after a power cut.
+        sync_paths([path, path.resolve().parent])
     return secrets
 
 

@@ -6,7 +6,7 @@
     {"run": ID, "forgotten": true}                                                      reported
 
 The record must survive a supervisor crash but not a reboot, which ends all commands, so it is never fsynced.
-A line cut short by a full disk is truncated away; any other incomplete line is skipped on load.
+A line cut short by a full disk is truncated away; any other incomplete or damaged line is skipped on load.
 """
 
 from __future__ import annotations
@@ -31,8 +31,7 @@ class Record:
         """For each command whose end is not yet acknowledged, its merged lines; with `end` once it has
         ended.
         """
-        for line in self._lines():
-            self._apply(line)
+        self._load()
         self._open()
         self._compact()
 
@@ -63,11 +62,17 @@ class Record:
         else:
             self.known.setdefault(line["run"], {}).update(line)
 
-    def _lines(self) -> list[dict[str, Any]]:
-        if not self._file.exists():
-            return []
-        with self._file.open("rb") as file:
-            return [json.loads(line) for line in file if line.endswith(b"}\n")]
+    def _load(self) -> None:
+        is_damaged = False
+        with suppress(FileNotFoundError), self._file.open("rb") as file:
+            for line in file:
+                try:
+                    self._apply(json.loads(line.decode()))
+                except (ValueError, LookupError, AttributeError):
+                    is_damaged = True
+        for known in self.known.values():
+            if is_damaged or "end" not in known:  # If its first line is lost, assume that a reboot ended it.
+                known.setdefault("boot", "")
 
     def _compact(self) -> None:
         """Rewrite the file without the commands whose end was acknowledged; on a full disk, leave it."""

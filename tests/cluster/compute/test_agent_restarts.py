@@ -188,6 +188,53 @@ def test_stopping_member_container_signals_its_tasks(tmp_path):
         assert (tmp_path / "saved").exists()
 
 
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_host_shutdown_is_reported_and_a_restart_is_not(node, is_idle):
+    """A script stands in for systemctl; `tests/deploy/test_systemd.py` has the real one."""
+    (node.folder / "systemctl").write_text(f"#!/bin/sh\necho SystemState=$(cat {node.folder}/state)\n")
+    (node.folder / "systemctl").chmod(0o755)
+    unit, tasks = {"INVOCATION_ID": "1", "PATH": f"{node.folder}:{os.environ['PATH']}"}, node.client.tasks
+
+    def stop(state):
+        (node.folder / "state").write_text(state)
+        daemon.terminate()
+        assert daemon.wait(60) == 0
+        return node.client.machines.show(node.name).labels.get("shutting_down")
+
+    daemon = node.start(**unit)
+    script = f"trap 'sleep 4; touch saved; exit 0' INT; {UNTIL_GO}"
+    task = node.submit("true" if is_idle else script, stop_signal="INT", lost_after_s=3600, cpu=0.1)
+    node.wait_for("runs")
+    assert stop("running") is None
+    daemon = node.start(**unit)
+    tasks.wait(node.submit("true", cpu=0.1))
+    assert stop("stopping") == "yes"
+    assert (node.folder / "saved").exists() != is_idle
+    assert [each.state for each in tasks.show(task).attempts] == ["succeeded" if is_idle else "lost"]
+    (node.folder / "go").touch()
+    later = node.submit("true")
+    node.start(**unit)
+    assert [tasks.wait(each).state for each in (task, later)] == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize("token", [None, ""])
+def test_joined_agent_starts_without_its_join_token(cluster, node, token):
+    if token is not None:
+        (node.folder / "token").write_text(token)
+    variables = os.environ | AS_ROOT | {"RAFTOS_TOKEN_FILE": str(node.folder / "token"), "RAFTOS_TOKEN": ""}
+    start, join = (CURRENT.bin / "raftos", "start", "--agent"), ("--join", cluster.members[0].endpoint)
+    new = subprocess.run([*start, *join, "--data-dir", node.folder / "new"], env=variables, check=False)
+    assert new.returncode == 2
+    for more in ((), join):
+        with subprocess.Popen(
+            [*start, *more, "--data-dir", node.folder / "original"], env=variables
+        ) as daemon:
+            try:
+                assert node.client.tasks.wait(node.submit("true"), timeout_s=40).state == "succeeded"
+            finally:
+                daemon.terminate()
+
+
 def warnings(cluster, node):
     return [
         each["message"] for each in cluster.status(cluster.leader())["warnings"] if each["node"] == node.name

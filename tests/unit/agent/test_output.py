@@ -87,3 +87,15 @@ def test_raised_limit_is_bounded_by_size_and_free_space(
         writer.write(STDOUT, bytes(1 << 20), 1)
     writer.close()
     assert sum(piece.missing_bytes for piece in Reader(tmp_path).read(1 << 30)) == lost_mib << 20
+
+
+def test_zeros_from_a_power_cut_are_a_gap(tmp_path: Path) -> None:
+    writer = Writer(tmp_path)
+    for data in (b"kept", b"x" * MIB, b"later"):
+        writer.write(STDOUT, data, 1_000)
+    writer.close()
+    with min(tmp_path.iterdir()).open("r+b") as file:
+        file.seek(13 + len(b"kept"))
+        file.write(bytes(4_096))
+    pieces = [(each.stream, each.data, each.missing_bytes) for each in Reader(tmp_path).read()]
+    assert pieces == [(STDOUT, b"kept", 0), (GAP, b"", MIB), (STDOUT, b"later", 0)]
