@@ -18,6 +18,7 @@ from raftos_cli.common.base import Command, Invocation, pass_invocation
     examples="""
         raftos recover --config /var/lib/raftos/member.json
         raftos recover --config /var/lib/raftos/member.json --yes shop
+        raftos recover --config /var/lib/raftos/member.json --truncate-journal
     """,
 )
 @click.option(
@@ -30,13 +31,27 @@ from raftos_cli.common.base import Command, Invocation, pass_invocation
 @click.option(
     "--yes", "answer", metavar="CLUSTER", help="Confirm with the cluster's name instead of a prompt."
 )
+@click.option(
+    "--truncate-journal",
+    is_flag=True,
+    help="Only discard a damaged end of the journal, and keep all members. This can lose acknowledged "
+    "writes, unless a power cut caused the damage.",
+)
 @pass_invocation
-def recover(run: Invocation, config: Path, answer: str | None) -> None:
+def recover(run: Invocation, config: Path, answer: str | None, truncate_journal: bool) -> None:
     """Recover from permanent quorum loss using one member.
 
     It becomes the only voter. Acknowledged writes that it had not received are lost. All other members are
     removed and must rejoin with new ids. Stop the daemons of all members first.
     """
+    if truncate_journal:
+        value = run_recovery(config, answer, "--truncate-journal")
+        run.output.data(value, lambda: None)
+        run.output.say(
+            f"Discarded {value['size_bytes']} bytes after entry {value['last_index']}. Any acknowledged "
+            "write in them may be lost. Start the members whose journals are intact, then this one."
+        )
+        return
     value = run_recovery(config, answer)
     run.output.data(value, lambda: None)
     lost = len(value["dropped"])
@@ -47,19 +62,18 @@ def recover(run: Invocation, config: Path, answer: str | None) -> None:
     )
 
 
-def run_recovery(config: Path, answer: str | None) -> dict[str, Any]:
+def run_recovery(config: Path, answer: str | None, *options: str) -> dict[str, Any]:
     """Run the recovery, prompting for the cluster's name if `answer` is None. Raises RaftosError."""
     from raftos_cli.common.offline import run_offline
 
     require_confirmation(answer)
     given = () if answer is None else ("--yes", answer)
-    return run_offline("recover", "--config", config, *given, asks=answer is None)
+    return run_offline("recover", "--config", config, *options, *given, asks=answer is None)
 
 
 def require_confirmation(answer: str | None) -> None:
     """Raise InvalidInput if `answer` is None and there is no terminal to prompt on."""
     if answer is None and not sys.stdin.isatty():
         raise InvalidInput(
-            "recovery discards writes that only the lost members had; confirm with --yes CLUSTER, the "
-            "cluster's name"
+            "recovery can discard acknowledged writes; confirm with --yes CLUSTER, the cluster's name"
         )

@@ -2,7 +2,7 @@
 
     python -m raftos snapshot inspect FILE
     python -m raftos snapshot restore FILE --config CONFIG
-    python -m raftos recover --config CONFIG [--yes CLUSTER]
+    python -m raftos recover --config CONFIG [--truncate-journal] [--yes CLUSTER]
 
 The CLI runs these as subprocesses, because it does not import consensus. The result goes to stdout as one
 JSON object, and messages to stderr; an error determines the exit code. `snapshot inspect` also runs on
@@ -27,7 +27,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import msgspec
 
@@ -38,13 +38,18 @@ from raftos.common.sqlite_features import require_sqlite
 from raftos.config import Config, load
 from raftos.consensus import snapshots
 from raftos.consensus.configuration import decode, encode
-from raftos.consensus.journal.storage import FileStorage
+from raftos.consensus.journal import FileStorage, Identity
+from raftos.consensus.journal.tail import Tail, damaged_tail, discard
 from raftos.consensus.quorum_recovery import make_sole_voter
 from raftos.consensus.startup import first_configuration
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.state.adoption import adopt
+from raftos.state.machine import Machine
 from raftos.state.snapshot import copied, require_usable
+
+if TYPE_CHECKING:
+    from raftos.node.directory import DataDirectory
 
 WORDS = ("snapshot", "recover")
 """The offline subcommands of `python -m raftos`; any other arguments run a daemon."""
@@ -132,7 +137,14 @@ def _parser() -> argparse.ArgumentParser:
     recover_.add_argument(
         "--yes", metavar="CLUSTER", help="the cluster's name, to skip the confirmation prompt"
     )
-    recover_.set_defaults(run=lambda options: recover(_config(options.config), options.yes))
+    recover_.add_argument(
+        "--truncate-journal", action="store_true", help="only discard a damaged end of the journal"
+    )
+    recover_.set_defaults(
+        run=lambda options: (truncate_journal if options.truncate_journal else recover)(
+            _config(options.config), options.yes
+        )
+    )
     return parser
 
 
@@ -267,19 +279,8 @@ def recover(
     config: Config, answer: str | None, ask: Callable[[], str] = sys.stdin.readline
 ) -> RecoveredMember:
     """Make a stopped member the only voter, after confirmation by cluster name. Raises RaftosError."""
-    from raftos.node.directory import DataDirectory
-
-    if not (Path(config.data_dir) / "identity.json").exists():
-        raise InvalidInput(f"{config.data_dir} holds no member's data, so there is nothing to recover")
-    with DataDirectory(config) as directory:
-        if answer is None:
-            sys.stderr.write(_warning(config))
-            sys.stderr.flush()
-            answer = ask().strip()
-        if answer != config.cluster:
-            raise InvalidInput(
-                f"{answer!r} is not the name of this cluster, {config.cluster!r}; nothing was changed"
-            )
+    with _stopped_member(config) as directory:
+        _confirm(config, answer, ask, _warning(config))
         # The recovered state may not know newer chunks on disk. Deleting the owner record makes garbage
         # collection keep them for seven days.
         (directory.path / "files" / "owner.json").unlink(missing_ok=True)
@@ -296,5 +297,46 @@ def _warning(config: Config) -> str:
         "are committed, acknowledged or not. All other members are removed, and must rejoin under a\n"
         f"new id{known}. Make sure that none of them is still running.\n"
         "`raftos start --rejoin` brings one back with its file contents, volumes and homes.\n"
-        f"Type the cluster's name, {config.cluster}, to continue: "
     )
+
+
+def truncate_journal(config: Config, answer: str | None, ask: Callable[[], str] = sys.stdin.readline) -> Tail:
+    """Discard the damaged end of a stopped member's journal, after confirmation. Raises RaftosError."""
+    with _stopped_member(config) as directory:
+        with closing(Machine(directory.path / "state", cluster_id=config.cluster_id)) as machine:
+            applied_index = machine.applied_index
+        try:
+            with closing(FileStorage(directory.path / "journal")) as storage:
+                tail = damaged_tail(storage, Identity(config.cluster_id, config.member_id), applied_index)
+                warning = (
+                    f"{config.name} discards the last {tail.size_bytes} bytes of its journal ({tail.file}), "
+                    f"which follow entry {tail.last_index}.\n"
+                    "If a power cut interrupted their write, nothing acknowledged is lost.\n"
+                    "If the disk damaged them later, acknowledged writes and votes can be lost, and members\n"
+                    "can then disagree. raftos cannot tell which happened. Continue only if the members\n"
+                    "with intact journals are no majority.\n"
+                )
+                _confirm(config, answer, ask, warning)
+                discard(storage, tail)
+        except OSError as error:
+            raise StartupError(f"cannot truncate the journal in {directory.path}: {error}") from error
+    return tail
+
+
+def _stopped_member(config: Config) -> DataDirectory:
+    from raftos.node.directory import DataDirectory
+
+    if not (Path(config.data_dir) / "identity.json").exists():
+        raise InvalidInput(f"{config.data_dir} holds no member's data, so there is nothing to recover")
+    return DataDirectory(config)
+
+
+def _confirm(config: Config, answer: str | None, ask: Callable[[], str], warning: str) -> None:
+    if answer is None:
+        sys.stderr.write(f"{warning}Type the cluster's name, {config.cluster}, to continue: ")
+        sys.stderr.flush()
+        answer = ask().strip()
+    if answer != config.cluster:
+        raise InvalidInput(
+            f"{answer!r} is not the name of this cluster, {config.cluster!r}; nothing was changed"
+        )

@@ -16,13 +16,16 @@ class LogLost(StartupError):
 class CorruptJournal(LogLost):
     """Durable journal data failed validation. The files were not modified."""
 
-    def __init__(self, name: str, offset: int, what: str) -> None:
+    def __init__(self, name: str, offset: int, what: str, *, is_in_tail: bool = False) -> None:
+        hint = ". If a power cut did this to most members, see `raftos recover --truncate-journal`"
         super().__init__(
             f"the journal is damaged ({name}, byte {offset}: {what}); nothing was changed, but this member "
-            f"must not run after losing its votes; {REJOIN_ADVICE}"
+            f"must not run after losing its votes; {REJOIN_ADVICE}{hint * is_in_tail}"
         )
         self.name = name
         self.offset = offset
+        self.is_in_tail = is_in_tail
+        """Whether a record of the last segment fails a checksum, as after a write that lost a block."""
 
 
 class WrongIdentity(StartupError):

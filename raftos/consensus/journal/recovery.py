@@ -66,15 +66,19 @@ class Recovery:
 
     def run(self) -> None:
         """Replay all segments, then repair a torn tail. Raises StartupError and OSError."""
-        numbers = sorted(filter(None, map(segment_number, self._storage.names())))
+        if reader := self.replay():
+            self._repair(reader, is_header_torn=self.segment != segment_number(reader.name))
+
+    def replay(self) -> SegmentReader | None:
+        """Replay all segments without modifying any, and return the last one's reader. Raises as `run`."""
+        numbers, reader = sorted(filter(None, map(segment_number, self._storage.names()))), None
         for expected, number in enumerate(numbers, start=numbers[0] if numbers else 1):
             if number != expected:
                 raise CorruptJournal(segment_name(expected), 0, "this segment is missing")
         for number in numbers:
             reader = SegmentReader(self._storage, segment_name(number), is_last=number == numbers[-1])
             self._replay(reader, number)
-        if numbers:
-            self._repair(reader, is_header_torn=self.segment != numbers[-1])
+        return reader
 
     def _replay(self, reader: SegmentReader, number: int) -> None:
         """Replay the records of one segment. Does nothing if the segment's header is torn."""

@@ -146,7 +146,7 @@ class SegmentReader:
         """
         zeros_from = self._zeros_from(self.end)
         if zeros_from > (limit if self.is_last else self.end):
-            raise self.damage(what)
+            raise CorruptJournal(self.name, self.end, what, is_in_tail=self.is_last)
         self.is_torn = zeros_from > self.end
 
     def _accept_torn_marker(self, mark: bytes, end: int) -> None:
@@ -158,7 +158,7 @@ class SegmentReader:
         written = mark.rstrip(b"\0")
         zeros_from = self._zeros_from(self.end)
         if not self.is_last or not END.startswith(written) or zeros_from > end - len(END) + len(written):
-            raise self.damage("a record's end mark is wrong")
+            raise CorruptJournal(self.name, self.end, "a record's end mark is wrong", is_in_tail=self.is_last)
         self.is_unmarked = True
 
     def _zeros_from(self, offset: int) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftos.consensus.journal import records
 from raftos.errors import RaftosError
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.hosts import Hosts
@@ -160,3 +161,30 @@ def test_restore_that_cannot_send_the_contents_raises_an_alarm_until_it_can(tmp_
             (tmp_path / "unmounted").rename(target)
             wait_until("the alarm ends", lambda: not is_raised(), 90)
             assert len(client.files.cat("/file")) == 100_000
+
+
+def test_majority_returns_once_an_unacknowledged_record_is_discarded(tmp_path):
+    with Hosts(tmp_path, 3) as hosts:
+        for number in range(3):
+            hosts.start(number)
+        hosts.wait_for_voters(3)
+        with hosts.client() as client:
+            client.kv.put("acknowledged", "1")
+        hosts.kill(0, 1, 2)
+        for number in (0, 1):
+            segment = max((hosts.directory(number) / "data/journal").iterdir())
+            head, payload, trailer = records.encode(records.ENTRY, 10**6, 1, bytes(512) + b"x" * 1_000)
+            segment.write_bytes(segment.read_bytes().rstrip(b"\0") + head + payload[::-1] + trailer)
+        config = hosts.directory(0) / "member.json"
+        command = "recover", "--truncate-journal", "--config", config
+        damaged = (segment := max((hosts.directory(0) / "data/journal").iterdir())).read_bytes()
+        assert [hosts.run(*command, *more).returncode for more in ((), ("--yes", "wrong"))] == [2, 2]
+        assert segment.read_bytes() == damaged
+        confirmed = *command, "--yes", json.loads(config.read_text())["cluster"]
+        assert [hosts.run(*confirmed).returncode for _ in range(2)] == [0, 4]
+        for number in (2, 0):
+            hosts.start(number)
+        with hosts.client() as client:
+            assert client.kv.get("acknowledged").value == b"1"
+            hosts.start(1)  # With a majority, it repairs itself.
+            hosts.wait_for_voters(3)
