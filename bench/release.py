@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import os
+import sys
 import tempfile
+import time
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -15,6 +18,8 @@ from bench.harness.raftos_cluster import Raftos
 from tests.compat.releases import SECOND, build
 
 ROUNDS, ROUND_S = 16, 2.0
+JOBS, SMALL_FILES = 3, 10_000
+JOB = '# /// script\n# dependencies = ["pandas"]\n# ///\nimport time\nprint(time.time())\n'
 
 
 def rate(op: str, in_flight: int, cluster: Raftos, keys: int = 1_000) -> float:
@@ -42,11 +47,44 @@ def restart_s(cluster: Raftos) -> float:
     return total_s / 3
 
 
+def job_start_s(cluster: Raftos, *, is_cold: bool) -> float:
+    """The mean time from `raftos run` to the first line of a script that needs pandas. Needs uv and an index.
+
+    A cold job has empty caches on its node. The client's lock is cached in both cases.
+    """
+    (script := cluster.folder / "job.py").write_text(JOB)
+
+    def start_s() -> float:
+        with tempfile.TemporaryDirectory(dir=cluster.folder) as empty:
+            caches = empty if is_cold else cluster.folder
+            variables = f"--env=XDG_CACHE_HOME={caches}/cache", f"--env=UV_CACHE_DIR={caches}/uv"
+            began_s = time.time()
+            return float(cluster.cli("run", *variables, str(script))) - began_s
+
+    start_s()
+    return sum(start_s() for _ in range(JOBS)) / JOBS
+
+
+def download_rate(cluster: Raftos) -> float:
+    """Files per second of `fs get -r`, until the command exits."""
+    if not (tree := cluster.folder / "tree").exists():
+        for number in range(SMALL_FILES):
+            (file := tree / str(number // 100) / str(number)).parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(os.urandom(2_000))
+        cluster.cli("fs", "put", "-r", str(tree), "/tree")
+    with tempfile.TemporaryDirectory(dir=cluster.folder) as target:
+        os.sync()  # Otherwise one version would sync what the other has written.
+        return SMALL_FILES / timed(lambda: cluster.cli("fs", "get", "-r", "/tree", target))
+
+
 MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
     "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
     "chat posts, 64 in flight": partial(rate, "post", 64),
     "short tasks": task_rate,
+    "warm job start": partial(job_start_s, is_cold=False),
+    "cold job start": partial(job_start_s, is_cold=True),
+    "download of small files": download_rate,
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
     "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
     "restart to ready": restart_s,
@@ -60,6 +98,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--only", action="append", choices=MEASURES, help="run only these measures")
     arguments = parse_when_idle(parser)
+    os.environ["PATH"] += f":{Path(sys.executable).parent}"  # The release finds uv there too.
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         release = build(arguments.commit, folder / "release")

@@ -36,7 +36,7 @@ class Raftos:
     def __init__(self, folder: Path, python: str = sys.executable) -> None:
         self._program = Path(python).absolute().with_name("raftos")
         folder.mkdir(parents=True)
-        self._folder = folder
+        self.folder = folder
         self._environment = {**os.environ, "RAFTOS_HOME": str(folder)}
         self._environment.pop("RAFTOS_ENDPOINTS", None)
         if python != sys.executable:  # Its members must not import raftos from the working directory.
