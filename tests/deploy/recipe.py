@@ -15,9 +15,9 @@ ANSWERS = {r"(?i)(password|confirmation)[^\n]*: ?$": "correct horse battery", r"
 TIMEOUT_S = 900
 
 
-def recipe_blocks(page, title):
+def recipe_blocks(page, title, root=ROOT):
     """The texts of the code blocks in a page's section, in order."""
-    file = ROOT / "docs" / "operations" / page
+    file = root / "docs" / "operations" / page
     lines = file.read_text().splitlines()
     start = lines.index(f"## {title}")
     end = next(at for at, line in enumerate(lines) if at > start and line.startswith("## "))
