@@ -316,6 +316,9 @@ VOLUME_PATHS_SINCE = 7
 INODE_CLAIMS_SINCE = 7
 """A mount's small file is claimed and committed in one log entry."""
 
+BLOCKERS_SINCE = 8
+"""Members report why no further member may stop."""
+
 
 def unknown(level: int) -> str:
     """Return the error message if this version does not support feature level `level`; else empty."""

@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import REJOIN_ADVICE, Denied, NotFound, RaftosError
+from raftos.errors import REJOIN_ADVICE, Denied, InvalidInput, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
+from raftos_cli.common.deadline import wait_timeout_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.removal import remove_member
 from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import listed, readable_size
-from raftos_cli.status import fetch_status, node_order, skew
+from raftos_cli.status import fetch_status, node_order, skew, state_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -64,7 +66,7 @@ def ls(run: Invocation) -> None:
 
     def table() -> None:
         names = ("name", "id", "role", "state", "endpoint", "version", "level")
-        ordered = sorted(value["nodes"], key=node_order)
+        ordered = [{**each, "state": state_of(each)} for each in sorted(value["nodes"], key=node_order)]
         print_table(COLUMNS, [[each[name] for name in names] for each in ordered])
 
     run.output.data({"nodes": value["nodes"]}, table)
@@ -148,8 +150,12 @@ def promote(run: Invocation, name: str) -> None:
 @click.option(
     "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
 )
+@click.option("--cancel", is_flag=True, help="Keep a member whose removal was interrupted.")
+@wait_timeout_option
 @pass_invocation
-def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
+def remove(
+    run: Invocation, name: str, yes: bool, force: bool, cancel: bool, wait_timeout_s: float | None
+) -> None:
     """Permanently remove the node NAME.
 
     A member's files are first replicated to other members, and a leader transfers leadership. Its daemon then
@@ -160,6 +166,14 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     """
     import msgspec
 
+    if cancel:
+        if force:
+            raise InvalidInput("--cancel keeps the member, so it cannot be combined with --force")
+        with run.client() as client:
+            kept = client.members.cancel_removal(name)
+        run.output.data(msgspec.to_builtins(kept), lambda: None)
+        run.output.say(f"{kept.name} stays a member." if kept.changed else f"{kept.name} was not leaving.")
+        return
     if stranded := _volumes_on(run, name):
         run.output.warn(
             f"these volumes exist only on {name}, and their services will not start without it: {stranded}; "
@@ -172,7 +186,9 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     confirm(f"Remove {name} from the cluster permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
-            done = msgspec.to_builtins(client.members.remove(name, force=force))
+            done = msgspec.to_builtins(
+                remove_member(run, client, name, force=force, timeout_s=wait_timeout_s)
+            )
             advice = f" Note that {REJOIN_ADVICE}."
         except NotFound as error:
             done, advice = _remove_agent(client, name, error), ""

@@ -43,9 +43,6 @@ Draw = Callable[[Value, RaftosError | None], None]
 STATUS_TIMEOUT_S = 3.0
 """Default timeout in seconds. It is short so that an unhealthy cluster is reported quickly."""
 MISSING = {"down", "unreachable"}
-MEMBER_ALARMS = {"CORRUPT", "DAMAGED", "DISK_FULL", "DOWN", "FEW_COPIES", "LAGGING", "NO_SPARE", "TROUBLE"}
-"""The alarms during which stopping a further member puts the quorum or the replicas at risk."""
-CAUGHT_UP_ENTRIES = 1_000
 COLUMNS = (
     Column("NODE", wraps=True),
     Column("ROLE"),
@@ -80,7 +77,7 @@ COLUMNS = (
     help="Refresh every second, or at this interval, until Ctrl-C.",
 )
 @click.option("--check", is_flag=True, help="Exit 0 if healthy, 1 if degraded, 5 without a quorum.")
-@click.option("--check-members", is_flag=True, help="Like --check, for members, quorum and replicas alone.")
+@click.option("--check-members", is_flag=True, help="Exit 0 if another member may stop now, else 1 or 5.")
 @pass_invocation
 def status(run: Invocation, interval_s: float | None, check: bool, check_members: bool) -> int:
     """Show the leader, and every member's role, state and load.
@@ -96,6 +93,9 @@ def status(run: Invocation, interval_s: float | None, check: bool, check_members
         raise error
     for message in remarks(value):
         run.output.say(message)
+    for blocker in value["blockers"] if check_members else ():
+        about = f"{blocker['node']}: " if blocker["node"] else ""
+        run.output.say(f"Do not stop another member yet: {about}{blocker['message']}")
     return max(verdict(value) if check else 0, members_verdict(value) if check_members else 0)
 
 
@@ -111,12 +111,7 @@ def members_verdict(value: Value) -> int:
     """Return the exit code of `--check-members`, which ignores agents and users' work."""
     if (code := verdict(value)) == NoQuorum.exit_code:
         return code
-    is_healthy = all(alarm["alarm"] not in MEMBER_ALARMS for alarm in value["alarms"]) and all(
-        node["state"] == "alive" and value["commit_index"] - node["applied_index"] <= CAUGHT_UP_ENTRIES
-        for node in value["nodes"]
-        if node["role"] not in {"agent", "none"}
-    )
-    return 0 if is_healthy else RaftosError.exit_code
+    return RaftosError.exit_code if value["blockers"] else 0
 
 
 def fetch_status(run: Invocation) -> tuple[Value, RaftosError | None]:
@@ -158,6 +153,7 @@ def _unreachable(run: Invocation) -> Value:
         "alarms": [],
         "level": None,
         "warnings": [],
+        "blockers": [{"kind": "member", "message": "no member responds", "node": None}],
     }
 
 
@@ -197,6 +193,9 @@ def remarks(value: Value) -> list[str]:
     messages += [f"Warning: {_alarm_message(each)}" for each in value.get("warnings", ())]
     messages += skew(value)
     messages += [message for node in value["nodes"] if (message := _incomplete_join(node))]
+    messages += [
+        f"{node['name']} is leaving: {left}." for node in value["nodes"] if (left := node.get("leaving"))
+    ]
     if value["leader"] is None:
         messages.append("No leader: a majority of the members must be running and connected.")
     return messages
@@ -246,12 +245,16 @@ def node_order(node: Value) -> tuple[bool, str]:
     return node["role"] == "agent", natural_order(node["name"] or "")
 
 
+def state_of(node: Value) -> str:
+    return f"{node['state']}, leaving" if node.get("leaving") else str(node["state"])
+
+
 def _row(node: Value) -> list[Any]:
     load = node.get("load") or {}
     return [
         node["name"],
         node["role"],
-        node["state"],
+        state_of(node),
         node["endpoint"],
         node["applied_index"],
         load.get("tasks_running"),

@@ -12,13 +12,14 @@ from collections.abc import Sequence
 from typing import Any, Self
 
 from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
+from raftos.client.cluster_status import fetch_status
 from raftos.client.contexts import resolve
 from raftos.client.core import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing
 from raftos.client.namespaces import AsyncNouns
 from raftos.errors import RaftosError
-from raftos.rpc.cluster import STATUS, ShowStatus, Status
+from raftos.rpc.cluster import Status
 from raftos.state.command import Command, Query
 
 
@@ -61,7 +62,7 @@ class AsyncClient(AsyncNouns):
 
     async def status(self) -> Status:
         """Return the status of all members, as seen by one reachable member."""
-        return await self._core.ask(STATUS, ShowStatus())
+        return await fetch_status(self._core)
 
     def events(
         self,

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Literal
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.errors import Moving, NotEnabled, Unavailable
+from raftos.errors import Moving, NotEnabled, RaftosError, Unavailable
 from raftos.rpc.cluster import (
+    CANCEL_REMOVAL,
     COMPACT,
     ENABLE_LEVEL,
     JOIN,
@@ -21,6 +23,8 @@ from raftos.rpc.cluster import (
     PROMOTE,
     REMOVE,
     SHOW_LEVEL,
+    STATUS,
+    CancelRemoval,
     Changed,
     Compact,
     CompactedMember,
@@ -33,6 +37,7 @@ from raftos.rpc.cluster import (
     Remove,
     ShowLevel,
     ShowMembers,
+    ShowStatus,
 )
 from raftos.state.domains.members import List, Member, Members
 
@@ -75,20 +80,46 @@ class AsyncMembers:
         """Promote a learner, by name or id, to a voter. Raises NotFound, Conflict, NoQuorum."""
         return await self._core.ask(PROMOTE, Promote(target))
 
-    async def remove(self, target: str, *, force: bool = False) -> Changed:
+    async def remove(
+        self,
+        target: str,
+        *,
+        force: bool = False,
+        timeout_s: float | None = None,
+        on_progress: Callable[[str], None] | None = None,
+    ) -> Changed:
         """Permanently remove a member, by name or id. A leader transfers leadership first.
 
-        Waits until its files are replicated to other members. `force` removes it immediately, even if no
-        fault tolerance remains. Raises NotFound, Conflict (no reachable quorum would remain), NoQuorum.
+        Waits until its files are replicated to other members, and calls `on_progress` with what is left.
+        `force` removes it immediately, even if no fault tolerance remains. Raises NotFound, Conflict (no
+        reachable quorum would remain), NoQuorum, and TimeoutError, after which the copying continues.
         """
         # The member that serves the request may be the one removed, so learn the others first.
         others = [each.endpoint for each in (await self.show()).items if each.endpoint]
         self._core.open_pool().add_members(others)
+        reporter = asyncio.create_task(self._report_progress(target, on_progress)) if on_progress else None
+        try:
+            async with asyncio.timeout(timeout_s):
+                while True:
+                    with suppress(Moving):
+                        return await self._core.ask(REMOVE, Remove(target, force))
+                    await asyncio.sleep(MOVING_S)
+        finally:
+            if reporter:
+                reporter.cancel()
+
+    async def _report_progress(self, target: str, on_progress: Callable[[str], None]) -> None:
+        reported = None
         while True:
-            try:
-                return await self._core.ask(REMOVE, Remove(target, force))
-            except Moving:
-                await asyncio.sleep(MOVING_S)
+            await asyncio.sleep(MOVING_S)
+            with suppress(RaftosError):  # The removal itself reports errors.
+                for node in (await self._core.ask(STATUS, ShowStatus())).nodes:
+                    if target in {node.id, node.name} and node.leaving and node.leaving != reported:
+                        on_progress(reported := node.leaving)
+
+    async def cancel_removal(self, target: str) -> Changed:
+        """Keep a member whose removal was interrupted. Raises NotFound, Conflict (it is gone), NoQuorum."""
+        return await self._core.ask(CANCEL_REMOVAL, CancelRemoval(target))
 
     async def compact(self, target: str) -> CompactedMember:
         """Return a member's unused space to its filesystem, and wait up to an hour until it serves again.
@@ -140,6 +171,7 @@ class BlockingMembers(Blocking):
     add = blocking(AsyncMembers.add)
     promote = blocking(AsyncMembers.promote)
     remove = blocking(AsyncMembers.remove)
+    cancel_removal = blocking(AsyncMembers.cancel_removal)
     compact = blocking(AsyncMembers.compact)
     level = blocking(AsyncMembers.level)
     enable_level = blocking(AsyncMembers.enable_level)

@@ -21,8 +21,8 @@ disk has received any since its last fence, or before a restart, the collector c
 repeats step 2. A claim before the fence is then seen, and one after it is rejected.
 
 **A restored state may be older than the disk**, and not know the newer files. So if the chunks were written
-under another cluster or member id, as after a restore or a recovery, only purged chunks are deleted for seven
-days.
+under another cluster or member id, as after a restore or a recovery, unreferenced chunks are retained for
+seven days unless they are purged. Those that other members have taken over are still deleted.
 """
 
 from __future__ import annotations
@@ -75,13 +75,13 @@ def spared_until(file: Path, cluster_id: str, member_id: str, *, is_empty: bool)
 
 
 class GarbageCollector:
-    """Deletes this disk's unneeded chunks; before Unix time `spared_until_s`, only purged ones."""
+    """Deletes this disk's unneeded chunks; before Unix time `spared_until_s`, no unreferenced ones."""
 
     def __init__(self, store: Store, groups: Groups, peers: Peers, spared_until_s: float) -> None:
         self._store = store
         self._groups = groups
         self._peers = peers
-        self._spared_until_s = spared_until_s
+        self.spared_until_s = spared_until_s
         self._released: set[bytes] = set()
         self._purged: set[bytes] = set()
         self._former: set[int] = set()
@@ -94,6 +94,10 @@ class GarbageCollector:
     def former(self) -> list[int]:
         """The placement groups that have moved to other members, but still have chunks on this disk."""
         return sorted(self._former)
+
+    @property
+    def is_sparing(self) -> bool:
+        return time.time() < self.spared_until_s
 
     def start(self) -> None:
         self._jobs.start("garbage collection", self._work, wake=self._change, retry_s=RETRY_S)
@@ -132,9 +136,8 @@ class GarbageCollector:
         self._former.difference_update(groups)
 
     async def _work(self) -> None:
-        if time.time() < self._spared_until_s:
+        if self.is_sparing:
             self._released.clear()  # The hourly disk scan will queue these unreferenced chunks again.
-            self._former.clear()
         # Dequeue purged chunks only once deleted: in the grace period after a restore, the disk scan
         # would not requeue them.
         while self._purged:
@@ -143,9 +146,9 @@ class GarbageCollector:
             self._purged.difference_update(names)
         # Chunks that are released meanwhile wait for the next round, and share its fence.
         for _ in range(0, len(self._released), BATCH_CHUNKS):
-            if time.time() >= self._spared_until_s:
+            if not self.is_sparing:
                 await self._collect_released()
-        for group in list(self._former) if time.time() >= self._spared_until_s else ():
+        for group in list(self._former):
             if await self._vacate(group):
                 self._former.discard(group)
         if self._former or self._purged or self._released:

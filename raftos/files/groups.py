@@ -38,7 +38,7 @@ Listener = Callable[[dict[str, Any]], None]
 
 
 class Groups:
-    """Caches placement groups. Calls `on_event` per file event, `on_events_missed` after a snapshot."""
+    """Caches placement groups. Calls `on_event` for events, and `on_events_missed` after a snapshot."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -150,7 +150,7 @@ class Groups:
 
     def _on_events(self, batches: Sequence[EventBatch]) -> None:
         for each in batches:
-            if b"files." not in each.body:
+            if b"files." not in each.body and b"members.marked" not in each.body:
                 continue
             for _, event in _decode(each.body):
                 if event["type"] == "files.placed":

@@ -35,7 +35,7 @@ from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck
 from raftos.files.gc import GarbageCollector, spared_until
 from raftos.files.get_many import get_many
-from raftos.files.groups import Groups, checked, choose
+from raftos.files.groups import TIMEOUT_S, Groups, checked, choose
 from raftos.files.inode_writes import InodeWrites
 from raftos.files.peers import Peers
 from raftos.files.put_many import put_many
@@ -47,6 +47,7 @@ from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
 from raftos.files.verify import Verifier
 from raftos.files.warm import Warmer
+from raftos.member.health.startup import Startup
 from raftos.member.member import Member
 from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
@@ -58,9 +59,9 @@ from raftos.state.domains.files.apply_placement import list_stores
 ENROLL_RETRY_S = 1.0
 ENROLL_CHECK_S = 2.0
 FOLLOW_RETRY_S = 1.0
+CATCH_UP_RETRY_S = 0.25
 PEEKS_PER_TURN = 16
 """The most chunks that one request reads before it yields to the event loop."""
-FILL_S = 0.2
 
 _log = structlog.get_logger(__name__)
 
@@ -96,8 +97,10 @@ class Files:
         """A marker file that exists from a start with an empty disk until the replicas are fetched."""
         if is_empty:
             write_file(self._unfilled, b"")
-        self.not_ready: str | None = None
-        """Why this member reports that it is not ready, or None."""
+        self.startup = Startup(member, is_new_disk=self._unfilled.exists())
+        self._is_current = False
+        """Whether the replica checks know of every upload from before this member's start or return."""
+        self._returned = asyncio.Event()
         self._revision = 0
         self._placed = asyncio.Event()
         self._has_enrolled = False
@@ -121,6 +124,7 @@ class Files:
         """The RPC handlers that the API serves."""
 
     def start(self) -> None:
+        self.startup.begin()
         self.groups.on_event = self._on_event
         self.groups.on_events_missed = self._on_events_missed
         self.store.on_damage = self._on_damage
@@ -141,9 +145,8 @@ class Files:
         self._jobs.every(POLL_S, "chunk salvage", self._salvage.run)
         for name in self.store.disk.damaged():
             self._on_damage(name)
-        if self._unfilled.exists():
-            self.not_ready = "this member is still fetching its file replicas"
-            self._jobs.start("new disk", self._wait_for_replicas, retry_s=FOLLOW_RETRY_S)
+        self._jobs.start("missed uploads", self._catch_up, wake=self._returned, retry_s=CATCH_UP_RETRY_S)
+        self._jobs.start("readiness", self._start_serving, retry_s=FOLLOW_RETRY_S)
 
     async def stop(self) -> None:
         if self._tiers:
@@ -168,6 +171,8 @@ class Files:
                 self.gc.purge(event["hashes"])
             case "files.placed":
                 self._placed.set()
+            case "members.marked" if event["id"] == self.peers.own_id:
+                self._returned.set()
 
     def _on_events_missed(self) -> None:
         """Recheck replicas and purges after a snapshot install, which skips the events that it covers."""
@@ -245,31 +250,19 @@ class Files:
             else:
                 return
 
-    async def _wait_for_replicas(self) -> None:
-        """Mark this member ready once its new disk has fetched all its replicas that are available.
+    async def _catch_up(self) -> None:
+        """Doubt every replica after an absence, once the local state has the uploads that it missed."""
+        self._is_current = False
+        await self._member.consensus.read_barrier(time.monotonic() + TIMEOUT_S)
+        await self._follow_placement()
+        self.repair.doubt(self.repair.held)
+        self._is_current = True
 
-        A rolling replacement waits for each member to be ready, so at least one replica always remains.
-        """
-        while self.not_ready is not None:
-            table: files.AllGroups = await self.groups.ask(files.Groups(), fresh=True)
-            stores: files.Keepers = await self.groups.ask(files.Stores())
-            member_ids = await self.peers.everyone()
-            used = await self.groups.in_use()
-            # The current members with a registered chunk store that is not being drained. After a host is
-            # replaced, placement groups may still list the old member, and the new one may not have
-            # registered yet.
-            enrolled = {store.member for store in stores.items if not store.leaving}.intersection(member_ids)
-            groups = [group for group in table.items if group.group in used]
-            held = {group.group for group in groups if self.peers.own_id in group.holders}
-            if not groups or (
-                self.peers.own_id in enrolled
-                and held <= self.repair.checked
-                and all(len(enrolled.intersection(g.holders)) >= min(g.copies, len(enrolled)) for g in groups)
-            ):
-                self._unfilled.unlink(missing_ok=True)
-                self.not_ready = None
-            else:
-                await asyncio.sleep(FILL_S)
+    async def _start_serving(self) -> None:
+        await self.startup.wait()
+        self._unfilled.unlink(missing_ok=True)
+        if self.gc.is_sparing:  # The placement lists this disk's former groups under its former member id.
+            self.gc.leave(await self.groups.in_use() - set(self.repair.held))
 
     async def _follow_placement(self) -> None:
         """Watch placement groups: fetch the chunks of those this member gains, delete those it loses."""
@@ -288,12 +281,15 @@ class Files:
             free_bytes=disk.free_bytes(),
             used_bytes=sum(self.repair.sizes.values()),
             revision=self._revision,
-            lacking=dict(self.repair.lacking),
+            lacking=self.repair.lacking,
             lacking_ms=self.repair.lacking_ms(),
             former=self.gc.former,
             damaged=disk.damage_count(),
             tiers=self._tiers.report() if self._tiers else None,
             rejected=self.groups.room.rejected_groups(),
+            unchecked=list(self.repair.unchecked) if self._is_current else self.repair.held,
+            failed=self.repair.failed,
+            spared_until_s=self.gc.spared_until_s if self.gc.is_sparing else 0.0,
         )
 
     # RPCs for clients.

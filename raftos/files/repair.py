@@ -7,6 +7,9 @@
 | at startup, every hour, and on request   | the beginning                         |
 | when a replica is damaged or missing     | the beginning                         |
 
+A group is **unchecked** from the event that puts its replica in doubt until it has all chunks that are
+available. New chunks and the hourly recheck put none in doubt, unless the recheck finds a loss.
+
 Scrubbing reads and verifies every chunk once in two weeks.
 
 Groups with the fewest live holders are repaired first. Re-replication is rate-limited, but fetching new
@@ -21,6 +24,7 @@ import random
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import NamedTuple
 
 import structlog
@@ -48,6 +52,8 @@ RETRY_S = 1.0
 """The initial delay before a placement group with missing chunks is checked again."""
 MAX_RETRY_S = 60.0
 """The longest delay between repair attempts; it doubles while a placement group makes no progress."""
+OVERDUE_S = 10.0
+"""A new chunk that is still missing after this long counts as a failed replica."""
 COMPARE_S = 3600.0
 SCRUB_S = 14 * 24 * 3600.0
 SCRUB_REST_S = 0.05
@@ -74,6 +80,13 @@ class _Backoff(NamedTuple):
     retry_s: float = 0.0
 
 
+class _Missing(NamedTuple):
+    """The chunks that were found missing in a placement group."""
+
+    chunks: int
+    since_s: float
+
+
 class RepairWorker:
     def __init__(self, store: Store, groups: Groups, peers: Peers, downloads: Downloads) -> None:
         self._store = store
@@ -87,34 +100,47 @@ class RepairWorker:
         self._backoffs: dict[int, _Backoff] = {}
         self._check_requests = 0
         self._busy: set[int] = set()
-        self._unchecked: set[int] = set()
-        """Placement groups awaiting a check at the last placement change; incomplete until checked."""
+        self.unchecked: dict[int, int] = {}
+        """The placement groups in doubt, each with the number of the request that a pass must follow."""
+        self._rechecked: dict[int, Position] = {}
+        """How far each placement group was complete when the last routine recheck began."""
         self._change = asyncio.Event()
-        self.lacking: dict[int, int] = {}
-        """The number of chunks missing from this disk, by placement group; 1 for a group not yet checked."""
+        self._missing: dict[int, _Missing] = {}
+        self._refilling_since_s: float | None = None
         self.sizes: dict[int, int] = {}
         """The total bytes of each placement group assigned to this member."""
-        self.checked: set[int] = set()
-        """The placement groups that have been fully checked since they were assigned to this member."""
         self.misses_small_chunks = False
         """Whether this disk seems to have lost a small chunk. The SQLite salvage worker resets it."""
-        self._lacking_since: float | None = None
         self._scrubbed = random.randrange(PARTS)  # noqa: S311 - covers the whole disk despite restarts
         self._jobs = Jobs()
 
+    @property
+    def lacking(self) -> dict[int, int]:
+        """The number of chunks missing from this disk, by placement group; 1 for an unchecked group."""
+        return dict.fromkeys(self.unchecked, 1) | {
+            group: each.chunks for group, each in self._missing.items()
+        }
+
+    @property
+    def failed(self) -> list[int]:
+        """The placement groups with chunks that could not be fetched, or that are overdue."""
+        due_s = time.monotonic() - OVERDUE_S
+        return [
+            group for group, each in self._missing.items() if group in self._backoffs or each.since_s < due_s
+        ]
+
     def lacking_ms(self) -> int:
-        """How long this member has been continuously missing chunks; 0 if it is missing none."""
-        if not self.lacking:
-            self._lacking_since = None
-            return 0
-        now = time.monotonic()
-        self._lacking_since = self._lacking_since or now
-        return int((now - self._lacking_since) * 1000)
+        """How long the oldest chunk that was found missing, or a refill, has been waiting."""
+        if not self.unchecked:
+            self._refilling_since_s = None
+        now_s = time.monotonic()
+        since_s = [self._refilling_since_s or now_s, *(each.since_s for each in self._missing.values())]
+        return int((now_s - min(since_s)) * 1000)
 
     def start(self) -> None:
         for _ in range(WORKERS):
             self._jobs.every(0, "chunk repair", self._work)
-        self._jobs.every(COMPARE_S, "replica check", lambda: self.check_all(self.held))
+        self._jobs.every(COMPARE_S, "replica check", self.recheck)
         self._jobs.every(SCRUB_S / PARTS, "scrub", self._scrub)
 
     async def stop(self) -> None:
@@ -128,27 +154,38 @@ class RepairWorker:
     def hold(self, held: Collection[int]) -> None:
         """Set the placement groups assigned to this member, and schedule a full check of the new ones."""
         for group in self._positions.keys() - held:
-            for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
-                known.pop(group, None)
-            self.checked.discard(group)
+            del self._positions[group]
+            self._forget(group)
+            self.sizes.pop(group, None)
         # Retry failed fetches now: a newly joined member may have the missing chunks.
         self.check_all(list(self._backoffs))
         # Report unchecked placement groups as incomplete, so that `node remove` waits: the member being
         # removed may have the only copy of a new chunk.
-        for group in self._due:
-            self._unchecked.add(group)
-            self.lacking.setdefault(group, 1)
+        self.doubt({*self._due, *self._busy})
         self.check_all([group for group in held if group not in self._positions])
 
     def check_all(self, groups: Collection[int]) -> None:
-        """Schedule a check of every chunk of these placement groups."""
+        """Put these placement groups in doubt until every chunk of them has been checked."""
+        self._rewind(groups)
+        self.doubt(groups)
+
+    def recheck(self) -> None:
+        """Check every chunk, as a routine that changes no report while the replicas are intact."""
+        self._rechecked = dict(self._positions)
+        self._rewind(self.held)
+        self.check_new(self.held)
+
+    def _rewind(self, groups: Collection[int]) -> None:
         for group in groups:
             # Use a new cursor object, so that a check in progress notices the reset.
             self._positions[group] = Position()
-            self.lacking.setdefault(group, 1)
             if group in self._backoffs:
                 self._backoffs[group] = self._backoffs[group]._replace(retry_s=0.0)
+
+    def doubt(self, groups: Collection[int]) -> None:
+        """Put these placement groups in doubt until their new chunks have been checked."""
         self.check_new(groups)
+        self.unchecked.update({group: self._check_requests for group in groups if group in self._positions})
 
     def check_new(self, groups: Collection[int]) -> None:
         """Schedule a check for new chunks in these placement groups, if they are assigned to this member."""
@@ -213,11 +250,9 @@ class RepairWorker:
         # Trust the query only if no check was requested while it ran: an empty group may have gained a chunk.
         if looks == self._check_requests:
             for group in due:
-                if group not in used:
-                    self._due.pop(group, None)
-                    self.lacking.pop(group, None)
-                    self._backoffs.pop(group, None)
-                    self.checked.add(group)
+                if group not in used and group in self._positions:
+                    self._forget(group)
+                    self.sizes[group] = 0
         return [group for group in due if group in used]
 
     async def _most_endangered(self, due: Sequence[int]) -> int:
@@ -232,7 +267,7 @@ class RepairWorker:
 
     async def _catch_up(self, group: int) -> None:
         """Check a placement group from where its last check ended, and fetch chunks missing locally."""
-        self._unchecked.discard(group)
+        request = self.unchecked.get(group)
         position = begin = self._positions[group]
         backoff = self._backoffs.get(group, _Backoff())
         deferred = backoff.names if time.monotonic() < backoff.retry_s else frozenset()
@@ -250,17 +285,40 @@ class RepairWorker:
                 self._positions[group] = begin = position
             if len(page.items) < PAGE:
                 break
+        is_settled = request is not None and not await self._may_arrive(lacking)
         if group not in self._positions:
             return
         self.sizes[group] = size_bytes
-        self.checked.add(group)
+        if is_settled and self.unchecked.get(group) == request:
+            self.unchecked.pop(group, None)
         if lacking:
-            self.lacking[group] = len(lacking)
+            self._note_missing(group, len(lacking))
             self._back_off(group, frozenset(lacking), was_retried=not deferred)
             return
         self._backoffs.pop(group, None)
-        if self._positions[group] is begin and group not in self._unchecked:
-            self.lacking.pop(group, None)
+        self._missing.pop(group, None)
+
+    async def _may_arrive(self, names: set[bytes]) -> bool:
+        """Whether a retry can fetch any of these chunks: a live member has one, or does not respond."""
+        if not names or not self._store.has_room_for_repair():
+            return False
+        for member in (await self._groups.ask(members.List())).items:
+            try:
+                if member.state == "alive" and await self._peers.has(member.id, list(islice(names, PAGE))):
+                    return True
+            except RaftosError:
+                return True
+        return False
+
+    def _note_missing(self, group: int, chunks: int) -> None:
+        now_s = time.monotonic()
+        self._missing[group] = _Missing(chunks, self._missing.get(group, (0, now_s))[1])
+        if group in self.unchecked and self._refilling_since_s is None:
+            self._refilling_since_s = now_s
+
+    def _forget(self, group: int) -> None:
+        for known in (self._due, self._backoffs, self._missing, self.unchecked):
+            known.pop(group, None)
 
     def _back_off(self, group: int, names: frozenset[bytes], *, was_retried: bool) -> None:
         """Schedule a retry of the chunks that could not be fetched, and log only the newly missing ones."""
@@ -280,13 +338,15 @@ class RepairWorker:
         """Fetch the chunks that are not here, except `deferred` ones; returns those still missing."""
         stored = await self._store.has([chunk.hash for chunk in chunks])
         missing = [chunk for chunk in chunks if chunk.hash not in stored and chunk.hash not in deferred]
-        # Report the missing chunks before fetching them, so that `node remove` waits: the member being
-        # removed may have the only copy.
         if missing and group in self._positions:
-            self.lacking.setdefault(group, len(missing))
+            if (missing[0].revision, missing[0].hash) <= self._rechecked.get(group, BEGINNING):
+                # This disk has lost a chunk, so the groups that await their recheck may have lost some too.
+                self._rechecked.clear()
+                self.doubt([group, *self._due])
+            self._note_missing(group, len(missing))
         small = [chunk for chunk in missing if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in missing if chunk.size_bytes >= SMALL_BYTES]
-        if small and is_repair and (self.sizes.get(group) or group not in self.checked):
+        if small and is_repair and self.sizes.get(group) != 0:
             # The placement group was not known to be empty, so this disk probably had these chunks and lost
             # them.
             self.misses_small_chunks = True

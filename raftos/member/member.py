@@ -26,6 +26,7 @@ from raftos.member.auth.credentials import Credentials
 from raftos.member.handlers import beacons, upgrades
 from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.member.health import content_check, disk_guard, load_history
+from raftos.member.health.maintenance import Placement, read_placement
 from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.health.reports import Machines, Report, encode_report
@@ -44,16 +45,13 @@ from raftos.member.roster import Roster
 from raftos.member.writes import WritePath
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
-from raftos.rpc.cluster import Alarm, StateHash, Status
+from raftos.rpc.cluster import APPLY_LAG_ENTRIES, Alarm, StateHash, Status
 from raftos.state.command import Query, tag_of
 from raftos.state.domains import access, agents, members, secrets
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
 from raftos.state.machine import Machine
-
-APPLY_LAG_ENTRIES = 1_000
-"""A member whose applied index is more than this behind its commit index is not ready."""
 
 
 class Member:
@@ -80,6 +78,7 @@ class Member:
         self.load = load
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
+        self.is_starting = False
         self.content_check = content_check.ContentCheck(consensus, machine)
         self.trust = StateTrust(trust or Quarantine(), consensus, machine, self.content_check.digests)
         self.distrust = self.trust.distrust
@@ -123,6 +122,7 @@ class Member:
             report=self.report,
             records=self.roster.records,
             backup_ms=self.reads.backup_ms,
+            placement=self._placement,
             heed=self.trust.check_verdict,
         )
         sample = partial(self.status, is_complete=False)  # Each node takes about 75 kB of history.
@@ -262,7 +262,16 @@ class Member:
                 sorted({*status.voters, *status.learners} - {*status.connected, status.member_id})
             ),
             warnings=tuple(each for source in self.warning_sources for each in source()),
+            not_ready=self.not_ready(),
+            is_starting=self.is_starting,
+            expected_voters=self.roster.expected_voters(),
         )
+
+    async def _placement(self) -> Placement | None:
+        try:
+            return (await self.read_at_once(read_placement))[1]
+        except RaftosError:
+            return None
 
     def _machines(self, *, is_leader: bool) -> Machines:
         machines = self.agent_relay.machines()
@@ -315,7 +324,7 @@ class Member:
             listed = self.reads.query_now(page) if is_complete or not page.after else None
             return listed if isinstance(listed, agents.Agents) else agents.Agents([])
 
-        return await self.monitor.status(await agents.list_all(read))
+        return await self.monitor.status(await agents.list_all(read), with_blockers=is_complete)
 
     def alarms(self) -> list[Alarm]:
         """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""

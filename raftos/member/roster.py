@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -17,6 +18,9 @@ from raftos.member.reads import StateReads
 from raftos.rpc.cluster import Leader
 from raftos.state.domains import members
 
+REPLACEMENT_S = 60.0
+"""How long after the removal of a dead voter its replacement is expected, as in a rejoin."""
+
 
 class Roster:
     def __init__(self, config: Config, consensus: Consensus, reads: StateReads) -> None:
@@ -26,6 +30,15 @@ class Roster:
         self.holds_level = config.hold_level
         self.avoids: Callable[[str, str], bool] = lambda _id, _peer_address: False
         """Whether a member's record may lead to the cluster that this one was copied from."""
+        self._expected_voters, self._expected_until_s = 0, 0.0
+
+    def expect_replacement(self) -> None:
+        """Note the number of voters, before a dead one is removed."""
+        self._expected_voters = len(self._consensus.status().voters)
+        self._expected_until_s = time.monotonic() + REPLACEMENT_S
+
+    def expected_voters(self) -> int:
+        return self._expected_voters if time.monotonic() < self._expected_until_s else 0
 
     def records(self) -> dict[str, Any]:
         """Return the member records in the local state, by id; empty if the state cannot be read.

@@ -381,6 +381,9 @@ VERBS = (
 )
 
 
+_OLD_WORKERS, _OLD_FETCH_MS = 2, 2_000
+
+
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """The current state of a member's chunk store."""
 
@@ -393,9 +396,9 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     reflects.
     """
     lacking: dict[int, int] = {}
-    """The number of missing chunks in each placement group assigned to the member."""
+    """The number of missing chunks in each placement group assigned to the member; 1 if it is unchecked."""
     lacking_ms: int = 0
-    """How long the member has been missing any chunks."""
+    """How long the member has been missing chunks."""
     former: list[int] = []
     """Placement groups that are no longer assigned to the member, but of which it still has chunks."""
     damaged: int = 0
@@ -403,3 +406,23 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     tiers: Tiers | None = None
     rejected: list[int] = []
     """Placement groups in which a replica that is out of space just rejected an upload from this member."""
+    unchecked: list[int] | None = None
+    """Placement groups that it has yet to check and fetch in full. None from versions before 0.7.0."""
+    failed: list[int] = []
+    """Placement groups with chunks that it could not fetch, or that are overdue."""
+    spared_until_s: float = 0.0
+    """The Unix time until which it retains unreferenced chunks from before a restore or a rejoin."""
+
+    @property
+    def is_full(self) -> bool:
+        return bool(self.capacity_bytes) and self.free_bytes < files.CHUNK_BYTES
+
+    def incomplete(self, *, with_failed: bool = True) -> set[int]:
+        """The placement groups for which the member cannot stand in for another."""
+        if self.unchecked is not None:
+            return {*self.unchecked, *(self.failed if with_failed else ())}
+        # An older version lists new chunks in flight too, but in no more groups than it has workers.
+        is_routine = len(self.lacking) <= _OLD_WORKERS and (
+            self.lacking_ms < _OLD_FETCH_MS or not with_failed
+        )
+        return set() if is_routine else set(self.lacking)

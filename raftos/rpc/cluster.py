@@ -6,7 +6,7 @@ changes run one at a time: a request waits for a change in progress until its de
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal
 
 import msgspec
@@ -62,6 +62,26 @@ class Alarm(msgspec.Struct, frozen=True, omit_defaults=True):
     node: Annotated[str | None, described("The name of the affected member, if any.")] = None
 
 
+APPLY_LAG_ENTRIES = 1_000
+"""A member whose applied index is more than this behind the commit index is not ready."""
+MEMBER, LINK, REPLICAS = "member", "link", "replicas"
+MEMBER_ALARMS = {"CORRUPT", "DAMAGED", "DISK_FULL", "LAGGING", "TROUBLE"}
+"""The alarms about a member that responds, but may not be able to stand in for another."""
+
+
+class Blocker(msgspec.Struct, frozen=True):
+    """A reason why no further member may stop now."""
+
+    kind: Annotated[str, described("`member`, `link` or `replicas`.")]
+    message: Annotated[str, described("What is missing, and how much is left.")]
+    node: Annotated[str | None, described("The name of the member that it is about, if any.")] = None
+
+
+def member_blockers(alarms: Iterable[Alarm], names: Iterable[str] = MEMBER_ALARMS) -> list[Blocker]:
+    found = dict.fromkeys((each.alarm, each.node) for each in alarms if each.alarm in names)
+    return [Blocker(MEMBER, f"the alarm {alarm} is raised", node) for alarm, node in found]
+
+
 class LoadForecast(msgspec.Struct, frozen=True):
     """The predicted CPU load of a node. Errors are recent means in percentage points; null until measured."""
 
@@ -105,6 +125,7 @@ class Node(msgspec.Struct, frozen=True):
     encrypted: Annotated[bool | None, described("Whether fscrypt encrypts its data directory.")] = None
     forecast: LoadForecast | None = None
     tiers: Tiers | None = None
+    leaving: Annotated[str | None, described("While it is being removed: what the removal waits for.")] = None
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -118,6 +139,10 @@ class Status(msgspec.Struct, frozen=True):
     alarms: list[Alarm] = []
     level: Annotated[int, described("The feature level that the cluster has enabled.")] = FIRST_LEVEL
     warnings: Annotated[list[Alarm], described("Like alarms, but they do not fail a health check.")] = []
+    blockers: Annotated[
+        list[Blocker] | None,
+        described("Why no further member may stop now; empty if one may. Null from versions before 0.7.0."),
+    ] = None
 
 
 STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")
@@ -312,6 +337,12 @@ class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = False
 
 
+class CancelRemoval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Let a member whose removal was interrupted store files again. Idempotent."""
+
+    target: Target
+
+
 class Changed(msgspec.Struct, frozen=True):
     """A member and its role after the change. `changed` is false if it already had that role."""
 
@@ -414,6 +445,13 @@ JOIN = Verb(
 SEED = Verb(name="cluster.seed", request=ShowSeed, answer=Seed, method="GET", path="/v1/seed")
 PROMOTE = Verb(name="cluster.promote", request=Promote, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
 REMOVE = Verb(name="cluster.remove", request=Remove, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
+CANCEL_REMOVAL = Verb(
+    name="cluster.cancel_removal",
+    request=CancelRemoval,
+    answer=Changed,
+    raises=_CHANGING,
+    patience_s=CHANGE_S,
+)
 COMPACT = Verb(
     name="cluster.compact",
     request=Compact,
@@ -431,5 +469,5 @@ REPAIR = Verb(
 
 VERBS = (
     STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT, SHOW_LEVEL, ENABLE_LEVEL,
-    BUSIEST, REPAIR,
+    BUSIEST, REPAIR, CANCEL_REMOVAL,
 )  # fmt: skip

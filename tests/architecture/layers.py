@@ -83,11 +83,13 @@ MAY_IMPORT = {
         "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
-        "levels", "config", "errors",
+        "levels", "config", "errors", "member.health.maintenance",
     },
     "member.health.monitor": {
-        "member.health.alarms", "member.health.reports", "consensus", "state", "rpc", "config", "errors"
+        "member.health.maintenance", "member.health.alarms", "member.health.reports", "consensus", "state",
+        "rpc", "config", "errors",
     },
+    "member.health.maintenance": {"member.health.alarms", "member.health.reports", "rpc", "state"},
     "member.health.alarms": {"member.health.reports", "rpc", "state", "config", "errors"},
     "member.health.reports": {"consensus.base", "rpc", "state.space", "levels"},
     "member.admission": {

@@ -141,6 +141,11 @@ class Switch:
         addresses = f"ip saddr {self.address(sender)} ip daddr {self.address(receiver)}"
         self._nft(f"add rule bridge part drops {addresses} counter drop")
 
+    def limit(self, receiver: str, port: int, bytes_per_s: int) -> None:
+        """Limit what `receiver` gets from this TCP port of all other hosts together."""
+        packets = f"ip daddr {self.address(receiver)} tcp sport {port}"
+        self._nft(f"add rule bridge part drops {packets} limit rate over {bytes_per_s} bytes/second drop")
+
     def heal(self) -> None:
         self._nft("flush chain bridge part drops")
 

@@ -5,9 +5,9 @@ import pytest
 from raftos.consensus import configuration
 from raftos.errors import Conflict, NoQuorum
 from raftos.files.groups import majority
-from raftos.member.handlers.decommission import removal_blocker
 from raftos.member.handlers.membership import MembershipService
 from raftos.member.handlers.repair_permits import request_permit
+from raftos.member.health.maintenance import removal_blocker
 from raftos.member.health.reports import judge
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import RequestRepair
@@ -56,7 +56,7 @@ def test_state_hashes_and_replicas(voters):
         reports = dict.fromkeys(names[:count], report({1: A})) | {"learner": report({1: B})}
         assert ("learner" in judge(reports, names).wrong) == expected
         stores = dict.fromkeys(names[:count], StoreReport(revision=1))
-        assert (not removal_blocker("leaving", [group], stores)) == expected
+        assert (not removal_blocker("leaving", [group], stores, {})) == expected
 
 
 async def is_permitted(member, repair):

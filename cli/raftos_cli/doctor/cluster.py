@@ -9,11 +9,13 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 
 import msgspec
 
 from raftos.client import contexts
 from raftos.client.backup import AsyncBackup
+from raftos.client.cluster_status import fetch_status
 from raftos.client.core import Core
 from raftos.client.flows.records import ACTIVE, Record
 from raftos.client.kv import AsyncKv
@@ -26,7 +28,7 @@ from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.host.address import can_connect
 from raftos.launcher.layout import LAUNCHER_LABEL
 from raftos.levels import ETCD_VALUES_SINCE
-from raftos.rpc.cluster import BUSIEST, STATUS, ShowBusiest, ShowStatus, Status
+from raftos.rpc.cluster import BUSIEST, ShowBusiest, Status
 from raftos.rpc.users import GRANTS, GetGrants
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, PRIVATE_TMP, PRIVATE_UIDS
@@ -64,7 +66,7 @@ async def check_cluster(target: contexts.Target, timeout_s: float) -> list[Findi
 
 async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
     try:
-        status = await core.ask(STATUS, ShowStatus())
+        status = await fetch_status(core)
     except RaftosError as error:
         remedy = "check `raftos context show`, and start the members; a local cluster with `raftos dev start`"
         is_login = isinstance(error, Unauthorized | Denied)
@@ -126,6 +128,7 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
             subject = f"{alarm.alarm} {alarm.node or ''}".strip()
             is_note = alarm.alarm in _NAMED_BELOW or alarm in status.warnings
             yield Finding("note" if is_note else "problem", subject, text, remedy)
+    yield from _maintenance(status)
     if not status.alarms:
         yield Finding("ok", "alarms", "none about disks, clocks, shared uids or anything else")
     for message in skew(msgspec.to_builtins(status)):
@@ -136,6 +139,17 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
         direction = "ahead of" if ahead_ms > 0 else "behind"
         text = f"this host is {abs(ahead_ms) / 1000:.0f} s {direction} the cluster"
         yield Finding("problem", "clock", text, "turn on time synchronization: `timedatectl set-ntp true`")
+
+
+def _maintenance(status: Status) -> Iterator[Finding]:
+    for node in status.nodes:
+        if node.leaving:
+            remedy = f"finish with `raftos node remove {shlex.quote(node.name)}`, or add --cancel"
+            yield Finding("note", f"node {node.name}", f"it is leaving: {node.leaving}", remedy)
+    if status.blockers:
+        reasons = (f"{each.node}: {each.message}" if each.node else each.message for each in status.blockers)
+        text = f"no further member may stop: {'; '.join(islice(reasons, MAX_WORK))}"
+        yield Finding("note", "maintenance", text, "wait until `raftos status --check-members` succeeds")
 
 
 async def _clients(core: Core) -> AsyncIterator[Finding]:

@@ -1,8 +1,8 @@
 """`/livez` and `/readyz`: liveness and readiness probes, which need no credential.
 
 A member is live if it responds. It is ready if it can serve a request now: a leader is known, the applied
-index is close to the commit index, and the disk is writable. A member with a new disk must also have fetched
-its file replicas.
+index is close to the commit index, and the disk is writable. A starting member also waits for its links and
+file replicas (`member/health/startup.py`).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Readyz:
         self._files = files
 
     async def __call__(self, _request: Request) -> Response:
-        reason = self._member.not_ready() or (self._files and self._files.not_ready)
+        reason = self._member.not_ready() or (self._files and self._files.startup.waits_for)
         if reason:
             raise NotReady(reason)
         return json_response({"ready": True})

@@ -208,7 +208,10 @@ class Metrics(Collector):
             "raftos_is_leader": ("1 on the leader.", status.role == Role.LEADER),
             "raftos_has_quorum": ("1 while this member is in contact with a leader.", status.has_quorum),
             "raftos_in_trouble": ("1 while this member cannot write or apply.", status.trouble is not None),
-            "raftos_ready": ("1 while /readyz succeeds.", self._member.not_ready() is None),
+            "raftos_ready": (
+                "1 while /readyz succeeds.",
+                not (self._member.not_ready() or self._member.is_starting),
+            ),
             "raftos_peers_connected": ("Voters connected to this member.", len(status.connected)),
             "raftos_encrypted": ("1 with encryption at rest.", "disk_encrypted" in self._member.load()),
             "raftos_term": ("The current term.", status.term),

@@ -40,14 +40,16 @@ from raftos.errors import (
     StartupError,
     Unavailable,
 )
-from raftos.member.handlers.decommission import drain_store
+from raftos.member.handlers.decommission import cancel_drain, drain_store
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.cluster import (
+    CANCEL_REMOVAL,
     JOIN,
     MEMBERS,
     PROMOTE,
     REMOVE,
+    CancelRemoval,
     Changed,
     Join,
     Joined,
@@ -81,6 +83,7 @@ class MembershipService:
             JOIN.by(self.join),
             PROMOTE.by(self.promote),
             REMOVE.by(self.remove),
+            CANCEL_REMOVAL.by(self.cancel_removal),
         )
 
     async def show(self, _: ShowMembers, _who: Identity, deadline: float) -> Membership:
@@ -132,11 +135,22 @@ class MembershipService:
                 await self._check_fault_tolerance(found, deadline)
                 await drain_store(self._member, found.id, found.name, deadline)
             await self._transfer_leadership(found, deadline)
+            status = self._member.consensus.status()
+            if found.role == "voter" and found.id not in {status.member_id, *status.connected}:
+                self._member.roster.expect_replacement()
             await self._change(configuration.Remove(found.id), deadline)
         is_known = found.id in self._member.roster.all_records()
         if is_known:
             await self._delete_record(found.id, deadline)
         return _change_response(found, "none", changed=found.role != "none" or is_known)
+
+    async def cancel_removal(self, request: CancelRemoval, _who: Identity, deadline: float) -> Changed:
+        """Keep a member that is leaving. Raises NotFound, Conflict (it is removed already), Unavailable."""
+        found = await self._find(request.target, deadline)
+        if found.role == "none":
+            raise Conflict(f"{found.name} is not a member, so it is too late to cancel; {REJOIN_ADVICE}")
+        changed = await cancel_drain(self._member, found.id, deadline)
+        return _change_response(found, found.role, changed=changed)
 
     # Steps of a membership change.
 

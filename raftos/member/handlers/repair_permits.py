@@ -1,8 +1,9 @@
 """`cluster.repair`: the leader lets one damaged member at a time repair itself.
 
-A rebuild takes the member offline, so the other voters must be able to commit without it. A rejoin also
-replaces its data by theirs, so they must be a healthy majority, and none of them a copy. A new leader does
-not know the last permit, but a member in repair does not count as a voter either way.
+A rebuild takes the member offline, so the other voters must be able to commit without it, and to serve
+its files (`maintenance.blockers`). A rejoin also replaces its data by theirs, so they must be a healthy
+majority, and none of them a copy. A new leader does not know the last permit, but a member in repair does not
+count as a voter either way.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ import msgspec
 from raftos.consensus.base import Role
 from raftos.errors import Busy, Conflict, NoQuorum, NotFound
 from raftos.member.health.reports import Report, judge
-from raftos.member.member import APPLY_LAG_ENTRIES, Member
+from raftos.member.member import Member
 from raftos.rpc.base import Identity
-from raftos.rpc.cluster import REPAIR, RepairPermit, RequestRepair
+from raftos.rpc.cluster import APPLY_LAG_ENTRIES, LINK, REPAIR, REPLICAS, RepairPermit, RequestRepair
 
 REQUEST = b"repair"
 REQUEST_TIMEOUT_S = 5.0
@@ -55,7 +56,8 @@ class RepairPermits:
     async def _grant(self, _peer_id: str, content: bytes) -> bytes:
         member, request = self._member, msgspec.msgpack.decode(content, type=RequestRepair)
         index = await member.consensus.read_barrier(time.monotonic() + REQUEST_TIMEOUT_S)
-        reports, status = await member.reports(), member.consensus.status()
+        reports, blockers = await member.monitor.temporary_blockers()
+        status = member.consensus.status()
         if status.role != Role.LEADER:
             raise NoQuorum("the leader has changed; try again")
         if request.id not in member.monitor.member_ids():
@@ -82,6 +84,11 @@ class RepairPermits:
                 f"it needs a healthy majority, and has {count} of {len(status.voters)} voters beside it"
                 + (copies and f"; the state of {copies} is unverified, and does not count")
             )
+        # A member that is not running stops nothing, and damaged members must not wait for each other.
+        names = set(map(member.roster.name_of, healthy)) if request.id in reports else ()
+        kinds = (REPLICAS,) if 2 * (count - 1) > len(status.voters) else (REPLICAS, LINK)
+        if first := next((each for each in blockers if each.kind in kinds and each.node in names), None):
+            raise Busy(f"it waits for {first.node}: {first.message}")
         self._permit = _Permit(name, request, time.monotonic() + PERMIT_S)
         votes = request.id in (*status.voters, *status.joining)
         return msgspec.msgpack.encode(RepairPermit("voter" if votes else "learner"))

@@ -38,6 +38,7 @@ which the leader keeps (`LagTracker`) and shares in its report.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 import msgspec
@@ -46,7 +47,7 @@ from raftos.config import Config
 from raftos.member.health.reports import Judgement, Reading, Report
 from raftos.rpc.cluster import Alarm
 from raftos.state.domains.cluster.backups import backup_status
-from raftos.state.domains.files import CHUNK_BYTES, OLD_BYTES
+from raftos.state.domains.files import OLD_BYTES
 from raftos.state.space import margin_bytes
 from raftos.state.tally import SCHEDULING, STATE_BYTES
 
@@ -319,11 +320,14 @@ def _files(inputs: AlarmInputs) -> Iterable[Alarm]:
                 name,
             )
     for name, store in stores:
-        if store.capacity_bytes and store.free_bytes < CHUNK_BYTES:
+        if store.is_full:
+            hours = math.ceil((store.spared_until_s - inputs.wall_ms / 1000) / 3600)
+            spared = f"; after its restore or rejoin, it frees only purged files for another {hours} h"
             yield Alarm(
                 STORE_FULL,
                 f"it has no space for more files; free some space, or add a member. {_old_bytes(inputs)} "
-                "bytes are used by deleted files and old versions (`raftos fs purge`)",
+                "bytes are used by deleted files and old versions (`raftos fs purge`)"
+                + (spared if store.spared_until_s else ""),
                 name,
             )
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, Literal
@@ -26,6 +26,7 @@ from raftos.consensus import base
 from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import UNDECODABLE, RaftosError, Unavailable
 from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised, warnings
+from raftos.member.health.maintenance import Placement, blockers, removal_blocker
 from raftos.member.health.reports import (
     Judgement,
     Reading,
@@ -36,7 +37,7 @@ from raftos.member.health.reports import (
     judge,
 )
 from raftos.rpc.chunks import StoreReport
-from raftos.rpc.cluster import Alarm, Node, Status
+from raftos.rpc.cluster import Alarm, Blocker, Node, Status
 from raftos.state.domains.agents import ENCRYPTED, Agent
 from raftos.state.machine import Machine
 
@@ -71,6 +72,7 @@ class ClusterMonitor:
         report: Callable[[], Report],
         records: Callable[[], Records],
         backup_ms: Callable[[], int],
+        placement: Callable[[], Awaitable[Placement | None]],
         heed: Callable[[Verdict], None],
     ) -> None:
         self._config = config
@@ -79,6 +81,7 @@ class ClusterMonitor:
         self._report = report
         self._records = records
         self._backup_ms = backup_ms
+        self.placement = placement
         self._on_verdict = heed
         self._last_judgement = Judgement({}, {})
         self.lag_tracker = LagTracker(config)
@@ -116,8 +119,9 @@ class ClusterMonitor:
 
     # Status and alarms.
 
-    async def status(self, agents: Iterable[Agent]) -> Status:
+    async def status(self, agents: Iterable[Agent], *, with_blockers: bool = True) -> Status:
         """Poll all members and return the cluster status, in about 300 ms at most."""
+        placement = await self.placement() if with_blockers else None
         readings = await self.readings()
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         newest = max(reports.values(), key=lambda report: (report.term, report.leader_id is not None))
@@ -145,19 +149,34 @@ class ClusterMonitor:
             lagging=leader.lagging if leader else {},
             failing=leader.machines.failing if leader else {},
         )
+        names, placed = self._names(records), placement or Placement()
+        stores = {each: report.store for each, report in reports.items() if report.store}
+        leaving = {
+            each: removal_blocker(each, placed.groups, stores, names) or "nothing is left to copy"
+            for each in placed.leaving.intersection(self.member_ids())
+        }
         return Status(
             cluster=self._config.cluster,
-            leader=self._names(records).get(newest.leader_id, newest.leader_id) if newest.leader_id else None,
+            leader=names.get(newest.leader_id, newest.leader_id) if newest.leader_id else None,
             term=newest.term,
             commit_index=max(report.commit_index for report in reports.values()),
             nodes=[
-                msgspec.structs.replace(node, forecast=forecasts.get(node.name))
+                msgspec.structs.replace(node, forecast=forecasts.get(node.name), leaving=leaving.get(node.id))
                 for node in sorted(nodes, key=lambda node: node.name) + others
             ],
             alarms=raised(inputs),
             warnings=warnings(inputs),
             level=self._machine.level,
+            blockers=blockers(inputs, self.member_ids(), placement) if with_blockers else None,
         )
+
+    async def temporary_blockers(self) -> tuple[dict[str, Report], list[Blocker]]:
+        """Poll all members; return their reports, and the blockers apart from chunks that may be lost."""
+        placement = await self.placement()
+        readings = await self.readings()
+        inputs = self._alarm_inputs(self._records(), readings, voters=self._consensus.status().voters)
+        found = blockers(inputs, self.member_ids(), placement, with_failed=False)
+        return {each: reading.report for each, reading in readings.items()}, found
 
     def alarms(self) -> list[Alarm]:
         """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""

@@ -95,6 +95,12 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     linked: tuple[str, ...] = ()
     unlinked: tuple[str, ...] = ()
     """The ids of the other members with which it has a connection, and has none."""
+    not_ready: str | None = None
+    """Why it cannot serve requests."""
+    is_starting: bool = False
+    """Whether it still waits for its links and file replicas before it reports ready."""
+    expected_voters: int = 0
+    """How many voters there were before the dead one that it has just removed."""
 
     @property
     def is_independent(self) -> bool:

@@ -273,7 +273,9 @@ def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> Non
             "alarms",
             "level",
             "warnings",
+            "blockers",
         ]
+        assert [(each["kind"], each["node"]) for each in status["blockers"]] == [("member", "n3")]
         assert [alarm["alarm"] for alarm in status["alarms"]] == ["NO_SPARE"]
         assert (status["cluster"], status["leader"]) == ("test", "n1")
         rows = [

@@ -53,15 +53,15 @@ def test_new_disk_is_filled_before_its_member_is_ready(tmp_path: Path) -> None:
             await place(api, "id-n1", "id-of-a-member-that-was-removed")
             disk = start_store(api, tmp_path / "new")
             await asyncio.sleep(1)
-            assert disk.not_ready
+            assert disk.startup.waits_for
             await disk.store.keep_small([(name_of(b"half"), b"half")])
             await disk.stop()
             disk = start_store(api, tmp_path / "new")
-            assert disk.not_ready
+            assert disk.startup.waits_for
             await place(api, "id-n1", "id-n2")
             for _ in range(200):
-                await asyncio.sleep(0.05 if disk.not_ready else 0)
-            assert not disk.not_ready
+                await asyncio.sleep(0.05 if disk.startup.waits_for else 0)
+            assert not disk.startup.waits_for
             assert await disk.store.has([name_of(b"content")])
             await disk.stop()
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftos.client.cluster_status import blockers_of_older
 from raftos.rpc.cluster import Node, Status
 from raftos_cli.doctor.cluster import _members
 from raftos_cli.doctor.command import summary
@@ -101,9 +102,12 @@ def test_check_exit_code_reflects_cluster_health(value: dict[str, Any], code: in
         ({}, "NO_QUORUM", 5),
     ],
 )
-def test_member_check_ignores_the_work_of_users(node, alarm, code):
+def test_member_check_of_older_versions_ignores_the_work_of_users(node, alarm, code):
     member = {"role": "follower", "state": "alive", "applied_index": 5_000}
-    value = status(member, member | node, alarms=({"alarm": alarm},)) | {"commit_index": 5_001}
+    nodes = [{"id": "", "name": "", "endpoint": "", **each} for each in (member, member | node)]
+    fields = {"cluster": "", "commit_index": 5_001, "nodes": nodes}
+    older = msgspec.convert(status(alarms=({"alarm": alarm, "message": ""},)) | fields, Status)
+    value = msgspec.to_builtins(older) | {"blockers": blockers_of_older(older)}
     assert members_verdict(value) == code
 
 

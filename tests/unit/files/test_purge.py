@@ -15,7 +15,7 @@ from tests.unit.files.test_transfers import until
 
 def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
     async def scenario(api, fs):
-        api.files.gc._spared_until_s = time.time() + 3600
+        api.files.gc.spared_until_s = time.time() + 3600
         unknown, contents = b"of a newer state", [b"small", random_bytes(300_000)]
         await api.files.store.keep_small([(name_of(unknown), unknown)])
         api.files.gc.release([name_of(unknown)])
@@ -35,7 +35,7 @@ def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
 def test_purge_that_a_crash_interrupted_is_resumed_at_startup(tmp_path):
     async def scenario(api, fs):
         gc, content = api.files.gc, random_bytes(300_000)
-        gc._spared_until_s = time.time() + 3600
+        gc.spared_until_s = time.time() + 3600
         await fs.put("/f", content)
         await gc.stop()
         await fs.rm("/f")

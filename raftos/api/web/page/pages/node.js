@@ -28,7 +28,7 @@ export function Node({ rest: [name] }) {
   return html`
     <header class=${`verdict ${node.state === "alive" ? "ok" : "bad"}`}>
       <span class="lamp"></span>
-      <div><h1>${node.name}</h1><p>${STATES[node.state] || (node.role === "agent" ? "runs tasks" : `${node.role}, ${late ? `${number(late)} entries behind` : "up to date"}`)}</p></div>
+      <div><h1>${node.name}</h1><p>${STATES[node.state] || (node.role === "agent" ? "runs tasks" : `${node.role}, ${late ? `${number(late)} entries behind` : "up to date"}`)}</p>${node.leaving && html`<p>It is being removed: ${node.leaving}.</p>`}</div>
       <span class="grow"></span><${Lead} node=${node} /><${Drain} name=${name} />
     </header>
     ${node.trouble && html`<div class="alarm"><${Icon} name="warn" /><p>${node.trouble}</p></div>`}

@@ -31,7 +31,8 @@ function List() {
   const columns = {
     Node: ({ name }) => html`<a href=${to("nodes", name)}>${name}</a>`,
     Role: (node) => node.role,
-    State: (node) => (node.agent?.draining ? `${node.state}, draining` : node.state),
+    State: (node) =>
+      [node.state, node.agent?.draining && "draining", node.leaving && "leaving"].filter(Boolean).join(", "),
     "Free CPU": free("cpu"),
     "Free memory": free("memory"),
     "Free GPUs": free("gpu"),

@@ -98,7 +98,7 @@ function Row({ node, many }) {
       <div class="who">
         <a href=${to("nodes", node.name)}>${node.name}</a>
         ${node.role === "leader" && html`<span class="crown"><${Icon} name="crown" label="leader" /></span>`}
-        <small>${STATES[node.state] || roleOf(node)}${!many && html`<${Lead} node=${node} />`}</small>
+        <small>${STATES[node.state] || roleOf(node)}${node.leaving && ", leaving"}${!many && html`<${Lead} node=${node} />`}</small>
       </div>
       ${(isSeen || !many) && html`
         <${Lane} name=${node.name} />

@@ -1,0 +1,161 @@
+"""Decides whether another member may stop now, as a pure function of the members' reports.
+
+| kind       | a blocker exists while                                                                    |
+|------------|-------------------------------------------------------------------------------------------|
+| `member`   | a member does not respond, is not ready, or has one of `MEMBER_ALARMS`                    |
+|            | a dead voter was just removed, and its replacement has not joined the one or two others   |
+| `link`     | two running voters are not connected                                                      |
+| `replicas` | a placement group with chunks has fewer complete replicas than its copies and the members |
+
+A replica is complete once its member has checked it. Unknown is not complete, except during a routine recheck
+and for the first seconds of a new chunk, which a majority of its replicas already has.
+
+`status --check-members`, `doctor`, readiness, automatic repair and the chart's guard all use `blockers`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from raftos.member.health.alarms import AlarmInputs, raised
+from raftos.member.health.reports import Report
+from raftos.rpc.chunks import StoreReport
+from raftos.rpc.cluster import APPLY_LAG_ENTRIES, LINK, MEMBER, REPLICAS, Blocker, member_blockers
+from raftos.state.domains import files
+from raftos.state.domains.files import queries
+from raftos.state.domains.files.apply_placement import list_stores
+
+TOLERANT_VOTERS = 3
+"""The fewest voters that tolerate a failure."""
+
+
+class Placement(NamedTuple):
+    """Where the replicated state puts file contents."""
+
+    groups: Sequence[files.GroupHolders] = ()
+    """Only those that have chunks."""
+    stores: Sequence[files.Keeper] = ()
+
+    @property
+    def leaving(self) -> set[str]:
+        return {store.member for store in self.stores if store.leaving}
+
+
+def read_placement(db: sqlite3.Connection) -> Placement:
+    used = queries.groups_in_use(db)
+    groups = queries.groups(db, files.Groups()).items if used else ()
+    return Placement([each for each in groups if each.group in used], list_stores(db, files.Stores()).items)
+
+
+def blockers(
+    inputs: AlarmInputs, member_ids: Collection[str], placement: Placement | None, *, with_failed: bool = True
+) -> list[Blocker]:
+    """Return why no further member may stop; nothing if one may. `placement` is None if it is unknown.
+
+    Without `with_failed`, a replica that was checked counts as complete, even if some of its chunks could not
+    be fetched. An automatic wait must end although a chunk is lost.
+    """
+    reports = {each: reading.report for each, reading in inputs.readings.items() if each in member_ids}
+    return [
+        *_members(inputs, member_ids, reports),
+        *member_blockers(raised(inputs)),
+        *_links(inputs, reports),
+        *_replicas(inputs, member_ids, reports, placement, with_failed=with_failed),
+    ]
+
+
+def _members(
+    inputs: AlarmInputs, member_ids: Collection[str], reports: Mapping[str, Report]
+) -> Iterator[Blocker]:
+    commit_index = max((report.commit_index for report in reports.values()), default=0)
+    for each in sorted(member_ids, key=inputs.name):
+        if (report := reports.get(each)) is None:
+            yield Blocker(MEMBER, "it does not respond", inputs.name(each))
+        elif report.not_ready:
+            yield Blocker(MEMBER, report.not_ready, inputs.name(each))
+        elif (behind := commit_index - report.applied_index) > APPLY_LAG_ENTRIES:
+            yield Blocker(MEMBER, f"it has {behind} entries left to apply", inputs.name(each))
+    expected = max((report.expected_voters for report in reports.values()), default=0)
+    if len(inputs.voters) < min(expected, TOLERANT_VOTERS):
+        yield Blocker(MEMBER, "a dead voter was just removed, and no replacement votes yet")
+
+
+def _links(inputs: AlarmInputs, reports: Mapping[str, Report]) -> Iterator[Blocker]:
+    running = set(reports).union(*(report.linked for report in reports.values())).intersection(inputs.voters)
+    for each in sorted(running.intersection(reports), key=inputs.name):
+        if peers := sorted(map(inputs.name, running.intersection(reports[each].unlinked))):
+            yield Blocker(LINK, f"it is not connected to {' and '.join(peers)}", inputs.name(each))
+
+
+def _replicas(
+    inputs: AlarmInputs,
+    member_ids: Collection[str],
+    reports: Mapping[str, Report],
+    placement: Placement | None,
+    *,
+    with_failed: bool,
+) -> Iterator[Blocker]:
+    if placement is None:
+        yield Blocker(REPLICAS, "the responding member cannot read where the files are stored")
+        return
+    stores = {each: report.store for each, report in reports.items() if report.store}
+    incomplete = {each: store.incomplete(with_failed=with_failed) for each, store in stores.items()}
+    available = len(stores.keys() - placement.leaving)
+    unassigned, left = 0, Counter[str]()
+    for group in placement.groups:
+        required = min(group.copies, available)
+        holders = [each for each in group.holders if each in member_ids]
+        running = [each for each in holders if each in stores]
+        behind = [
+            each
+            for each in running
+            if stores[each].revision < group.revision or group.group in incomplete[each]
+        ]
+        unassigned += len(holders) < required
+        if len(running) - len(behind) < required:
+            left.update(behind)
+    for each in sorted(left, key=inputs.name):
+        yield Blocker(REPLICAS, f"it {_progress(left[each], stores[each])}", inputs.name(each))
+    if unassigned:
+        yield Blocker(REPLICAS, f"{unassigned} placement groups wait for the leader to assign a replica")
+
+
+def _progress(groups: int, store: StoreReport) -> str:
+    text = f"has {groups} placement groups of file replicas left to check or fetch"
+    if store.is_full:
+        return f"{text}, and its disk is too full for them"
+    if failed := sum(store.lacking.get(group, 0) for group in store.failed):
+        return f"{text}; {failed} chunks have not arrived, and `raftos fs fsck` reports any that are lost"
+    return text
+
+
+def removal_blocker(
+    member_id: str,
+    groups: Sequence[files.GroupHolders],
+    stores: Mapping[str, StoreReport],
+    names: Mapping[str, str],
+) -> str:
+    """Return why a leaving member cannot be removed yet; empty if it can. Another member may be down."""
+    held = sum(member_id in group.holders for group in groups)
+    if held:
+        return f"{held} of its placement groups have no other replica yet"
+    # Count the placement groups in which no majority of replicas has reported: a member that is busy copying
+    # may report late, and may still be missing chunks.
+    unsure = sum(2 * len(stores.keys() & group.holders) <= len(group.holders) for group in groups)
+    if unsure:
+        return f"too few replicas of {unsure} placement groups have reported their missing chunks"
+    newest = max((group.revision for group in groups), default=0)
+    others = {names.get(each, each): store for each, store in stores.items() if each != member_id}
+    if any(store.revision < newest for store in others.values()):
+        return "other members have not checked for missing chunks yet"
+    # The leaving member may have the only replica of a chunk that an older version is fetching.
+    left = {
+        name: store.incomplete() if store.unchecked is not None else store.lacking
+        for name, store in others.items()
+    }
+    return "; ".join(
+        f"{name} {_progress(len(left[name]), others[name])}" for name in sorted(left) if left[name]
+    )

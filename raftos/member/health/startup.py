@@ -1,0 +1,57 @@
+"""Keeps a starting member unready until it can stand in for another, because a rollout waits only for that.
+
+It waits for its own blockers (`maintenance.py`): its links to the running voters, and its file replicas. Once
+ready, it does not wait again, so it stays in its Service while another member is down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import structlog
+
+from raftos.member.member import Member
+from raftos.rpc.cluster import LINK, REPLICAS
+
+MAX_WAIT_S = 180.0
+"""The longest wait, except for the replicas on a new disk. DNS caches expire sooner."""
+MIN_PAUSE_S, MAX_PAUSE_S = 0.02, 1.0
+
+_log = structlog.get_logger(__name__)
+
+
+class Startup:
+    def __init__(self, member: Member, *, is_new_disk: bool) -> None:
+        self._member, self._is_new_disk = member, is_new_disk
+        self.waits_for: str | None = None
+        """Why this member is not ready yet; None once it has been."""
+
+    def begin(self) -> None:
+        self._set("this member has not checked its links and file replicas yet")
+
+    def _set(self, reason: str | None) -> None:
+        self.waits_for, self._member.is_starting = reason, reason is not None
+
+    async def wait(self) -> None:
+        began_s = serving_s = time.monotonic()
+        while self.waits_for:
+            if self._member.not_ready():
+                serving_s = time.monotonic()
+            else:
+                self._set(await self._obstacle(is_overdue=time.monotonic() - serving_s > MAX_WAIT_S))
+            if self.waits_for:
+                await asyncio.sleep(min(MIN_PAUSE_S + (time.monotonic() - began_s) / 20, MAX_PAUSE_S))
+
+    async def _obstacle(self, *, is_overdue: bool) -> str | None:
+        member = self._member
+        reports, blockers = await member.monitor.temporary_blockers()
+        own = [each for each in blockers if each.node in {member.config.name, None}]
+        # After a stop of all members, waiting would only prolong the outage.
+        may_wait = not is_overdue and any(not each.is_starting for each in reports.values())
+        kinds = {LINK, REPLICAS} if may_wait else {REPLICAS} if self._is_new_disk else set()
+        if reason := next((each.message for each in own if each.kind in kinds), None):
+            return f"this member is starting: {reason}"
+        if is_overdue and own:
+            _log.warning("reporting ready, although another member may not stop yet", reason=own[0].message)
+        return None

@@ -1,0 +1,228 @@
+"""The manual's procedures on every member in turn, as scripts that wait only for `status --check-members`.
+
+The members run as in the systemd recipe. Uploads continue, and the links are so slow that a refill takes half
+a minute. TEST_RELEASE=COMMIT runs a release instead of this version.
+"""
+
+import itertools
+import json
+import os
+import random
+import secrets
+import shutil
+import subprocess
+import threading
+import time
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from raftos.client import Client
+from raftos.errors import Unavailable
+from tests.cluster.harness.daemons import wait_until
+from tests.compat.releases import CURRENT, RELEASED, build
+from tests.network.namespaces import Switch, inside
+
+pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(900)]
+
+FIRST_HOSTS, NEW_HOSTS = ("a", "b", "c"), ("d", "e", "f")
+FOLDERS = {"/two": 2, "/three": 3}
+FILES, FILE_BYTES, LINK_BYTES_PER_S = 20, 500_000, 800_000
+API_PORT = 4001
+WAIT_S = 180
+
+
+class Site:
+    def __init__(self, switch, folder, installation):
+        self.switch, self.folder, self.installation = switch, folder, installation
+        self.members = list(FIRST_HOSTS)
+        self.daemons, self.stored = {}, {}
+        self.spare_hosts = iter(NEW_HOSTS)
+        (folder / "secret").write_text(secrets.token_hex(32))
+        (folder / "secret").chmod(0o600)
+
+    def environment(self, host):
+        return {
+            **{name: value for name, value in os.environ.items() if not name.startswith("RAFTOS_")},
+            "RAFTOS_HOME": str(self.folder / host),
+            "RAFTOS_SECRET_FILE": str(self.folder / "secret"),
+            "RAFTOS_SEEDS": ",".join(map(self.switch.address, self.members)),
+            "RAFTOS_TASKS": "false",
+        }
+
+    def start(self, host, **variables):
+        words = ["start", "--name", host, "--advertise", self.switch.address(host)]
+        with (self.folder / f"{host}.log").open("ab") as log, inside(self.switch.namespace(host)):
+            self.daemons[host] = subprocess.Popen(
+                [self.installation.bin / "raftos", *words],
+                env=self.environment(host) | variables,
+                cwd=self.folder,
+                stdout=log,
+                stderr=log,
+            )
+
+    def stop(self, host):
+        self.daemons[host].terminate()
+        self.daemons[host].wait(60)
+
+    def kill(self, host):
+        self.daemons[host].kill()
+        self.daemons[host].wait(60)
+
+    def close(self):
+        for host in self.daemons:
+            self.kill(host)
+
+    def run(self, *words, host="client"):
+        with inside(self.switch.namespace(host)):
+            return subprocess.run(
+                [self.installation.bin / "raftos", *words],
+                env=self.environment(host),
+                cwd=self.folder,
+                capture_output=True,
+                check=False,
+                text=True,
+                timeout=WAIT_S,
+            )
+
+    def ok(self, *words, host="client"):
+        done = self.run(*words, host=host)
+        assert done.returncode == 0, (words, done.stderr)
+        return done
+
+    def wait_for_check(self):
+        deadline = time.monotonic() + WAIT_S
+        while (done := self.run("status", "--check-members")).returncode:
+            assert time.monotonic() < deadline, (done.stdout, done.stderr, self.run("fs", "fsck").stdout)
+            time.sleep(1)
+
+    def member_count(self):
+        nodes = json.loads(self.run("status", "-o", "json").stdout)["nodes"]
+        return sum(node["role"] in {"leader", "follower"} for node in nodes)
+
+    def limit_links(self):
+        """Limit only the responses between members, so that their Raft messages arrive in time."""
+        for host in (*FIRST_HOSTS, *NEW_HOSTS):
+            self.switch.limit(host, API_PORT, LINK_BYTES_PER_S)
+
+    @contextmanager
+    def client(self):
+        """Its thread stays in the client's namespace."""
+        with inside(self.switch.namespace("client")), pytest.MonkeyPatch.context() as patch:
+            hosts = ",".join(map(self.switch.address, (*self.members, *NEW_HOSTS)[:4]))
+            for name, value in (self.environment("client") | {"RAFTOS_SEEDS": hosts}).items():
+                patch.setenv(name, value)
+            with Client(timeout_s=60) as client:
+                client.status()
+                yield client
+
+    def upload(self, client, name, size_bytes):
+        for folder in FOLDERS:
+            content = random.Random(f"{folder}/{name}").randbytes(size_bytes)
+            client.files.put(f"{folder}/{name}", content)
+            self.stored[f"{folder}/{name}"] = content
+
+    @contextmanager
+    def uploads(self, client):
+        is_over = threading.Event()
+
+        def repeat():
+            for number in itertools.count():
+                if is_over.wait(0.3):
+                    return
+                try:
+                    self.upload(client, f"steady-{number}", (3_000, 20_000)[number % 2])
+                except Unavailable:  # With two copies, both replica nodes must respond.
+                    continue
+
+        (thread := threading.Thread(target=repeat)).start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
+
+
+def restart(site, host):
+    site.stop(host)
+    site.start(host)
+
+
+def upgrade(site, host):
+    site.installation = CURRENT
+    restart(site, host)
+
+
+def reboot(site, host):
+    site.stop(host)
+    time.sleep(12)  # Long enough for its replicas to be assigned to the others.
+    site.start(host)
+
+
+def rejoin(site, host):
+    site.stop(host)
+    site.ok("start", "--rejoin", "--offline", "--data-dir", site.folder / host / "member", host=host)
+    site.start(host)
+
+
+def replace_disk(site, host):
+    site.kill(host)
+    shutil.rmtree(site.folder / host)
+    site.start(host)
+
+
+def replace_host(site, host):
+    site.kill(host)
+    site.start(new := next(site.spare_hosts), RAFTOS_REMOVE_DEAD_VOTERS="true")
+    site.members[site.members.index(host)] = new
+
+
+def replace_host_by_hand(site, host):
+    site.kill(host)
+    site.start(new := next(site.spare_hosts))
+    site.ok("node", "remove", host, "--yes")
+    site.members[site.members.index(host)] = new
+
+
+def add_and_remove(site, host):
+    site.start(new := next(site.spare_hosts))
+    wait_until("it votes", lambda: site.member_count() == 4, WAIT_S)
+    removal = site.ok("node", "remove", host, "--yes")
+    site.members[site.members.index(host)] = new
+    site.kill(host)
+    assert "placement groups" in removal.stderr
+
+
+PROCEDURES = (
+    restart, upgrade, reboot, rejoin, replace_disk, replace_host, replace_host_by_hand, add_and_remove,
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("procedure", PROCEDURES)
+def test_procedure_on_every_member_loses_no_file(tmp_path, procedure):
+    release = RELEASED[-1] if procedure is upgrade else os.environ.get("TEST_RELEASE")
+    installation = build(release, tmp_path / "release") if release else CURRENT
+    with Switch((*FIRST_HOSTS, *NEW_HOSTS, "client")) as switch, ExitStack() as stack:
+        site = Site(switch, tmp_path, installation)
+        stack.callback(site.close)
+        for host in FIRST_HOSTS:
+            site.start(host)
+        site.wait_for_check()
+        for folder, copies in FOLDERS.items():
+            site.ok("fs", "mkdir", folder)
+            site.ok("fs", "set", folder, "--copies", str(copies))
+        with site.client() as client:
+            for number in range(FILES):
+                site.upload(client, f"first-{number}", FILE_BYTES)
+            site.limit_links()
+            with site.uploads(client):
+                site.wait_for_check()
+                for host in FIRST_HOSTS:
+                    procedure(site, host)
+                    site.wait_for_check()
+        switch.heal()
+        assert site.member_count() == 3
+        assert json.loads(site.run("fs", "fsck", "-o", "json").stdout)["missing"] == 0
+        with site.client() as client:
+            assert [path for path, content in site.stored.items() if client.files.cat(path) != content] == []
+        assert len(site.stored) > 2 * FILES + 10

@@ -1,0 +1,221 @@
+"""When the shipped daemons let another member stop, report ready, and finish a removal."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from raftos.client.http.pool import Request
+from raftos.errors import Conflict, NotReady
+from raftos.files import repair
+from raftos.files.store import Store
+from raftos.member.health import startup
+from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
+from tests.simulation.system.test_files import store
+from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
+
+slow = pytest.mark.slow
+
+
+async def blockers(client):
+    return {(each.kind, each.node) for each in (await client.status()).blockers}
+
+
+async def until_clear(cluster, client):
+    async def is_clear():
+        return not await blockers(client)
+
+    await cluster.until("another member may stop", is_clear, limit_s=90, poll_s=0.5)
+
+
+async def is_ready(cluster, host):
+    async with cluster.client(host) as client:
+        pool = client._core.open_pool()
+        try:
+            await pool.send(pool.rotate(), Request("GET", "/readyz"), 1)
+        except NotReady:
+            return False
+        return True
+
+
+@pytest.mark.parametrize("absence", ["restart", pytest.param("new disk", marks=slow)])
+def test_member_that_missed_an_upload_blocks_the_next_stop(absence):
+    async def scenario(cluster):
+        leader, late = cluster.leader(), cluster.followers()[0]
+        async with cluster.client(leader) as client:
+            await store(cluster, client, "/old")
+            cluster.kill(late)
+            if absence == "new disk":
+                shutil.rmtree(late.disk.path / "data" / "files")
+            await client.files.put("/new", content := cluster.random.randbytes(LARGE_BYTES))
+            with cluster.network.delayed(cluster.members, [late], port=API_PORT):
+                cluster.boot(late)
+                for _ in range(8):
+                    assert await blockers(client)
+                    await asyncio.sleep(0.25)
+                await asyncio.sleep(3)
+                assert await blockers(client) == {("replicas", late.name)}
+                assert not await is_ready(cluster, late)
+            await until_clear(cluster, client)
+            assert late in durable_replicas(cluster, content)
+            await cluster.until("it is ready", lambda: is_ready(cluster, late))
+
+    simulate(scenario)
+
+
+@slow
+def test_lost_chunk_fails_the_check_but_keeps_no_member_unready():
+    async def scenario(cluster):
+        late = cluster.followers()[0]
+        async with cluster.client(cluster.leader()) as client:
+            await store(cluster, client, "/a")
+            cluster.kill(late)
+            for host in cluster.members:
+                for chunk in (host.disk.path / "data/files/chunks").glob("*/*"):
+                    chunk.unlink()
+            cluster.boot(late)
+            await cluster.until("it is ready", lambda: is_ready(cluster, late), limit_s=10)
+            assert ("replicas", late.name) in await blockers(client)
+
+    simulate(scenario)
+
+
+@slow
+def test_member_that_returns_from_a_partition_blocks_until_it_has_the_uploads():
+    async def scenario(cluster):
+        leader, late = cluster.leader(), cluster.followers()[0]
+        async with cluster.client(leader) as client:
+            with cluster.isolated(late, port=API_PORT):
+                with cluster.isolated(late, port=PEER_PORT):
+                    await asyncio.sleep(7)
+                    await client.files.put("/new", cluster.random.randbytes(LARGE_BYTES))
+                await asyncio.sleep(3)
+                assert await blockers(client) == {("replicas", late.name)}
+            await until_clear(cluster, client)
+
+    simulate(scenario)
+
+
+@slow
+def test_routine_recheck_changes_nothing_until_it_finds_a_loss(monkeypatch):
+    monkeypatch.setattr(repair, "COMPARE_S", 20)
+    has, checks = Store.has, []
+
+    async def has_slowly(chunks, names):
+        checks.append(names)
+        await asyncio.sleep(15)
+        return await has(chunks, names)
+
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await store(cluster, client, "/a")
+            await asyncio.sleep(1)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(Store, "has", has_slowly)
+                for _ in range(35):
+                    status = await client.status()
+                    assert (status.blockers, status.alarms) == ([], [])
+                    await asyncio.sleep(1)
+                assert checks
+            loser = cluster.followers()[0]
+            for chunk in (loser.disk.path / "data/files/chunks").glob("*/*"):
+                chunk.unlink()
+            with cluster.network.delayed(cluster.members, [loser], 3, port=API_PORT):
+                assert await cluster.until("a blocker", lambda: blockers(client)) == {
+                    ("replicas", loser.name)
+                }
+
+    simulate(scenario)
+
+
+@slow
+def test_starting_member_waits_a_limited_time_for_its_links_and_then_stays_ready(monkeypatch):
+    monkeypatch.setattr(startup, "MAX_WAIT_S", 10)
+
+    async def scenario(cluster):
+        one, other = cluster.followers()
+        async with cluster.client(cluster.leader()) as client:
+            cluster.kill(one)
+            with cluster.network.delayed([one], [other]), cluster.network.delayed([other], [one]):
+                cluster.boot(one)
+                await asyncio.sleep(8)
+                assert await blockers(client) == {("link", one.name), ("link", other.name)}
+                assert not await is_ready(cluster, one)
+                assert await is_ready(cluster, other)
+                await cluster.until("the wait ends", lambda: is_ready(cluster, one), limit_s=8, poll_s=0.5)
+            await until_clear(cluster, client)
+            cluster.kill(other)
+            cluster.kill(one)
+            cluster.boot(one)
+            await cluster.until("it is ready beside a dead voter", lambda: is_ready(cluster, one), limit_s=8)
+
+    simulate(scenario)
+
+
+@slow
+def test_removal_shows_its_progress_and_can_be_cancelled_and_repeated():
+    async def scenario(cluster):
+        leaving, progress = cluster.followers()[0], []
+        leaving.may_be_rejected = True
+        async with cluster.client(cluster.leader()) as client:
+            contents = [await store(cluster, client, f"/{number}") for number in range(8)]
+            with cluster.network.delayed(cluster.members, cluster.members, port=API_PORT):
+                with pytest.raises(TimeoutError):
+                    await client.members.remove(leaving.name, timeout_s=8, on_progress=progress.append)
+                assert "left to check or fetch" in progress[-1]
+                assert [node.name for node in (await client.status()).nodes if node.leaving] == [leaving.name]
+                assert (await client.members.cancel_removal(leaving.name)).changed
+            await asyncio.sleep(12)  # The abandoned request must not remove it.
+            assert not (await client.members.cancel_removal(leaving.name)).changed
+            assert [node.leaving for node in (await client.status()).nodes] == [None] * 4
+            assert (await client.members.remove(leaving.name)).changed
+            for content in contents:
+                assert len(set(durable_replicas(cluster, content)) - {leaving}) == 3
+            with pytest.raises(Conflict):
+                await client.members.cancel_removal(leaving.name)
+            await until_clear(cluster, client)
+
+    simulate(scenario, members=4)
+
+
+@slow
+def test_inherited_disk_hands_over_what_others_hold_and_retains_unknown_chunks():
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await asyncio.sleep(20)  # The placement settles.
+            contents = [await store(cluster, client, f"/{number}") for number in range(8)]
+            heir, content = next(
+                (host, each)
+                for host in cluster.followers()
+                for each in contents
+                if host not in durable_replicas(cluster, each)
+            )
+            cluster.kill(heir)
+            own = heir.disk.path / "data/files"
+            source = durable_replicas(cluster, content)[0].disk.path / "data/files"
+            shutil.copytree(source / "chunks", own / "chunks", dirs_exist_ok=True)
+            (unknown := own / "chunks/00" / ("00" * 32)).parent.mkdir(exist_ok=True)
+            unknown.write_bytes(b"newer than the state")
+            (own / "owner.json").unlink()
+            heir.disk.crash(loses_unsynced=False)
+            own = heir.disk.path / "data/files"
+            before = len(list(own.glob("chunks/*/*")))
+            cluster.boot(heir)
+            await cluster.until("a handover", lambda: len(list(own.glob("chunks/*/*"))) < before)
+            await asyncio.sleep(5)
+            assert (own / "chunks/00" / unknown.name).exists()
+            assert all(len(durable_replicas(cluster, each)) == 3 for each in contents)
+
+    simulate(scenario, members=4)
+
+
+def test_removal_of_a_dead_voter_of_three_waits_for_its_replacement():
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            cluster.kill(dead := cluster.followers()[0])
+            await asyncio.sleep(1)
+            await client.members.remove(dead.name, force=True)
+            await asyncio.sleep(1)
+            assert await blockers(client) == {("member", None)}
+
+    simulate(scenario)
