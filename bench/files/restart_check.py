@@ -12,51 +12,45 @@ from pathlib import Path
 
 from bench.files.contents import put_many
 from bench.harness.figures import median, parse_when_idle
-from bench.harness.raftos_cluster import Raftos
-from raftos.client import Client
+from bench.harness.raftos_cluster import Node, Raftos
+from raftos.client import AsyncClient
 from raftos.errors import Unavailable
 
-BATCH, POLL_S, LIMIT_S = 10_000, 0.05, 300.0
+BATCH, POLL_S, LIMIT_S = 10_000, 0.1, 300
 MAX_RATIO = 5.0
 
 
-def restart(cluster: Raftos, number: int) -> tuple[float, float]:
+async def restart(cluster: Raftos, member: Node) -> tuple[float, float]:
     """The seconds from a killed member's start until it serves a key, and until the check passes."""
-    endpoint = cluster.nodes()[number].endpoint
-    cluster.cli("dev", "kill", str(number + 1))
-    began_s = time.monotonic()
-    with Client([endpoint], timeout_s=LIMIT_S) as client:
-
-        async def serve() -> float:
-            await asyncio.to_thread(client.kv.get, "key")
-            return time.monotonic() - began_s
-
-        async def both() -> float:
-            command = asyncio.to_thread(cluster.cli, "dev", "restart", str(number + 1), "--timeout", "300")
-            return (await asyncio.gather(serve(), command))[0]
-
-        serves_s = asyncio.run(both())
-        while time.monotonic() < began_s + LIMIT_S:
+    cluster.cli("dev", "kill", str(member.number))
+    began_s, command = time.monotonic(), ("dev", "restart", str(member.number), "--timeout", str(LIMIT_S))
+    starting = asyncio.create_task(asyncio.to_thread(cluster.cli, *command))
+    async with AsyncClient([member.endpoint], timeout_s=POLL_S) as client, asyncio.timeout(LIMIT_S):
+        while True:
             with suppress(Unavailable):
-                if not client.status().blockers:
-                    break
-            time.sleep(POLL_S)
-    return serves_s, time.monotonic() - began_s
+                await client.kv.get("first")
+                break
+    serves_s = time.monotonic() - began_s
+    async with AsyncClient([member.endpoint]) as client, asyncio.timeout(LIMIT_S):
+        while (await client.status()).blockers:  # noqa: ASYNC110 - as an operator's script does
+            await asyncio.sleep(POLL_S)
+    passes_s = time.monotonic() - began_s
+    await starting
+    return serves_s, passes_s
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--chunks", type=int, default=100_000)
     arguments = parse_when_idle(parser)
-    with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name))) as cluster:
+    with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name, "home"))) as cluster:
         cluster.start()
-        os.environ["RAFTOS_HOME"] = name
-        cluster.cli("kv", "put", "key", "1")
+        os.environ["RAFTOS_HOME"] = str(Path(name, "home"))
         for start in range(0, arguments.chunks, BATCH):
             files = {f"/{start}/{number}": os.urandom(200) for number in range(BATCH)}
             asyncio.run(put_many(cluster, files))
         cluster.settle()
-        times = [restart(cluster, number) for number in range(3)]
+        times = [asyncio.run(restart(cluster, member)) for member in cluster.nodes()]
     for serves_s, passes_s in times:
         print(f"serves a key after {serves_s:.1f} s, passes the check after {passes_s:.1f} s")
     ratio = median([passes_s / serves_s for serves_s, passes_s in times])
