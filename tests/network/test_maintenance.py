@@ -59,6 +59,7 @@ class Site:
                 cwd=self.folder,
                 stdout=log,
                 stderr=log,
+                start_new_session=True,
             )
 
     def stop(self, host):

@@ -6,10 +6,11 @@ import shutil
 import pytest
 
 from raftos.client.http.pool import Request
-from raftos.errors import Conflict, NotReady
+from raftos.errors import Busy, Conflict, NotReady
 from raftos.files import repair
 from raftos.files.store import Store
 from raftos.member.health import startup
+from raftos.rpc.cluster import REPAIR, RequestRepair
 from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
 from tests.simulation.system.test_files import store
 from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
@@ -217,5 +218,24 @@ def test_removal_of_a_dead_voter_of_three_waits_for_its_replacement():
             await client.members.remove(dead.name, force=True)
             await asyncio.sleep(1)
             assert await blockers(client) == {("member", None)}
+
+    simulate(scenario)
+
+
+@slow
+def test_automatic_repair_waits_for_a_member_that_is_refilling():
+    async def scenario(cluster):
+        late, damaged = cluster.followers()
+        request = RequestRepair(damaged.node_id, rejoins=False)
+        async with cluster.client(cluster.leader()) as client:
+            cluster.kill(late)
+            await client.files.put("/new", cluster.random.randbytes(LARGE_BYTES))
+            with cluster.network.delayed(cluster.members, [late], port=API_PORT):
+                cluster.boot(late)
+                await asyncio.sleep(4)
+                with pytest.raises(Busy, match=late.name):
+                    await client._core.ask(REPAIR, request)
+            await until_clear(cluster, client)
+            assert (await client._core.ask(REPAIR, request)).role == "voter"
 
     simulate(scenario)
