@@ -39,6 +39,7 @@ touch "$OWN/booted"
 while :; do sleep 1000 & wait; done
 """
 SYSTEMCTL = """
+trap '' HUP  # The terminal may close before a daemon has left it.
 verb=$1 wants=/etc/systemd/system/multi-user.target.wants; shift
 for unit; do
     file=/etc/systemd/system/$unit.service pid=$OWN/$unit.pid

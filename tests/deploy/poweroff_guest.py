@@ -1,4 +1,4 @@
-"""Runs inside the guest of `test_systemd.py`: `first SETUP` powers off under tasks; `second SETUP` checks.
+"""Runs in the guest of `test_poweroff.py`: `first SETUP` powers off under tasks; `second SETUP` checks.
 
 Only `/var` outlasts the power-off. As with ifupdown, the network goes down once its users have stopped.
 """
@@ -99,6 +99,6 @@ def second(setup):
 
 
 if __name__ == "__main__":
-    assert "--unit=test.service" in Path("/proc/1/cmdline").read_text(), "run only by test_systemd.py"
+    assert "--unit=test.service" in Path("/proc/1/cmdline").read_text(), "run only by test_poweroff.py"
     Path("/usr/local/bin/raftos").symlink_to("/opt/raftos/bin/raftos")
     {"first": first, "second": second}[sys.argv[1]](sys.argv[2])

@@ -169,6 +169,7 @@ def job_with(site, *libraries):
 def test_cuts_under_load(site):
     desk, db1, acknowledged = site.desk, site.db1, site.folder / "acknowledged"
     list(site.install())
+    site.everywhere("sync")
     site.wait_until_healthy()
     db1.run(f"{ROOT}raftos service run db --cpu 0.1 --volume data --node db1-agent -- sh -c '{SERVICE}'")
     desk.run(f"{ANN}mkdir tree; for n in $(seq 60); do echo $n >tree/$n; done")
@@ -186,7 +187,9 @@ def test_cuts_under_load(site):
         wait_until("writes are acknowledged", lambda: acknowledged.stat().st_size > before + 100, 120)
 
     wait_for_service(1)
-    desk.run(f"{ANN}setsid {python} $LAB/writer {acknowledged} </dev/null >$OWN/writer.log 2>&1 & sleep 1")
+    desk.run(
+        f"{ANN}trap '' HUP; setsid {python} $LAB/writer {acknowledged} </dev/null >$OWN/writer.log 2>&1 &"
+    )
     with wheel_server(site) as wheels:
         # One host, in the middle of an installation.
         wheels.stalls.set()

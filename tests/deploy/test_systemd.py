@@ -1,6 +1,6 @@
 """The units of `deploy/systemd` and of the manual under real systemd.
 
-The steps and their assertions are in `systemd_guest.py`, `reboot_guest.py` and `poweroff_guest.py`.
+The steps and their assertions are in `systemd_guest.py` and `reboot_guest.py`.
 """
 
 import sys
@@ -36,14 +36,3 @@ def test_step_that_a_reboot_interrupts_runs_again(tmp_path):
     for boot, expected in (("first", "reboot: Restarting system"), ("second", PASSED)):
         [console] = vm.run_modules([f"tests.deploy.reboot_guest {boot}"], tmp_path / boot, TIMEOUT_S, disk)
         assert expected in console, console
-
-
-@pytest.mark.timeout(2 * TIMEOUT_S + 300)
-@pytest.mark.parametrize("setup", SETUPS)
-def test_poweroff_stops_tasks_as_configured(tmp_path, setup):
-    output(program("mkfs.ext4", "e2fsprogs"), "-q", disk := tmp_path / "disk", "4G")
-    for boot, expected in (("first", "reboot: Power down"), ("second", PASSED)):
-        module = f"tests.deploy.poweroff_guest {boot} {setup}"
-        [console] = vm.run_modules([module], tmp_path / boot, TIMEOUT_S, disk)
-        assert expected in console, console
-        assert "Traceback" not in console, console
