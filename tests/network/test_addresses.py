@@ -76,6 +76,12 @@ class Site:
     def wait(self, what, holds, at="n1"):
         wait_until(what, lambda: holds(json.loads(self.run(at, "status", "-o", "json", check=False))), 60)
 
+    def wait_for_task(self, task):
+        show = ("task", "show", task, "-o", "json")
+        wait_until(
+            "the task succeeds", lambda: json.loads(self.run("n1", *show)).get("state") == "succeeded", 90
+        )
+
     def wait_for_address(self, name, address):
         url = f"https://[{address}]:4001" if ":" in address else f"https://{address}:4001"
 

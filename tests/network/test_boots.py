@@ -55,7 +55,7 @@ def check_one_cluster(site, addresses):
     for name, address in addresses.items():
         assert site.run(name, "kv", "get", "key", "--endpoint", f"https://{address}:4001") == value
     task = site.run("n1", "task", "submit", "--node", "a1", "-o", "json", "--", "true")
-    site.run("n1", "task", "wait", json.loads(task)["id"], "--timeout", "60s")
+    site.wait_for_task(json.loads(task)["id"])
 
 
 def boot_with_a_late_network(site, random, addresses):

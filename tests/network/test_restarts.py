@@ -24,7 +24,7 @@ def start_task(site, node):
 
 def check_ran_once(site, node, task):
     (site.folder / "go").touch()
-    site.run("n1", "task", "wait", task, "--timeout", "60s")
+    site.wait_for_task(task)
     assert (site.folder / f"{node}.runs").read_text().split() == [node]
 
 
