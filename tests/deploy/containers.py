@@ -21,8 +21,9 @@ from tests.deploy.tools import output, program
 
 ROOT = DEPLOY.parent
 IMAGE = "raftos:0.7.0"
-RELEASE = "69f7414"
-RELEASED_IMAGE = "registry.example/raftos:0.3.0"
+REGISTRY = "registry.example/raftos"
+LAST_RELEASE = "0.6.0"
+RELEASES = {"0.3.0": "69f7414", LAST_RELEASE: "b8464b4"}
 SOURCES = (
     "LICENSE",
     "README.md",
@@ -121,13 +122,14 @@ class Engine:
         self.podman("save", "--quiet", "--output", f"{cached}.part", image)
         Path(f"{cached}.part").rename(cached)
 
-    def build_release(self) -> None:
-        """Build `RELEASED_IMAGE` from the git history."""
-        source = self.folder / RELEASE
+    def build_release(self, version: str) -> str:
+        """Build the image of one of `RELEASES` from the git history, and return its name."""
+        source, image = self.folder / RELEASES[version], f"{REGISTRY}:{version}"
         source.mkdir()
-        output("git", "-C", ROOT, "archive", f"--output={source}.tar", RELEASE, *SOURCES)
+        output("git", "-C", ROOT, "archive", f"--output={source}.tar", RELEASES[version], *SOURCES)
         output("tar", "-C", source, "-xf", f"{source}.tar")
-        self.build(source, RELEASED_IMAGE)
+        self.build(source, image)
+        return image
 
     def build_file(self, dockerfile: Path, context: Path, image: str, *options: str) -> None:
         # Use the host's CA certificates, since the package index may be behind a TLS proxy.

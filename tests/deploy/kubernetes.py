@@ -47,8 +47,9 @@ COREFILE = """
     bind {address}
     kubernetes {domain} in-addr.arpa {{
         kubeconfig {kubeconfig}
-        ttl 5
+        ttl {ttl_s}
     }}
+    {cache}
 }}
 """
 # The init script of a node. It mounts private copies of the directories that Kubernetes uses. Kernel settings
@@ -122,8 +123,6 @@ class Kubernetes:
         }
         self.kubeconfig.write_text(json.dumps(config))
         (self.folder / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
-        corefile = COREFILE.format(address=self.address, domain=DOMAIN, kubeconfig=self.kubeconfig)
-        (self.folder / "Corefile").write_text(corefile)
         subprocess.run(
             ("openssl", "genrsa", "-out", self.folder / "accounts.pem", "2048"),
             check=True,
@@ -155,7 +154,17 @@ class Kubernetes:
             f"--root-ca-file={folder / 'certificates' / 'apiserver.crt'}",
         )  # fmt: skip
         self._run("kube-scheduler", config, "--leader-elect=false")
-        self._run("coredns", "-conf", str(folder / "Corefile"))
+        self.start_dns()
+
+    def start_dns(self, cache_s: int = 0) -> None:
+        """Start or restart CoreDNS, which serves an old response for up to `cache_s`."""
+        if running := self._processes.pop("coredns", None):
+            running.kill()
+            running.wait()
+        caching = {"ttl_s": cache_s or 5, "cache": f"cache {cache_s}" if cache_s else ""}
+        corefile = COREFILE.format(address=self.address, domain=DOMAIN, kubeconfig=self.kubeconfig, **caching)
+        (self.folder / "Corefile").write_text(corefile)
+        self._run("coredns", "-conf", str(self.folder / "Corefile"))
 
     def _run(self, name: str, *arguments: str) -> None:
         with inside(self._switch.namespace(CONTROL)), (self.folder / f"{name}.log").open("wb") as log:

@@ -14,14 +14,13 @@ from pathlib import Path
 import pytest
 
 from tests.deploy import tools
-from tests.deploy.containers import IMAGE, RELEASED_IMAGE, ROOT, engine
+from tests.deploy.containers import IMAGE, REGISTRY, RELEASES, ROOT, engine
 from tests.deploy.kubernetes import Kubernetes, kubernetes
 from tests.deploy.statefulset import Writers
 from tests.network import namespaces
 from tools.markdown import blocks
 
 PAGES = sorted(ROOT.glob("docs/operations/*.md"))
-REGISTRY = "registry.example/raftos"
 VERSIONS = (f"{REGISTRY}:0.7.0", f"{REGISTRY}:0.8.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 SMALL = "resources.requests.cpu=50m"
@@ -46,8 +45,8 @@ ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
 
 
 @contextmanager
-def nodes(folder: Path, kept: Path, *, with_release: bool = False, count: int = 3) -> Iterator[Kubernetes]:
-    """Kubernetes nodes that have the image, and optionally that of the last release."""
+def nodes(folder: Path, kept: Path, *, release: str = "", count: int = 3) -> Iterator[Kubernetes]:
+    """Kubernetes nodes that have the image, and optionally a release's, whose chart is in `released`."""
     if reason := namespaces.cannot():
         pytest.skip(reason)
     tools.install()
@@ -57,11 +56,15 @@ def nodes(folder: Path, kept: Path, *, with_release: bool = False, count: int = 
     for name in ("engine", "bin"):
         (folder / name).mkdir()
     with engine(folder / "engine", kept) as containers:
-        if with_release:
-            containers.build_release()
-        containers.save(images, *([RELEASED_IMAGE] if with_release else []))
+        containers.save(images, *([containers.build_release(release)] if release else []))
         containers.extract("/opt/raftos/bin/uv", folder / "bin")
     shutil.copytree(ROOT / "deploy", folder / "deploy")
+    if release:
+        chart = f"{RELEASES[release]}:deploy/helm/raftos"
+        tools.output(
+            "git", "-C", ROOT, "archive", "--prefix=released/", f"--output={folder}/chart.tar", chart
+        )
+        tools.output("tar", "-C", folder, "-xf", folder / "chart.tar")
     # All nodes share this host's CPUs, so request less.
     for name in ("members.yaml", "values.yaml"):
         for file in (folder / "deploy").rglob(name):

@@ -79,6 +79,12 @@ def test_agent_image_inherits_what_it_does_not_set(values, image):
         "restoreFrom.target=/mnt/backup",
         "restoreFrom.target=backup",
         "serviceAccount.create=false",
+        "commonLabels.app\\.kubernetes\\.io/instance=shop",
+        "livenessProbe.periodSeconds=0",
+        "readinessProbe.period=1",
+        "topologySpreadConstraints[0].maxSkew=1",
+        "initContainers[0].name=a",
+        "agent.dataVolume.nfs=a",
         "podLabels.app\\.kubernetes\\.io/name=shop",
         "extraVolumes[0].name=data,extraVolumes[0].emptyDir.medium=Memory",
         "agent.extraVolumeMounts[0].name=a,agent.extraVolumeMounts[0].mountPath=/a,agents=true",
@@ -109,6 +115,7 @@ def test_pod_settings_are_rendered(key, kind, tmp_path):
         "affinity": {"nodeAffinity": {}},
         "extraEnv": [variable],
         "podLabels": {"team": "a"},
+        "initContainers": [{"name": "first", "image": "i"}],
         "serviceAccount": {"annotations": {"role": "r"}},
         "extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}],
         "extraVolumeMounts": [{"name": "ca", "mountPath": "/ca"}],
@@ -130,6 +137,8 @@ def test_pod_settings_are_rendered(key, kind, tmp_path):
     }
     assert "annotations" not in named(objects, "ServiceAccount", "raftos")["metadata"]
     assert pod["volumes"][-1:] == values["extraVolumes"]
+    assert pod["initContainers"][:1] == values["initContainers"]
+    assert len(pod["initContainers"]) == (2 if key == "backup" else 1)
     assert placement.items() <= pod.items()
     assert "nodeAffinity" in pod["affinity"]
     assert pod["imagePullSecrets"] == [{"name": "s"}]
@@ -141,6 +150,44 @@ def test_pod_settings_are_rendered(key, kind, tmp_path):
     assert main["resources"]["limits"] == {"memory": "9Gi"}
     assert main["securityContext"]["readOnlyRootFilesystem"] is False
     assert main["securityContext"]["allowPrivilegeEscalation"] is False
+
+
+def test_common_labels_are_on_every_object_and_pod_but_in_no_selector():
+    objects = parsed(chart(*EVERYTHING, "commonLabels.team=a"))
+    for each in objects:
+        spec = each.get("spec", {}).get("jobTemplate", each).get("spec", {})
+        for labelled in (each, spec.get("template", each)):
+            assert labelled["metadata"]["labels"]["team"] == "a", each["kind"]
+    assert list(manifests.selectors(objects)) == list(manifests.selectors(parsed(chart(*EVERYTHING))))
+
+
+def test_probe_settings_replace_only_their_own_defaults():
+    plain = container(members())
+    changed = container(members("livenessProbe.failureThreshold=30,startupProbe.initialDelaySeconds=9"))
+    plain["livenessProbe"]["failureThreshold"] = 30
+    plain["startupProbe"]["initialDelaySeconds"] = 9
+    assert changed == plain
+
+
+@pytest.mark.parametrize(
+    ("prefix", "kind", "name"), [("", "StatefulSet", "raftos"), ("gateway.", "Deployment", "raftos-gateway")]
+)
+def test_spread_constraints_select_their_own_pods_by_default(prefix, kind, name):
+    zone = {"maxSkew": 2, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}
+    rack = zone | {"topologyKey": "rack", "labelSelector": {"matchLabels": {"a": "b"}}}
+    text = template("--set-json", f"{prefix}topologySpreadConstraints={json.dumps([zone, rack])}")
+    spec = named(parsed(text), kind, name)["spec"]
+    own = zone | {"labelSelector": spec["selector"]}
+    assert spec["template"]["spec"]["topologySpreadConstraints"] == [own, rack]
+
+
+def test_documented_gitops_values_keep_the_guard(tmp_path):
+    file = tmp_path / "values.yaml"
+    file.write_text(documented_block("existingSecret:", "yaml"))
+    assert jobs(output(program("helm"), "template", "raftos", CHART, "-f", file)).keys() == {
+        "check",
+        "revive",
+    }
 
 
 @pytest.mark.parametrize(("shared", "rule"), [("false", "required"), ("true", "preferred")])

@@ -1,4 +1,4 @@
-"""Upgrades, restarts and reinstalls a Helm release, starting from the last released chart and image."""
+"""Upgrades, restarts and reinstalls a Helm release, starting from 0.3.0, whose agents lose their homes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.deploy.containers import RELEASE, RELEASED_IMAGE, ROOT
 from tests.deploy.kubernetes import Kubernetes
 from tests.deploy.manual import (
     AGENTS_READY,
@@ -35,7 +34,7 @@ kubectl patch $pod --subresource=status -p '{"status":{"conditions":[{"type":"Re
 INSTALL_RELEASED = f"""
 kubectl create namespace raftos && kubectl config set-context --current --namespace raftos
 kubectl create secret generic raftos --from-literal=secret=$(openssl rand -hex 32)
-helm install raftos ./released --set image={RELEASED_IMAGE},agents=true,{SMALL}
+helm install raftos ./released --set image={REGISTRY}:0.3.0,agents=true,{SMALL}
 {READY}
 kubectl create secret generic raftos-agent --from-literal=token="$(raftos token create --role agent --ttl 1d)"
 {AGENTS_READY}
@@ -47,7 +46,7 @@ def machines(
     tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
 ) -> Iterator[Kubernetes]:
     kept = request.config.cache.mkdir("debian")
-    with nodes(tmp_path_factory.mktemp("upgrade"), kept, with_release=True) as made:
+    with nodes(tmp_path_factory.mktemp("upgrade"), kept, release="0.3.0") as made:
         yield made
         print(made.tried(DIAGNOSIS).stdout)
 
@@ -55,9 +54,6 @@ def machines(
 @pytest.fixture(scope="module")
 def cluster(machines: Kubernetes) -> Kubernetes:
     """A release with a file in a home on each node, upgraded under writes."""
-    released = machines.folder / "released"
-    released.mkdir(exist_ok=True)
-    machines.run(f"git archive {RELEASE}:deploy/helm/raftos | tar -x -C {released}", ROOT)
     follow(machines, None, INSTALL_RELEASED)
     follow(machines, None, ON_EACH_NODE.format("echo $RAFTOS_TASK_NODE > $HOME/kept"))
     secret = machines.run(SECRET)

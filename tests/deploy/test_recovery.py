@@ -31,6 +31,7 @@ UPGRADE = "helm upgrade raftos deploy/helm/raftos --reuse-values"
 HEALTHY = f"{ALIAS}\n{READY}\nraftos status --check-members"
 SPEC = "kubectl get statefulset raftos -o jsonpath={.spec}"
 NO_QUORUM = f"kubectl wait --for=condition=Ready=false pod -l {MEMBERS}"
+BLOCKED = "none may stop now: .*raftos-0"
 VALUES = """
 dns: {enabled: true}
 extraEnv: [{name: RAFTOS_SCAN_INTERVAL_MS, value: "10000"}]
@@ -104,27 +105,31 @@ def test_corrected_install_runs_tasks_with_git_and_shared_memory(cluster: Kubern
 
 def test_upgrade_with_a_member_down_is_rejected(cluster: Kubernetes) -> None:
     with down(cluster, "raftos-0"):
-        assert "restarting raftos-2" in rejected(cluster, f"{UPGRADE} --set image={VERSIONS[1]}")
+        assert re.search(BLOCKED, rejected(cluster, f"{UPGRADE} --set image={VERSIONS[1]}"))
         rejected(cluster, f"{UPGRADE} --timeout 15s --set image.tag=missing,image.pullPolicy=Never")
         follow(cluster, None, f"{UPGRADE} --set unhealthyPodEvictionPolicy=AlwaysAllow")  # Restarts nothing.
         deployed = json.loads(cluster.run("helm status raftos -o json"))["version"]
-        assert "restarting raftos-2" in rejected(cluster, f"helm rollback raftos {deployed - 2}")
+        assert re.search(BLOCKED, rejected(cluster, f"helm rollback raftos {deployed - 2}"))
         cluster.run(f"helm rollback raftos {deployed}")  # Otherwise the next upgrade would be blocked.
         cluster.run("kubectl exec raftos-2 -- raftos kv put other 2")
     check_works(cluster)
 
 
 def test_rollback_ends_a_stuck_rollout(cluster: Kubernetes) -> None:
+    revision = json.loads(cluster.run("helm status raftos -o json"))["version"]
     follow(cluster, None, f"{UPGRADE} --set resources.limits.example\\\\.com/none=1")
     cluster.wait("kubectl get pod raftos-2 -o jsonpath={..reason} | grep Unschedulable")
-    cluster.run("kubectl exec raftos-0 -- raftos kv put other 3\nhelm rollback raftos --wait")
+    follow(cluster, None, f"{UPGRADE} --set podLabels.attempt=second")  # It might be the repair.
+    cluster.run("kubectl exec raftos-0 -- raftos kv put other 3")
+    cluster.run(f"helm rollback raftos {revision} --wait")
     check_works(cluster)
 
 
 def test_forced_scale_down_serves_stale_reads_until_it_is_rolled_back(cluster: Kubernetes) -> None:
     token = follow(cluster, None, "raftos token create --role user --name reader").strip()
-    error = rejected(cluster, f"{UPGRADE} --set replicas=1")
-    assert "raftos node remove" in error
+    with down(cluster, "raftos-0"):
+        error = rejected(cluster, f"{UPGRADE} --set replicas=1")
+    assert "raftos-2 is still a member" in error
     check_works(cluster)
     revision = json.loads(cluster.run("helm status raftos -o json"))["version"] - 1
     override = re.findall(r"safeRollout.override=[\w-]+", error)[0]
@@ -192,12 +197,12 @@ def check_equal(cluster: Kubernetes) -> None:
     pytest.fail(f"not three equal members: {members}")
 
 
-def test_pause_and_scale_down_after_removal_need_no_override(cluster: Kubernetes) -> None:
+def test_pause_and_interrupted_scale_down_need_no_override(cluster: Kubernetes) -> None:
     follow(cluster, None, f"{UPGRADE} --set replicas=0")
     cluster.wait(f'test -z "$(kubectl get pods -o name -l {MEMBERS})"')
     follow(cluster, None, f"{UPGRADE} --set replicas=3")
     check_works(cluster)
-    cluster.run("for n in 2 1; do kubectl exec raftos-0 -- raftos node remove raftos-$n --yes; done")
+    cluster.run("kubectl exec raftos-0 -- raftos node remove raftos-2 --yes")
     follow(cluster, None, f"{UPGRADE} --wait --set replicas=1")
     check_works(cluster)
 

@@ -1,4 +1,4 @@
-"""The rule by which the chart rejects a change. Each digit is a pod."""
+"""The rules by which the chart removes members and rejects a change. Each digit is a pod."""
 
 import runpy
 import socket
@@ -8,29 +8,75 @@ import pytest
 from tests.deploy.manifests import DEPLOY
 
 PROGRAM = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")
+SERVICE = "db-members.shop.svc"
+
+
+def pods(digits):
+    return [f"db-{digit}" for digit in digits]
+
+
+def status(members, down=""):
+    """A member's name need not be that of its pod."""
+    nodes = [
+        {
+            "name": f"n{digit}",
+            "role": "follower",
+            "state": "down" if digit in down else "alive",
+            "endpoint": f"https://db-{digit}.{SERVICE}:4001",
+        }
+        for digit in members
+    ]
+    return {"nodes": [*nodes, {"name": "db-7", "role": "agent", "state": "down", "endpoint": ""}]}
 
 
 @pytest.mark.parametrize(
-    ("voters", "down", "dropped", "restarted", "risk"),
+    ("members", "kept", "ready", "stale", "blockers", "reasons"),
     [
-        ("012", "", "", "012", ""),
-        ("012", "0", "", "012", "restarting 2"),
-        ("012", "1", "", "12", "restarting 2"),
-        ("012", "2", "", "012", ""),
-        ("12", "0", "", "012", "restarting 2"),  # 0 is rejoining.
-        ("01234", "0", "", "01234", ""),
-        ("01234", "03", "", "01234", "restarting 4"),
-        ("012", "", "12", "0", "stopping 1, 2"),
-        ("012", "", "2", "01", "restarting 1"),
-        ("01234", "", "34", "", ""),
-        ("01234", "0", "34", "", "stopping 3, 4"),
-        ("0", "", "12", "0", ""),
-        ("01", "", "", "01", ""),
+        ("012", "012", "012", "012", [], []),
+        ("012", "012", "012", "012", ["replicas"], ["replicas"]),
+        ("012", "012", "012", "012", ["link n2"], ["link n2"]),
+        ("012", "012", "12", "12", ["member n0"], ["member n0"]),
+        ("012", "012", "02", "02", ["member n1", "replicas"], ["member n1", "replicas"]),
+        ("012", "012", "01", "01", ["member n2", "link n0", "replicas"], []),
+        ("012", "012", "012", "012", ["member n2", "replicas"], []),  # 2 is damaged, and restarts first.
+        ("012", "012", "012", "01", ["member n2"], ["member n2"]),  # Kubernetes would not wait for 2.
+        ("01234", "01234", "012", "012", ["member n3", "member n4"], []),
+        ("01234", "01234", "123", "123", ["member n0", "member n4"], ["member n0"]),
+        ("012", "01234", "012", "012", [], []),
+        ("012", "01234", "012", "012", ["replicas"], ["replicas"]),  # New pods repair no member.
+        ("12", "012", "12", "12", [], ["db-0 is not ready"]),  # 0 is rejoining.
+        ("0", "0", "0", "0", [], []),
     ],
 )
-def test_change_that_ends_the_quorum_is_rejected(voters, down, dropped, restarted, risk):
-    quorum_risk = PROGRAM["quorum_risk"]
-    assert quorum_risk(set(voters), set(down), set(dropped), list(restarted)).partition(" would")[0] == risk
+def test_restart_needs_the_clusters_consent(members, kept, ready, stale, blockers, reasons):
+    listed = [
+        {"kind": each.partition(" ")[0], "node": each.partition(" ")[2] or None, "message": each}
+        for each in blockers
+    ]
+    found = status(members) | {"blockers": listed}
+    assert PROGRAM["restart_blockers"]("db", found, pods(kept), {*pods(ready)}, {*pods(stale)}) == reasons
+
+
+@pytest.mark.parametrize(("down", "reasons"), [("", []), ("0", ["n0 is down"])])
+def test_older_image_reports_the_members_that_are_down(down, reasons):
+    every = pods("012")
+    assert PROGRAM["restart_blockers"]("db", status("012", down), every, {*every}, {*every}) == reasons
+
+
+@pytest.mark.parametrize(
+    ("members", "down", "kept", "dropped", "service", "removed"),
+    [
+        ("012", "", "012", "", SERVICE, ""),
+        ("01234", "", "012", "34", SERVICE, "43"),
+        ("01234", "3", "012", "34", SERVICE, "34"),
+        ("0123", "", "012", "347", SERVICE, "3"),  # An earlier attempt removed 4, and 7 never joined.
+        ("01234", "34", "012", "", SERVICE, "43"),  # An unguarded change stopped the pods.
+        ("01234", "", "012", "", "db-members.other.svc", ""),
+    ],
+)
+def test_members_without_a_pod_are_removed(members, down, kept, dropped, service, removed):
+    found = PROGRAM["surplus_members"]("db", status(members, down), pods(kept), {*pods(dropped)}, service)
+    assert found == [f"n{digit}" for digit in removed]
 
 
 @pytest.mark.parametrize("is_serving", [False, True])

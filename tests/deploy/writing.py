@@ -1,11 +1,11 @@
 """A load generator that writes continuously through the SDK, and reports errors and lost writes.
 
-    python -m tests.deploy.writing IN_FLIGHT [--mixed]
+    python -m tests.deploy.writing IN_FLIGHT [--mixed [NAME]]
 
 It finds the cluster through RAFTOS_ENDPOINTS. Each writer increments its own key. When stdin closes, the
 program reads all keys and prints one JSON object with the number of acknowledged writes, the errors, the
 longest time in ms without an acknowledgement, and the keys that lost an acknowledged write.
-With `--mixed` it also writes files and chat messages.
+With `--mixed` it also writes files and chat messages, to a new folder and room NAME (default: writers).
 """
 
 from __future__ import annotations
@@ -70,25 +70,26 @@ class MixedWriting(Writing):
     """The first writer adds files and chat messages instead, and stops the program on any error."""
 
     _rounds = 0
+    _name = sys.argv[3] if sys.argv[3:] else "writers"
 
     async def write(self, key: str) -> None:
         if key != "writer/0":
             await super().write(key)
             return
-        await self._client.chat.create("writers")
+        await self._client.chat.create(self._name)
         while not self._is_over:
-            await self._client.files.put(f"/writers/{self._rounds}", b"%d " % self._rounds * 20_000)
-            await self._client.chat.send("writers", str(self._rounds))
+            await self._client.files.put(f"/{self._name}/{self._rounds}", b"%d " % self._rounds * 20_000)
+            await self._client.chat.send(self._name, str(self._rounds))
             self._rounds += 1
             await asyncio.sleep(0.2)
 
     async def lost(self) -> list[str]:
         lost = await super().lost()
-        messages = [int(each.text) async for each in self._client.chat.history("writers", since=0)]
+        messages = [int(each.text) async for each in self._client.chat.history(self._name, since=0)]
         if messages != list(range(self._rounds)):
             lost.append("chat")
         for number in range(self._rounds):
-            await self._client.files.get(path := f"/writers/{number}", content := io.BytesIO())
+            await self._client.files.get(path := f"/{self._name}/{number}", content := io.BytesIO())
             if content.getvalue() != b"%d " % number * 20_000:
                 lost.append(path)
         return lost

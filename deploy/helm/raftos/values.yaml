@@ -15,10 +15,14 @@ existingSecret: ""
 #   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# 1, 3 or 5, or 0 to pause. Run `raftos node remove` before scaling down.
+# Labels of every rendered object and pod.
+commonLabels: {}
+
+# 1, 3 or 5, or 0 to pause. With `safeRollout`, lowering it removes those members.
 replicas: 3
 
-# Jobs that reject a change that would end the quorum, and update the pods of a cluster that has none.
+# Jobs that remove the members beyond `replicas`, reject a restart while no member may stop, and update the pods
+# of a cluster without a quorum.
 safeRollout:
   # By default, they run unless they would be the first Jobs of this release that need a Role.
   enabled: null
@@ -62,6 +66,14 @@ resources:
 
 # Allow several members on one node. Losing that node can then lose the quorum.
 shareMachines: false
+# Replaces the members' preferred spread over nodes and zones; `gateway` has the same key. `labelSelector` is optional.
+topologySpreadConstraints: []
+
+# The members' initialDelaySeconds, periodSeconds, timeoutSeconds and failureThreshold.
+# By default, a start may take 30 minutes, and a member that does not respond for a minute is restarted.
+startupProbe: {}
+livenessProbe: {}
+readinessProbe: {}
 
 # Pod settings of the members. `agent`, `backup` and `gateway` accept the same keys, and `resources`.
 nodeSelector: {}
@@ -72,6 +84,7 @@ priorityClassName: ""
 runtimeClassName: ""
 podAnnotations: {}
 podLabels: {}
+initContainers: []
 extraVolumes: []
 extraVolumeMounts: []
 # With `annotations` or a `name`, these pods get an account of their own. `create: false` uses an existing one.
@@ -132,12 +145,15 @@ etcd:
   # Accept the certificates of `raftos token create --certificate`, and reject clients that present any other.
   clientCertificates: false
 
-# Run an agent on every node. Agents run as root and use a hostPath volume.
+# Run an agent on every node. Agents run as root.
 agents: false
 # Pod settings of the agents, and optionally their own `image`.
 agent:
   # A Secret whose key `token` has an agent token. By default NAME-agent if it exists; else a Job creates a token.
   existingSecret: ""
+  # The volume for users' homes: hostPath (default: /var/lib/raftos-agent), emptyDir or ephemeral.
+  # The Pod Security level `baseline` forbids hostPath. With {emptyDir: {}}, homes are deleted with the pod.
+  dataVolume: {}
   # How long a stopping agent waits for its tasks to end and its service instances to move.
   drainSeconds: 60
   # Tasks share the agent's container. Without limits, the agent offers the whole node to them.

@@ -3,7 +3,7 @@
     secret NAME CLAIM JOB       create the cluster secret, unless it exists
     tokens SECRET=ROLE ...      store a token of each role in its Secret, unless a valid one is there
     homes POD ...               copy the homes of agents that keep them in an emptyDir to their nodes
-    check NAME TARGET           fail if changing the members to TARGET (REPLICAS-CHECKSUM) would end a quorum
+    check NAME TARGET           remove the members that TARGET (REPLICAS-CHECKSUM) drops, and fail if unsafe
     revive NAME                 replace the outdated pods of a StatefulSet that has no quorum
 
 It uses only the standard library and the `raftos` command, so it also runs in older images.
@@ -24,6 +24,7 @@ import time
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urlsplit
@@ -35,6 +36,8 @@ RETRY_S = 2.0
 TERMINATION_S = 120.0
 OUTAGE_S = 20.0
 """No election takes this long."""
+REMOVAL_S = 100.0
+"""Both attempts of the Job end within Helm's default timeout of five minutes, so Helm shows their errors."""
 GROUPS = {"jobs": "apis/batch/v1", "statefulsets": "apis/apps/v1"}
 SAME_APPLY_S = 30.0
 """A claim up to this much older than the Job was created with it, by a tool that ignores Helm's hooks."""
@@ -51,6 +54,7 @@ done
 """Tasks can write to /var/tmp and leave links in an earlier copy, which `cp` must not write through."""
 MALFORMED, DENIED = 2, 6
 """The CLI's exit codes for a token that cannot be used."""
+NO_STATUS = "cannot read the members' status, so none can be removed or restarted; first restore the quorum"
 STATUS_CHANNEL = b"\x03"
 """The first byte of the WebSocket message that has the result of an `exec` request."""
 
@@ -183,48 +187,107 @@ def is_ready(pod: Any) -> bool:
     return False
 
 
-def quorum_risk(voters: set[str], down: set[str], dropped: set[str], restarted: list[str]) -> str:
-    """Return how a change would end the quorum; empty if it would not. `restarted` is in ordinal order.
+def ready_pods(pods: dict[str, Any]) -> set[str]:
+    return {pod for pod in pods if is_ready(pods[pod])}
+
+
+def read_status() -> Any:
+    """Return `raftos status`, or None without a quorum."""
+    done = raftos("status", "--timeout=30s", "--output=json")
+    return None if done.returncode else json.loads(done.stdout)
+
+
+def members_by_pod(name: str, status: Any) -> dict[str, Any]:
+    """A member that does not advertise its pod's address is listed under its own name."""
+    found = {}
+    for node in status["nodes"]:
+        if node["role"] not in {"agent", "none"}:
+            host, is_pod, _ = urlsplit(node["endpoint"]).netloc.partition(f".{name}-members.")
+            found[host if is_pod else node["name"]] = node
+    return found
+
+
+def surplus_members(name: str, status: Any, kept: list[str], dropped: set[str], service: str) -> list[str]:
+    """Return the members that will have no pod, in the order of removal: those that are down go first.
+
+    That includes members whose pods an unguarded change stopped, but no member outside this StatefulSet.
+    """
+    members = members_by_pod(name, status)
+    surplus = [
+        members[pod]
+        for pod in sorted(members.keys() - kept, reverse=True)
+        if pod in dropped or f"//{pod}.{service}:" in members[pod]["endpoint"]
+    ]
+    return [node["name"] for node in sorted(surplus, key=lambda node: node["state"] == "alive")]
+
+
+def remove_members(members: list[str], status: Any) -> str:
+    """Return why a member was not removed; empty if all were. The CLI prints its progress and errors."""
+    deadline_s = time.monotonic() + REMOVAL_S
+    option = "--wait-timeout" if "blockers" in status else "--timeout"  # Images before 0.7.0 have neither.
+    for member in members:
+        timeout = f"{option}={max(deadline_s - time.monotonic(), OUTAGE_S):.0f}s"
+        if raftos("node", "remove", member, "--yes", timeout).returncode:
+            return (
+                f"{member} is still a member, so its pod must not stop. Repeat this change to continue, or "
+                f"run `raftos node remove {member} --cancel` to keep the member"
+            )
+    return ""
+
+
+def restart_blockers(name: str, status: Any, kept: list[str], ready: set[str], stale: set[str]) -> list[str]:
+    """Return the reasons not to restart `stale`, which are among the pods `kept`, in ordinal order.
 
     Kubernetes replaces the highest pod first and waits until it is ready, whatever the state of lower ones.
-    One or two voters cannot restart without a pause, so that is accepted if no member is missing.
+    So the change may repair the highest members, along with the links and replicas that they are missing.
     """
-    majority, missing = len(voters) // 2 + 1, down | dropped & voters
-    if dropped & voters and len(voters - missing) < majority:
-        names = ", ".join(sorted(dropped & voters))
-        start = f"start {', '.join(sorted(down - dropped))} and " if down - dropped else ""
-        return f"stopping {names} would end the quorum; {start}run `raftos node remove` first"
-    for pod in reversed(restarted):
-        if missing and pod not in missing and len(voters - missing - {pod}) < majority:
-            return (
-                f"restarting {pod} would end the quorum without {', '.join(sorted(missing))}; "
-                "first start or remove the missing members"
-            )
-        missing -= {pod}
+    members = members_by_pod(name, status)
+    before_0_7 = [
+        {"kind": "member", "node": node["name"], "message": f"{node['name']} is {node['state']}"}
+        for node in members.values()
+        if node["state"] != "alive"
+    ]
+    blockers = status.get("blockers", before_0_7)
+    broken = {each["node"] for each in blockers if each["kind"] == "member"}
+    sound = ready - {pod for pod in stale & members.keys() if members[pod]["name"] in broken}
+    first = set(takewhile(lambda pod: pod not in sound, reversed(kept)))
+    repaired = {members[pod]["name"] for pod in first & members.keys()}
+    return [
+        each["message"]
+        for each in blockers
+        if (each["node"] not in repaired if each["kind"] == "member" else not repaired)
+    ] or [f"{pod} is not ready" for pod in sorted(set(kept) - ready - first)]
+
+
+def prepare_change(name: str, kept: list[str], checksum: str) -> str:
+    """Remove the surplus members. Return why the pods must not change; empty if they may."""
+    pods = member_pods(name)
+    ready, dropped = ready_pods(pods), pods.keys() - kept
+    checksums = {pod: pods[pod]["metadata"].get("annotations", {}).get("checksum/raftos") for pod in ready}
+    stale = {pod for pod in kept if checksums.get(pod, checksum) != checksum}
+    if not ready or not (status := read_status()):
+        # Without a quorum, any change may be the repair, except one that stops a possible voter.
+        return NO_STATUS if stale or any(pods[pod]["spec"].get("nodeName") for pod in dropped) else ""
+    service = f"{name}-members.{(ACCOUNT / 'namespace').read_text()}.svc"
+    if error := remove_members(surplus_members(name, status, kept, dropped, service), status):
+        return error
+    deadline_s = time.monotonic() + OUTAGE_S
+    while stale:
+        if not (status := read_status()):
+            return NO_STATUS
+        if not (blockers := restart_blockers(name, status, kept, ready_pods(member_pods(name)), stale)):
+            break
+        if time.monotonic() > deadline_s:
+            return f"this change restarts the members, but none may stop now: {'; '.join(blockers)}"
+        time.sleep(RETRY_S)
     return ""
 
 
 def check_rollout(name: str, target: str) -> None:
     replicas, checksum = target.split("-")
-    pods, kept = member_pods(name), [f"{name}-{number}" for number in range(int(replicas))]
-    ready = {pod for pod in pods if is_ready(pods[pod])}
-    checksums = {pod: pods[pod]["metadata"].get("annotations", {}).get("checksum/raftos") for pod in pods}
-    dropped, restarted = pods.keys() - kept, [pod for pod in kept if checksums.get(pod, checksum) != checksum]
-    if not ready & {*dropped, *restarted}:
-        return
-    risk = "cannot read the members' status, so this change might end the quorum"
-    if not (status := raftos("status", "--timeout=30s", "--output=json")).returncode:
-        voters, down = set(), pods.keys() - ready - dropped
-        for node in json.loads(status.stdout)["nodes"]:
-            if node["role"] in {"leader", "follower"}:
-                host, is_pod, _ = urlsplit(node["endpoint"]).netloc.partition(f".{name}-members.")
-                voters.add(voter := host if is_pod else node["name"])
-                if node["state"] != "alive" or (is_pod and voter not in ready):
-                    down.add(voter)
-        risk = quorum_risk(voters, down, dropped, restarted)
-    if risk:
+    if error := prepare_change(name, [f"{name}-{number}" for number in range(int(replicas))], checksum):
         sys.exit(
-            f"{risk}. To accept an outage, upgrade with `--set safeRollout.override={target}`, "
+            f"{error}. To accept an outage, upgrade with `--set safeRollout.override={target}`, "
             "or roll back with `--no-hooks`. Before a rollback, and after a rejected one, see Rollouts in "
             "docs/operations/kubernetes.md"
         )
@@ -236,7 +299,7 @@ def revive(name: str) -> None:
     This returns once any pod is ready, so a later outage cannot spread a template that does not work.
     """
     deadline_s, is_replaced = time.monotonic() + OUTAGE_S, False
-    while not any(map(is_ready, (pods := member_pods(name)).values())):
+    while not ready_pods(pods := member_pods(name)):
         if time.monotonic() > deadline_s:
             revision = call("GET", f"statefulsets/{name}")["status"]["updateRevision"]
             for pod, found in pods.items():

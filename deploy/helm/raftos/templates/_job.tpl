@@ -25,7 +25,7 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 {{- $objects = append $objects (dict "apiVersion" "batch/v1" "kind" "Job" "spec" $spec) }}
 {{- range $object := $objects }}
 {{- $isJob := eq $object.kind "Job" }}
-{{- $metadata := dict "name" $name "labels" (include "raftos.labels" (list $root "setup") | fromYaml) }}
+{{- $metadata := dict "name" $name "labels" (include "raftos.objectLabels" (list $root "setup") | fromYaml) }}
 {{- if $.hook }}
 {{- $annotations := dict "helm.sh/hook" $.hook "helm.sh/hook-weight" ($isJob | ternary "0" "-1") "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- if $isJob }}{{ $_ := set $annotations "helm.sh/hook-output-log-policy" "hook-failed" }}{{ end }}

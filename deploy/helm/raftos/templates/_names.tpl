@@ -41,6 +41,11 @@ app.kubernetes.io/instance: {{ include "raftos.name" (index . 0) }}
 app.kubernetes.io/component: {{ index . 1 }}
 {{- end }}
 
+{{- /* Those labels and `commonLabels`, which no selector may use: selectors cannot change. */ -}}
+{{- define "raftos.objectLabels" -}}
+{{- merge (include "raftos.labels" . | fromYaml) ((index . 0).Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
 {{- /* At most three seeds, so that scaling further does not restart the pods. */ -}}
 {{- define "raftos.seeds" -}}
 {{- $seeds := list }}
@@ -104,7 +109,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ index . 1 }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{- include "raftos.objectLabels" (list (index . 0) (index . 2)) | nindent 4 }}
   {{- with $values.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}

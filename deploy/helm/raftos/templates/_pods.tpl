@@ -35,11 +35,8 @@ envFrom: {{- toYaml . | nindent 2 }}
 
 {{- /* A pod's metadata. Arguments: the root context, the component's values and its name. */ -}}
 {{- define "raftos.podMetadata" -}}
-labels:
-  {{- include "raftos.labels" (list (index . 0) (index . 2)) | nindent 2 }}
-  {{- with (index . 1).podLabels }}
-  {{- toYaml . | nindent 2 }}
-  {{- end }}
+{{- $labels := include "raftos.objectLabels" (list (index . 0) (index . 2)) | fromYaml -}}
+labels: {{- mergeOverwrite $labels ((index . 1).podLabels | default dict) | toYaml | nindent 2 }}
 {{- with (index . 1).podAnnotations }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
@@ -59,11 +56,21 @@ enableServiceLinks: false
 {{- with $root.Values.imagePullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" "runtimeClassName" }}
+{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" "runtimeClassName" "initContainers" }}
 {{- if $value }}
 {{ dict $key $value | toYaml }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* Arguments: the root context, the component's values, its name, and the default topology keys. */ -}}
+{{- define "raftos.spread" -}}
+{{- $constraints := list }}
+{{- range index . 3 }}{{ $constraints = append $constraints (dict "maxSkew" 1 "topologyKey" . "whenUnsatisfiable" "ScheduleAnyway") }}{{ end }}
+{{- $constraints = (index . 1).topologySpreadConstraints | default $constraints | deepCopy }}
+{{- $selector := dict "matchLabels" (include "raftos.labels" (list (index . 0) (index . 2)) | fromYaml) }}
+{{- range $constraints }}{{ $_ := set . "labelSelector" (.labelSelector | default $selector) }}{{ end -}}
+topologySpreadConstraints: {{ toJson $constraints }}
 {{- end }}
 
 {{- /* Arguments: the name of a template with defaults, and a map of overrides in which null removes a key. */ -}}

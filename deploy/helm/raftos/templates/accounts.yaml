@@ -17,7 +17,7 @@ kind: ServiceAccount
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "raftos.labels" (list $ $account.component) | nindent 4 }}
+    {{- include "raftos.objectLabels" (list $ $account.component) | nindent 4 }}
   {{- with $account.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}

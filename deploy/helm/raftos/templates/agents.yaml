@@ -9,7 +9,7 @@ kind: DaemonSet
 metadata:
   name: {{ $name }}-agent
   labels:
-    {{- include "raftos.labels" (list . "agent") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "agent") | nindent 4 }}
 spec:
   minReadySeconds: 5
   selector:
@@ -55,7 +55,8 @@ spec:
           lifecycle:
             postStart:
               exec:
-                command: [sh, -c, "test ! -O /var/tmp || chmod 1777 /var/tmp"]
+                {{- /* In an emptyDir, the kubelet would let tasks replace the agent's files. */}}
+                command: [sh, -c, "test ! -O /var/tmp || chmod 1777 /var/tmp{{ if $agent.dataVolume }}; test ! -O /var/lib/raftos || chmod go-w /var/lib/raftos{{ end }}"]
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             {{- include "raftos.override" (list "raftos.agentSecurity" $agent.securityContext) | nindent 12 }}
@@ -80,9 +81,8 @@ spec:
             {{- include "raftos.items" $agent.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: data
-          hostPath:
-            path: /var/lib/raftos-agent
-            type: DirectoryOrCreate
+          {{- $hostPath := dict "hostPath" (dict "path" "/var/lib/raftos-agent" "type" "DirectoryOrCreate") }}
+          {{- $agent.dataVolume | default $hostPath | toYaml | nindent 10 }}
         - name: token
           secret:
             {{- with include "raftos.agentSecretName" . }}

@@ -34,7 +34,7 @@ kind: CronJob
 metadata:
   name: {{ trunc 45 $name }}-backup
   labels:
-    {{- include "raftos.labels" (list . "backup") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "backup") | nindent 4 }}
 spec:
   schedule: {{ $backup.schedule | default "0 3 * * *" | quote }}
   concurrencyPolicy: Forbid
@@ -46,12 +46,13 @@ spec:
         metadata:
           {{- include "raftos.podMetadata" (list . $backup "backup") | nindent 10 }}
         spec:
-          {{- include "raftos.pod" (list . $backup "backup") | nindent 10 }}
+          {{- include "raftos.pod" (list . (omit $backup "initContainers") "backup") | nindent 10 }}
           restartPolicy: Never
           securityContext:
             {{- include "raftos.override" (list "raftos.podSecurity" $backup.podSecurityContext) | nindent 12 }}
           # Prune only after a successful backup.
           initContainers:
+            {{- include "raftos.items" $backup.initContainers | nindent 12 }}
             - name: create
               args: [backup, create, {{ quote $target }}, "--endpoint={{ include "raftos.endpoint" . }}"]
               {{- include "raftos.backupContainer" . | nindent 14 }}

@@ -6,7 +6,7 @@ kind: Deployment
 metadata:
   name: {{ $name }}-gateway
   labels:
-    {{- include "raftos.labels" (list . "gateway") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "gateway") | nindent 4 }}
 spec:
   replicas: {{ dig "replicas" 2 $gateway }}
   selector:
@@ -65,13 +65,7 @@ spec:
             defaultMode: 0440
         - {name: tmp, emptyDir: {}}
         {{- include "raftos.items" $gateway.extraVolumes | nindent 8 }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              {{- include "raftos.labels" (list . "gateway") | nindent 14 }}
+      {{- include "raftos.spread" (list . $gateway "gateway" (list "kubernetes.io/hostname")) | nindent 6 }}
 ---
 {{ include "raftos.service" (list . (printf "%s-gateway" $name) "gateway" $gateway.service) }}
   ports:

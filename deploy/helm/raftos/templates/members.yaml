@@ -1,3 +1,9 @@
+{{- define "raftos.probes" -}}
+startupProbe: {httpGet: {path: /livez, port: api, scheme: HTTPS}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 900}
+livenessProbe: {httpGet: {path: /livez, port: api, scheme: HTTPS}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+readinessProbe: {httpGet: {path: /readyz, port: api, scheme: HTTPS}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
+{{- end }}
+
 {{- define "raftos.members" -}}
 {{- $name := include "raftos.name" . -}}
 {{- $pod := set (omit .Values "affinity") "affinity" (include "raftos.affinity" . | fromYaml) }}
@@ -11,7 +17,7 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "member") | nindent 4 }}
 spec:
   serviceName: {{ $name }}-members
   replicas: {{ .Values.replicas }}
@@ -88,30 +94,9 @@ spec:
             - {name: dns, containerPort: 8600, protocol: UDP}
             - {name: dns-tcp, containerPort: 8600, protocol: TCP}
             {{- end }}
-          startupProbe:
-            httpGet:
-              path: /livez
-              port: api
-              scheme: HTTPS
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 900
-          livenessProbe:
-            httpGet:
-              path: /livez
-              port: api
-              scheme: HTTPS
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: api
-              scheme: HTTPS
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 2
+          {{- range $key, $probe := include "raftos.probes" . | fromYaml }}
+          {{ $key }}: {{ mergeOverwrite $probe (get $.Values $key | default dict) | toJson }}
+          {{- end }}
           lifecycle:
             preStop:
               sleep:
@@ -142,19 +127,7 @@ spec:
         - name: tmp
           emptyDir: {}
         {{- include "raftos.items" .Values.extraVolumes | nindent 8 }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              {{- include "raftos.labels" (list . "member") | nindent 14 }}
-        - maxSkew: 1
-          topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              {{- include "raftos.labels" (list . "member") | nindent 14 }}
+      {{- include "raftos.spread" (list . $pod "member" (list "kubernetes.io/hostname" "topology.kubernetes.io/zone")) | nindent 6 }}
   volumeClaimTemplates:
     {{- range $claim, $storage := $claims }}
     - apiVersion: v1
@@ -172,9 +145,12 @@ spec:
     {{- end }}
 {{- end }}
 
-{{- /* The checksum shows the Job in rollout.yaml which pods an upgrade would restart. */}}
+{{- /*
+The checksum shows the Job in rollout.yaml which pods an upgrade would restart. It covers the chart's version,
+because a rollback runs the older chart's Job, and that of 0.6.0 rejects five members to three only with a restart.
+*/}}
 {{- $members := include "raftos.members" . | fromYaml }}
 {{- with $members.Error }}{{ fail . }}{{ end }}
 {{- $template := $members.spec.template }}
-{{- $_ := merge $template.metadata (dict "annotations" (dict "checksum/raftos" (toJson $template | sha256sum | trunc 10))) }}
+{{- $_ := merge $template.metadata (dict "annotations" (dict "checksum/raftos" (list $template .Chart.Version | toJson | sha256sum | trunc 10))) }}
 {{- toYaml $members }}

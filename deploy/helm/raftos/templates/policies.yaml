@@ -4,7 +4,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "member") | nindent 4 }}
 spec:
   maxUnavailable: 1
   {{- with .Values.unhealthyPodEvictionPolicy }}
@@ -21,7 +21,7 @@ kind: NetworkPolicy
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "member") | nindent 4 }}
 spec:
   podSelector:
     matchLabels:

@@ -25,5 +25,5 @@ kind: ServiceAccount
 metadata:
   name: {{ include "raftos.jobName" (list . "revive") }}
   labels:
-    {{- include "raftos.labels" (list . "setup") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "setup") | nindent 4 }}
 {{- end }}

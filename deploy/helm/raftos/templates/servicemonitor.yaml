@@ -7,7 +7,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ $name }}
   labels:
-    {{- merge dict ($monitor.labels | default dict) (include "raftos.labels" (list . "member") | fromYaml) | toYaml | nindent 4 }}
+    {{- merge dict ($monitor.labels | default dict) (include "raftos.objectLabels" (list . "member") | fromYaml) | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels:

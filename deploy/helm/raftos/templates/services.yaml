@@ -4,7 +4,7 @@ kind: Service
 metadata:
   name: {{ $name }}-members
   labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "member") | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -64,7 +64,7 @@ kind: Ingress
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "raftos.labels" (list . "member") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list . "member") | nindent 4 }}
   {{- with .Values.ingress.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}

@@ -31,7 +31,7 @@ kind: Secret
 metadata:
   name: {{ $secret }}
   labels:
-    {{- include "raftos.labels" (list $ "setup") | nindent 4 }}
+    {{- include "raftos.objectLabels" (list $ "setup") | nindent 4 }}
 {{- end }}
 {{- if $tokens }}
 {{- $rule := dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get" "patch") "resourceNames" (keys $tokens | sortAlpha) }}

@@ -42,6 +42,8 @@
 {{- range $label, $_ := include "raftos.labels" (list $ $component) | fromYaml }}
 {{- if hasKey ($values.podLabels | default dict) $label }}
 {{- fail (printf "%spodLabels sets %s, which the chart's selectors use; remove it" $prefix $label) }}
+{{- else if hasKey ($.Values.commonLabels | default dict) $label }}
+{{- fail (printf "commonLabels sets %s, which the chart's selectors use; remove it" $label) }}
 {{- end }}
 {{- end }}
 {{- $account := $values.serviceAccount | default dict }}
