@@ -31,6 +31,21 @@ def roll_out(cluster: Kubernetes, name: str, number: int) -> float:
     return time.monotonic() - started_s
 
 
+def compare(cluster: Kubernetes, rounds: int, dns_cache_s: int) -> None:
+    times: dict[str, list[float]] = {name: [] for name in CHARTS}
+    for name in CHARTS:
+        roll_out(cluster, name, 0)
+        cluster.run(f"kubectl exec -n {name} raftos-0 -- sh -c '{FILL}'")
+    cluster.start_dns(dns_cache_s)
+    for number in range(1, rounds + 1):
+        for name, found in times.items():
+            cluster.wait(f"kubectl exec -n {name} raftos-0 -- raftos status --check-members", 300)
+            found.append(roll_out(cluster, name, number))
+            print(f"{name}: {found[-1]:.0f} s", flush=True)
+    ratio = statistics.median(times["current"]) / statistics.median(times["released"])
+    print(f"{ratio:.2f} x as long as {LAST_RELEASE}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=2)
@@ -38,19 +53,8 @@ def main() -> None:
     arguments = parser.parse_args()
     kept = ROOT / ".pytest_cache" / "d" / "debian"
     kept.mkdir(parents=True, exist_ok=True)
-    times: dict[str, list[float]] = {name: [] for name in CHARTS}
     with tempfile.TemporaryDirectory() as folder, nodes(Path(folder), kept, release=LAST_RELEASE) as cluster:
-        for name in CHARTS:
-            roll_out(cluster, name, 0)
-            cluster.run(f"kubectl exec -n {name} raftos-0 -- sh -c '{FILL}'")
-        cluster.start_dns(arguments.dns_cache)
-        for number in range(1, arguments.rounds + 1):
-            for name, found in times.items():
-                cluster.wait(f"kubectl exec -n {name} raftos-0 -- raftos status --check-members", 300)
-                found.append(roll_out(cluster, name, number))
-                print(f"{name}: {found[-1]:.0f} s", flush=True)
-    ratio = statistics.median(times["current"]) / statistics.median(times["released"])
-    print(f"{ratio:.2f} x as long as {LAST_RELEASE}")
+        compare(cluster, arguments.rounds, arguments.dns_cache)
 
 
 if __name__ == "__main__":

@@ -33,31 +33,31 @@ def status(members, down=""):
     ("members", "kept", "ready", "stale", "blockers", "reasons"),
     [
         ("012", "012", "012", "012", [], []),
-        ("012", "012", "012", "012", ["replicas"], ["replicas"]),
-        ("012", "012", "012", "012", ["link n2"], ["link n2"]),
-        ("012", "012", "12", "12", ["member n0"], ["member n0"]),
-        ("012", "012", "02", "02", ["member n1", "replicas"], ["member n1", "replicas"]),
+        ("012", "012", "012", "012", ["replicas"], ["the cluster: replicas"]),
+        ("012", "012", "012", "012", ["link n2"], ["n2: link"]),
+        ("012", "012", "12", "12", ["member n0"], ["n0: member"]),
+        ("012", "012", "02", "02", ["member n1", "replicas n0"], ["n1: member", "n0: replicas"]),
         ("012", "012", "01", "01", ["member n2", "link n0", "replicas"], []),
         ("012", "012", "012", "012", ["member n2", "replicas"], []),  # 2 is damaged, and restarts first.
-        ("012", "012", "012", "01", ["member n2"], ["member n2"]),  # Kubernetes would not wait for 2.
+        ("012", "012", "012", "01", ["member n2"], ["n2: member"]),  # Kubernetes would not wait for 2.
         ("01234", "01234", "012", "012", ["member n3", "member n4"], []),
-        ("01234", "01234", "123", "123", ["member n0", "member n4"], ["member n0"]),
+        ("01234", "01234", "123", "123", ["member n0", "member n4"], ["n0: member"]),
         ("012", "01234", "012", "012", [], []),
-        ("012", "01234", "012", "012", ["replicas"], ["replicas"]),  # New pods repair no member.
+        ("012", "01234", "012", "012", ["replicas"], ["the cluster: replicas"]),  # New pods repair no member.
         ("12", "012", "12", "12", [], ["db-0 is not ready"]),  # 0 is rejoining.
         ("0", "0", "0", "0", [], []),
     ],
 )
 def test_restart_needs_the_clusters_consent(members, kept, ready, stale, blockers, reasons):
     listed = [
-        {"kind": each.partition(" ")[0], "node": each.partition(" ")[2] or None, "message": each}
+        {"kind": each.partition(" ")[0], "node": each.partition(" ")[2] or None, "message": each.split()[0]}
         for each in blockers
     ]
     found = status(members) | {"blockers": listed}
     assert PROGRAM["restart_blockers"]("db", found, pods(kept), {*pods(ready)}, {*pods(stale)}) == reasons
 
 
-@pytest.mark.parametrize(("down", "reasons"), [("", []), ("0", ["n0 is down"])])
+@pytest.mark.parametrize(("down", "reasons"), [("", []), ("0", ["n0: it is down"])])
 def test_older_image_reports_the_members_that_are_down(down, reasons):
     every = pods("012")
     assert PROGRAM["restart_blockers"]("db", status("012", down), every, {*every}, {*every}) == reasons

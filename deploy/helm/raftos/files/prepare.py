@@ -243,7 +243,7 @@ def restart_blockers(name: str, status: Any, kept: list[str], ready: set[str], s
     """
     members = members_by_pod(name, status)
     before_0_7 = [
-        {"kind": "member", "node": node["name"], "message": f"{node['name']} is {node['state']}"}
+        {"kind": "member", "node": node["name"], "message": f"it is {node['state']}"}
         for node in members.values()
         if node["state"] != "alive"
     ]
@@ -253,7 +253,7 @@ def restart_blockers(name: str, status: Any, kept: list[str], ready: set[str], s
     first = set(takewhile(lambda pod: pod not in sound, reversed(kept)))
     repaired = {members[pod]["name"] for pod in first & members.keys()}
     return [
-        each["message"]
+        f"{each['node'] or 'the cluster'}: {each['message']}"
         for each in blockers
         if (each["node"] not in repaired if each["kind"] == "member" else not repaired)
     ] or [f"{pod} is not ready" for pod in sorted(set(kept) - ready - first)]
