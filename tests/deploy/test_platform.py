@@ -92,7 +92,7 @@ def test_rollback_from_five_to_three_then_drain(cluster):
 def test_rollout_with_dns_cached_for_90_s(cluster):
     """The SDK would retry through an outage, so a client with a short timeout also writes."""
     put = "raftos kv put probe 1 --timeout 15s >/dev/null"
-    probe = f"until test -e /tmp/end; do {put} || touch /tmp/failed; sleep 2; done"
+    probe = f"while sleep 2; do {put} 2>/tmp/error || cat /tmp/error >>/tmp/failed; done"
     cluster.start_dns(cache_s=90)
     try:
         with writing(cluster):
@@ -101,7 +101,7 @@ def test_rollout_with_dns_cached_for_90_s(cluster):
             cluster.run(f"kubectl exec writers -- {access} sh -c '({probe}) >/dev/null 2>&1 &'")
             cluster.run("kubectl rollout restart statefulset raftos")
             cluster.wait(f"{READY}\n{MAY_STOP}", 600)
-            cluster.run("kubectl exec writers -- test ! -e /tmp/failed")
+            cluster.run("kubectl exec writers -- sh -c '! cat /tmp/failed'")
             assert follow(cluster, None, "raftos kv get probe") == "1\n"
     finally:
         cluster.start_dns()
