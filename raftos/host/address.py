@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 SUFFIX = ".address"
+_BRIDGES = ("docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr")
+"""The names of the interfaces of containers and VMs, which other hosts cannot reach."""
 _ROUTE_PROBES = ("192.0.2.1", "2001:db8::1")
 """Unassigned addresses (RFC 5737 and 3849) used to look up the default routes. No packet is sent to them."""
 _IPV6_ADDR_PREFERENCES, _PREFER_PUBLIC = 72, 2
@@ -72,7 +74,7 @@ class MemberAddress(msgspec.Struct):
 
 
 def own_address(towards: str | None = None) -> str:
-    """Return this host's source address on the route to `towards`, else on a default route, else another.
+    """Return this host's source address on the route to `towards`, or else another, IPv4 first.
 
     Raises Unreachable if the name cannot be resolved.
     """
@@ -82,12 +84,15 @@ def own_address(towards: str | None = None) -> str:
         targets = [] if towards is None else socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)
     except socket.gaierror as error:
         raise Unreachable(f"cannot resolve {towards}: {error.strerror}") from error
-    down = _local_addresses({name for name, each in psutil.net_if_stats().items() if not each.isup})
+    stats = psutil.net_if_stats()
+    unusable = _local_addresses({name for name in stats if name.startswith(_BRIDGES) or not stats[name].isup})
     # A link-local IPv6 address is useless without the other host's name for the interface.
     local = [each for each in _local_addresses() if _is_routable(each) or each.startswith("169.254.")]
-    local.sort(key=lambda each: (each in down, not _is_routable(each), ":" in each))
+    local.sort(key=lambda each: (each in unusable, not _is_routable(each), ":" in each))
     routed = _sources(*(str(each[4][0]) for each in targets))
-    return [*routed, *filter(_is_routable, _sources(*_ROUTE_PROBES)), *local, LOOPBACK][0]
+    found = (*_sources(*_ROUTE_PROBES), *(each for each in local if each not in unusable))
+    usable = sorted(filter(_is_routable, found), key=lambda each: ":" in each)
+    return [*routed, *usable, *local, LOOPBACK][0]
 
 
 def _sources(*targets: str) -> Iterator[str]:

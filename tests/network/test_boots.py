@@ -138,6 +138,7 @@ LAN = "addr add 10.77.0.1/24 dev eth0"
         ((*IPV6, *BRIDGE), "fd77::1"),
         ((*IPV6, *LINK_LOCAL, "route add default dev auto"), "fd77::1"),
         ((*IPV6, *BRIDGE, LAN, "route add default via 10.77.0.2"), "10.77.0.1"),
+        ((*IPV6, *BRIDGE, LAN), "10.77.0.1"),
         ((IPV6[0], *BRIDGE, "link set docker0 down"), "fd77::1"),
         ((IPV6[0], *LINK_LOCAL, LAN), "10.77.0.1"),
         (LINK_LOCAL, "169.254.7.7"),
