@@ -2,8 +2,9 @@
 
 | kind       | a blocker exists while                                                                    |
 |------------|-------------------------------------------------------------------------------------------|
-| `member`   | a member does not respond, is not ready, or has one of `MEMBER_ALARMS`                    |
+| `member`   | a member does not respond, is starting or not ready, or has one of `MEMBER_ALARMS`        |
 |            | a dead voter was just removed, and its replacement has not joined the one or two others   |
+|            | members are leaving, and only one is left to store new files                              |
 | `link`     | two running voters are not connected                                                      |
 | `replicas` | a placement group with chunks has fewer complete replicas than its copies and the members |
 
@@ -64,6 +65,11 @@ def blockers(
         *member_blockers(raised(inputs)),
         *_links(inputs, reports),
         *_replicas(inputs, member_ids, reports, placement, with_failed=with_failed),
+    ] or [
+        # The responding member may be one, and know too few of the files to find a better reason.
+        Blocker(MEMBER, "it is still starting", inputs.name(each))
+        for each, reading in inputs.readings.items()
+        if reading.report.is_starting
     ]
 
 
@@ -119,6 +125,9 @@ def _replicas(
             left.update(behind)
     for each in sorted(left, key=inputs.name):
         yield Blocker(REPLICAS, f"it {_progress(left[each], stores[each])}", inputs.name(each))
+    if available == 1 and any(group.copies > 1 for group in placement.groups):
+        for each in sorted(placement.leaving.intersection(stores), key=inputs.name):
+            yield Blocker(MEMBER, "it is leaving, so new files have only one replica", inputs.name(each))
     if unassigned:
         yield Blocker(REPLICAS, f"{unassigned} placement groups wait for the leader to assign a replica")
 

@@ -11,12 +11,14 @@ import time
 
 import structlog
 
+from raftos.errors import Unavailable
 from raftos.member.member import Member
 from raftos.rpc.cluster import LINK, REPLICAS
 
 MAX_WAIT_S = 180.0
 """The longest wait, except for the replicas on a new disk. DNS caches expire sooner."""
 MIN_PAUSE_S, MAX_PAUSE_S = 0.02, 1.0
+CATCH_UP_S = 5.0
 
 _log = structlog.get_logger(__name__)
 
@@ -45,6 +47,11 @@ class Startup:
 
     async def _obstacle(self, *, is_overdue: bool) -> str | None:
         member = self._member
+        try:  # A state that is a few entries behind may lack the uploads, or even this member.
+            await member.consensus.read_barrier(time.monotonic() + CATCH_UP_S)
+        except Unavailable as error:
+            if self._is_new_disk or not is_overdue:
+                return f"this member is starting: {error.message}"
         reports, blockers = await member.monitor.temporary_blockers()
         own = [each for each in blockers if each.node in {member.config.name, None}]
         # After a stop of all members, waiting would only prolong the outage.

@@ -65,6 +65,49 @@ def test_member_that_missed_an_upload_blocks_the_next_stop(absence):
 
 
 @slow
+def test_new_disk_is_not_ready_while_its_state_lacks_the_uploads():
+    async def scenario(cluster):
+        leader, late = cluster.leader(), cluster.followers()[0]
+        async with cluster.client(leader) as client:
+            cluster.kill(late)
+            shutil.rmtree(late.disk.path / "data" / "files")
+            for number in range(24):  # Few entries, which take several round trips.
+                await client.kv.put(str(number), bytes(500_000))
+            await client.files.put("/new", cluster.random.randbytes(LARGE_BYTES))
+            with cluster.network.delayed(cluster.members, [late], port=API_PORT):
+                with cluster.network.delayed(cluster.members, [late], 0.1, port=PEER_PORT):
+                    cluster.boot(late)
+                    async with cluster.client(late) as own:
+                        for _ in range(50):
+                            assert await blockers(own)
+                            await asyncio.sleep(0.05)
+                await asyncio.sleep(2)
+                assert not await is_ready(cluster, late)
+            await cluster.until("it is ready", lambda: is_ready(cluster, late))
+
+    simulate(scenario)
+
+
+@slow
+def test_interrupted_removals_that_leave_new_files_one_replica_block_the_next_stop():
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await store(cluster, client, "/old")
+            for host in (leaving := cluster.followers()):
+                with pytest.raises(TimeoutError):
+                    await client.members.remove(host.name, timeout_s=0.2)
+            await asyncio.sleep(3)
+            await client.files.put("/new", content := cluster.random.randbytes(LARGE_BYTES))
+            assert len(durable_replicas(cluster, content)) == 1
+            assert await blockers(client) == {("member", host.name) for host in leaving}
+            await client.members.cancel_removal(leaving[0].name)
+            await until_clear(cluster, client)
+            assert len(durable_replicas(cluster, content)) == 2
+
+    simulate(scenario)
+
+
+@slow
 def test_lost_chunk_fails_the_check_but_keeps_no_member_unready():
     async def scenario(cluster):
         late = cluster.followers()[0]
