@@ -83,8 +83,8 @@ def sync_filesystem(descriptor: int) -> None:
 
 
 def _sync(path: Path, call: Callable[[int], None]) -> None:
-    try:
-        descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
+    try:  # A named pipe must not wait for a writer.
+        descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY | os.O_NONBLOCK)
     except PermissionError:  # It is write-only; on Windows, it is read-only or a directory.
         if sys.platform != "win32":
             os.sync()

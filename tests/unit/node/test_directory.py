@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
 
 import pytest
@@ -124,3 +125,14 @@ def test_a_secret_is_read(tmp_path: Path) -> None:
         assert read_secrets(file) == secrets
     with pytest.raises(StartupError, match="cannot read"):
         read_secrets(tmp_path / "missing")
+
+
+def test_secret_can_come_from_a_named_pipe(tmp_path: Path) -> None:
+    """Opening it again, to sync it, would wait for a second writer."""
+    os.mkfifo(pipe := tmp_path / "secret", 0o600)
+    found = []
+    reader = threading.Thread(target=lambda: found.extend(read_secrets(pipe)), daemon=True)
+    reader.start()
+    pipe.write_text(SECRET)
+    reader.join(10)
+    assert found == [bytes.fromhex(SECRET)]
