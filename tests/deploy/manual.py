@@ -67,7 +67,7 @@ def nodes(folder: Path, kept: Path, *, release: str = "", count: int = 3) -> Ite
         tools.output("tar", "-C", folder, "-xf", folder / "chart.tar")
     # All nodes share this host's CPUs, so request less.
     for name in ("members.yaml", "values.yaml"):
-        for file in (folder / "deploy").rglob(name):
+        for file in (*(folder / "deploy").rglob(name), *folder.glob(f"released/{name}")):
             file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
     with kubernetes(folder, images, (*VERSIONS, f"docker.io/library/{IMAGE}"), count) as made:
         yield made
