@@ -10,5 +10,5 @@ wait_timeout_option = click.option(
     "--wait-timeout",
     "wait_timeout_s",
     type=Duration(),
-    help="Stop waiting after this long, and exit 5. The work continues.",
+    help="Stop waiting after this long, and exit 5. Nothing is cancelled.",
 )

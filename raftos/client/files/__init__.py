@@ -33,6 +33,7 @@ from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
 from raftos.client.files.small_downloads import download_small
 from raftos.client.files.staging import Staging
+from raftos.client.files.staging import placed as placed
 from raftos.client.files.tree_copy import TreeDownload, TreeUpload
 from raftos.client.files.types import FileStatus as FileStatus
 from raftos.client.files.types import Usage as Usage

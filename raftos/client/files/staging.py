@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -70,3 +70,12 @@ class Staging:
         with suppress(KeyError):
             while True:
                 self._parts.popitem()[0].unlink(missing_ok=True)
+
+
+@contextmanager
+def placed(target: Path, attributes: Attributes | None = None) -> Iterator[BinaryIO]:
+    """Yield a temporary file that atomically and durably replaces `target` unless the block raises."""
+    with closing(Staging()) as staging:
+        with staging.open(target, attributes) as file:
+            yield file
+        staging.commit()

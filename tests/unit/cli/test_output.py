@@ -39,7 +39,17 @@ def test_status_json_lists_endpoints_as_unreachable(raftos: Raftos, dead_context
     shown = raftos("status", "-o", "json", "--timeout", "0.3")
     value = json.loads(shown.stdout)
     assert shown.exit_code == 5
-    assert set(value) == {"cluster", "leader", "term", "commit_index", "nodes", "alarms", "level", "warnings"}
+    assert set(value) == {
+        "cluster",
+        "leader",
+        "term",
+        "commit_index",
+        "nodes",
+        "alarms",
+        "level",
+        "warnings",
+        "blockers",
+    }
     assert [(node["state"], node["endpoint"]) for node in value["nodes"]] == [("unreachable", dead_context)]
     assert json.loads(shown.stderr)["error"]["code"] == "unreachable"
 
