@@ -1,34 +1,81 @@
 """Plans the deletion of jobs' old staged files, outputs and logs.
 
-Age counts back from the oldest job of the same user that the cluster still stores, and a client refreshes
-the files that it reuses. So a job that can still run or be retried keeps its files. File times are wall-clock
-times; what a wrong clock deletes early can be restored like any deleted file.
+A file expires KEEP_MS after it was written, unless a job holds it. A job holds the staged files that existed
+when it was submitted, back to KEEP_MS before its start, and a flow's step also holds that time's outputs.
+A client refreshes the files that it reuses, so those include all that the job needs, and nothing later.
+
+The cluster stores a job for only a day after its end, so an empty `held-` folder continues the hold of a long
+job. File times are wall-clock times; what a wrong clock deletes early can be restored like any deleted file.
 """
 
 from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import AsyncIterator, Awaitable, Callable
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
-from itertools import chain
-from typing import Any
+from functools import partial
+from itertools import accumulate, chain
+from typing import Any, NamedTuple
 
-from raftos.errors import Conflict, NotFound
-from raftos.launcher.layout import JOBS_FOLDER
-from raftos.state.command import MAX_ROWS, Query
+from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.launcher.layout import AFTER_VARIABLE, JOBS_FOLDER
+from raftos.state.clock import wall_of
+from raftos.state.command import MAX_ROWS, Command, Query
 from raftos.state.domains import files, tasks
+from raftos.state.domains.files import tree
+from raftos.state.domains.files.multipart_types import Walk
+from raftos.state.domains.files.queries import list_entries
 from raftos.state.domains.services import queries as service_queries
 from raftos.state.domains.tasks import queries as task_queries
-from raftos.state.domains.tasks.summaries import ListSubmissions
+from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.domains.triggers import queries as trigger_queries
 
-KEEP_MS = 7 * 86_400_000
+DAY_MS = 86_400_000
+KEEP_MS = 7 * DAY_MS
+SUBMIT_MS = 3_600_000
+"""A flow may stage the list of a reused step this long after it has submitted another step."""
 INTERVAL_S = 3_600.0
 _ROOT = re.compile(f"({re.escape(JOBS_FOLDER)}/[^/]+)/staged/")
 _PINNED = re.compile("pinned-[0-9a-f]{16}")
+_HELD = re.compile("held" + "-([0-9]{1,19})" * 5)
+_FLOW = re.compile("flow[/-]([0-9a-f]{16})")
+"""Starts the key of a step and the name of a driver, and gives the start of the manifest's name."""
+_JOBS = f"""
+SELECT id, {wall_of("created_ms")}, {wall_of("ended_ms")}, kept, key FROM submissions
+WHERE instr(kept, CAST('/staged/' AS BLOB))
+"""  # noqa: S608 - constants only
 
 Read = Callable[[Query], Awaitable[Any]]
+ReadAtOnce = Callable[[Callable[[sqlite3.Connection], Any]], Awaitable[tuple[int, Any]]]
+
+
+class _Job(NamedTuple):
+    """The first five fields are the name of its `held-` folder."""
+
+    id: int
+    started_ms: int
+    """For a flow's step, the start of the flow."""
+    created_ms: int
+    ended_ms: int
+    """0 until it has ended."""
+    is_flow: int
+    reads_reused: bool = False
+    """It may still fetch the outputs of another run, which can have any age."""
+
+
+class _Holds:
+    """Each pair holds the files up to a position that were written since a time."""
+
+    def __init__(self, pairs: Iterable[tuple[int, int]], default_ms: int) -> None:
+        self._pairs = sorted(pairs)
+        times = (since_ms for _, since_ms in reversed(self._pairs))
+        self._since_ms = [*accumulate(times, min, initial=default_ms)][::-1]
+
+    def since_ms(self, position: int) -> int:
+        return self._since_ms[bisect_left(self._pairs, (position,))]
 
 
 def pinned_in_use(db: sqlite3.Connection) -> set[str]:
@@ -38,38 +85,107 @@ def pinned_in_use(db: sqlite3.Connection) -> set[str]:
     return {path.rpartition("/")[0] for spec in specs for path in spec.argv[1:2]}
 
 
-async def plan(query: Read, wall_ms: int, in_use: set[str]) -> AsyncIterator[list[files.Remove]]:
-    """Yield batches of deletions. A staged file is deleted only at the version that was seen."""
+async def plan(query: Read, read: ReadAtOnce, wall_ms: int) -> AsyncIterator[list[Any]]:
+    """Yield batches of commands. A staged file is deleted only at the version that was seen."""
+    _, in_use = await read(pinned_in_use)
     roots = [f"{JOBS_FOLDER}/{each.name}" async for page in _pages(query, JOBS_FOLDER) for each in page]
-    oldest = await _oldest_jobs(query) if roots else {}
+    stored = (await read(_stored_jobs))[1] if roots else {}
+    before_ms = wall_ms - KEEP_MS
     for root in roots:
-        async for batch in _unused_pinned(query, root, wall_ms - KEEP_MS, in_use):
+        names = {each.name async for page in _pages(query, root) for each in page}
+        pinned = {f"{root}/{name}" for name in names if _PINNED.fullmatch(name)}
+        async for batch in _unused_pinned(query, pinned - in_use, before_ms):
             yield batch
-        since_ms = await _created_ms(query, oldest[root]) if root in oldest else wall_ms
-        if since_ms is None:  # That job has just expired; the next round finds the oldest again.
-            continue
-        for folder in ("staged", "runs"):
-            async for page in _pages(query, f"{root}/{folder}"):
-                if batch := [
-                    files.Remove(f"{root}/{folder}/{each.name}", folder == "runs", each.version or None)
-                    for each in page
-                    if each.modified_ms < since_ms - KEEP_MS
-                    and await _is_disposable(query, folder, each.name)
-                ]:
-                    yield batch
+        jobs, commands = _with_ended_jobs(root, stored.get(root, []), names, before_ms)
+        for at in range(0, len(commands), MAX_ROWS):
+            yield commands[at : at + MAX_ROWS]
+        async for batch in _old_staged(query, read, f"{root}/staged", jobs, before_ms):
+            yield batch
+        async for batch in _old_runs(query, f"{root}/runs", jobs, before_ms):
+            yield batch
+        for folder in (f"{root}/staged", f"{root}/runs", root):
+            if (await read(partial(_is_empty, folder)))[1]:
+                yield [files.Remove(folder)]
 
 
-async def _unused_pinned(
-    query: Read, root: str, before_ms: int, in_use: set[str]
+def _stored_jobs(db: sqlite3.Connection) -> dict[str, list[_Job]]:
+    """The stored submissions that use staged files, by user folder."""
+    jobs = defaultdict(list)
+    for number, created_ms, ended_ms, blob, key in db.execute(_JOBS):
+        kept = decode_kept(blob)
+        flow = _FLOW.match(key or "") or _FLOW.match(kept.name)
+        # An entry for a step with reused tasks ends with the hash of their list.
+        reads_reused = not ended_ms and bool(
+            re.search('"[0-9a-f]{64}"]', kept.spec.env.get(AFTER_VARIABLE, ""))
+        )
+        for root in {*_ROOT.findall(" ".join(kept.spec.argv))}:
+            started_ms = min(created_ms, (flow and _staged_ms(db, root, flow[1])) or created_ms)
+            jobs[root].append(_Job(number, started_ms, created_ms, ended_ms or 0, bool(flow), reads_reused))
+    return jobs
+
+
+def _staged_ms(db: sqlite3.Connection, root: str, prefix: str) -> int | None:
+    with suppress(NotFound, Conflict):
+        for each in list_entries(db, files.List(f"{root}/staged", prefix, 1), None).items:
+            return each.modified_ms if each.name.startswith(prefix) else None
+    return None
+
+
+def _with_ended_jobs(
+    root: str, stored: list[_Job], names: set[str], before_ms: int
+) -> tuple[list[_Job], list[Command]]:
+    """All jobs that hold files, and the commands that update the `held-` folders among `names`."""
+    held = {name: _Job(*map(int, found.groups())) for name in names if (found := _HELD.fullmatch(name))}  # type: ignore[arg-type]
+    long = (job for job in stored if job.ended_ms > max(job.started_ms + DAY_MS, before_ms))
+    new = {"held" + "".join(f"-{each:d}" for each in job[:5]) for job in long} - names
+    commands: list[Command] = [files.Mkdir(f"{root}/{name}") for name in sorted(new)]
+    commands += [files.Remove(f"{root}/{name}") for name, job in held.items() if job.ended_ms < before_ms]
+    return [*stored, *(job for job in held.values() if job.ended_ms >= before_ms)], commands
+
+
+async def _old_staged(
+    query: Read, read: ReadAtOnce, folder: str, jobs: list[_Job], before_ms: int
 ) -> AsyncIterator[list[files.Remove]]:
+    by_revision = _Holds(((job.id, job.started_ms - KEEP_MS) for job in jobs), before_ms)
+    by_time = _Holds(((job.created_ms + SUBMIT_MS, job.started_ms) for job in jobs if job.is_flow), before_ms)
+
+    def removals(page: list[files.Entry], db: sqlite3.Connection) -> list[files.Remove]:
+        return [
+            files.Remove(path, False, each.version)
+            for each in page
+            if each.modified_ms < by_time.since_ms(each.modified_ms)
+            and re.fullmatch("[0-9a-f]{64}", each.name)
+            and (file := tree.find(db, path := f"{folder}/{each.name}").file)
+            and each.modified_ms < by_revision.since_ms(file >> tree.ID_BITS)  # When it was first staged.
+        ]
+
+    async for page in _pages(query, folder):
+        if batch := (await read(partial(removals, page)))[1]:
+            yield batch
+
+
+async def _old_runs(
+    query: Read, folder: str, jobs: list[_Job], before_ms: int
+) -> AsyncIterator[list[files.Remove]]:
+    own = {job.id for job in jobs}
+    flows = ((job.id, 0 if job.reads_reused else job.started_ms - KEEP_MS) for job in jobs if job.is_flow)
+    holds = _Holds(flows, before_ms)
+    async for page in _pages(query, folder):
+        if batch := [
+            files.Remove(f"{folder}/{each.name}", True, each.version or None)
+            for each in page
+            if re.fullmatch("[0-9]{1,13}", each.name)
+            and int(each.name) not in own
+            and each.modified_ms < (since_ms := holds.since_ms(int(each.name)))
+            and not await _is_stored(query, each.name)
+            and not await _has_file_since(query, f"{folder}/{each.name}", since_ms)
+        ]:
+            yield batch
+
+
+async def _unused_pinned(query: Read, folders: set[str], before_ms: int) -> AsyncIterator[list[files.Remove]]:
     """Files go one by one, so those staged again survive. A later round deletes the empty folder."""
-    found = {
-        f"{root}/{each.name}"
-        async for page in _pages(query, root)
-        for each in page
-        if _PINNED.fullmatch(each.name)
-    }
-    for folder in sorted(found - in_use):
+    for folder in sorted(folders):
         async for page in _pages(query, folder):
             if not page:
                 yield [files.Remove(folder)]
@@ -77,28 +193,27 @@ async def _unused_pinned(
                 yield [files.Remove(f"{folder}/{each.name}", False, each.version or None) for each in old]
 
 
-async def _is_disposable(query: Read, folder: str, name: str) -> bool:
-    if folder == "staged":
-        return bool(re.fullmatch("[0-9a-f]{64}", name))
-    return bool(re.fullmatch("[0-9]{1,12}", name)) and await _created_ms(query, name) is None
+async def _is_stored(query: Read, submission: str) -> bool:
+    with suppress(NotFound, InvalidInput):
+        return bool(await query(tasks.Show(submission)))
+    return False
 
 
-async def _created_ms(query: Read, submission: str) -> int | None:
+async def _has_file_since(query: Read, folder: str, since_ms: int) -> bool:
+    after = ""
     with suppress(NotFound):
-        return int((await query(tasks.Show(submission))).created_ms)
-    return None
+        while page := (await query(Walk(folder, after=after))).items:
+            if any(each.modified_ms >= since_ms for each in page):
+                return True
+            after = page[-1].name
+    return False
 
 
-async def _oldest_jobs(query: Read) -> dict[str, str]:
-    """The first stored submission that uses each user's staged files."""
-    oldest, cursor = {}, None
-    while True:
-        page = await query(ListSubmissions(search="/staged/", limit=MAX_ROWS, cursor=cursor))
-        for row in page.items:
-            if found := _ROOT.search(row.command.replace("'\"'\"'", "'")):  # The command is shell-quoted.
-                oldest[found[1]] = row.id
-        if (cursor := page.cursor) is None:
-            return oldest
+def _is_empty(path: str, db: sqlite3.Connection) -> bool:
+    """Whether it is a folder without entries, and without a policy that would be deleted with it."""
+    if (folder := tree.find(db, path).folder) is None:
+        return False
+    return {folder.copies, folder.keep_ms, folder.quota_bytes} == {None} and tree.is_empty(db, folder.number)
 
 
 async def _pages(query: Read, folder: str) -> AsyncIterator[list[files.Entry]]:

@@ -152,10 +152,8 @@ class Background:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
             await consensus.read_barrier(self._deadline())
-            _, in_use = await self._member.read_at_once(job_expiry.pinned_in_use)
-            async for batch in job_expiry.plan(
-                self._query, consensus.cluster_time_ms() + machine.ahead_ms, in_use
-            ):
+            wall_ms = consensus.cluster_time_ms() + machine.ahead_ms
+            async for batch in job_expiry.plan(self._query, self._member.read_at_once, wall_ms):
                 await self._submit(batch)
 
     async def expire_objects(self) -> None:
