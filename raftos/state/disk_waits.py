@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-import resource
+import sys
 from collections.abc import Callable
 
 SLOW_S = 0.05
@@ -33,4 +33,8 @@ class DiskWaits:
 
 
 def _blocks_read() -> int:
+    if sys.platform != "linux":  # The public `machine` imports this module on every platform.
+        return 0
+    import resource
+
     return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
