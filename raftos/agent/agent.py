@@ -22,6 +22,7 @@ import structlog
 
 from raftos.agent import lease_renewer
 from raftos.agent.attempts import Allocation, Attempts
+from raftos.agent.caches import CacheCleaner
 from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.cleanup import remove_finished, remove_leftovers
 from raftos.agent.environment import environment
@@ -48,6 +49,7 @@ from raftos.rpc.agents import Assigned, Load
 from raftos.rpc.services import SIGN_INSTANCE
 
 CLEAN_UP_S = 0.25
+EVICT_S, FIRST_EVICT_S = 3_600.0, 600.0
 
 _log = structlog.get_logger(__name__)
 
@@ -91,6 +93,7 @@ class Agent:
             settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request)
         )
         self._volumes = VolumeStore(volumes)
+        self._caches = CacheCleaner(settings)
         self._orders = OrderBuilder(
             settings,
             self._certificates,
@@ -200,6 +203,7 @@ class Agent:
             self._jobs.start(
                 "container cleanup", partial(self._settings.containers.sweep, self._attempts.is_running)
             )
+        self._jobs.every(EVICT_S, "cache eviction", self._caches.run, first_s=FIRST_EVICT_S)
         self.heartbeats.accepts_work = True
         self._due.set()
 
@@ -214,6 +218,7 @@ class Agent:
             password=secrets.token_urlsafe(24) if allocation.session else "",
             start_marker=f"{scratch}/{START_MARKER}" if assigned.service and is_job(spec) else "",
         )
+        self._caches.watch(run, allocation.account)
         variables = environment(
             assigned,
             allocation,
@@ -255,6 +260,7 @@ class Agent:
             self._attempts.on_running(event.run, allocation)
             self._instances.watch(event.run, allocation)
             self.sessions.watch(event.run, allocation)
+            self._caches.watch(event.run, allocation.account)
             if allocation.service and allocation.service.tls:
                 self._certificates.watch(event, allocation.service.tls)
             return
@@ -262,6 +268,7 @@ class Agent:
             _log.warning("an attempt was lost", run=event.run, reason=ended_of(event).reason)
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
+        self._caches.forget(event.run)
         self._attempts.on_ended(event.run, ended_of(event, self.sessions.forget(event.run)))
         if self._settings.containers and event.note and msgspec.convert(event.note, Allocation).is_container:
             self._settings.containers.sweep_due.set()

@@ -21,9 +21,7 @@ from raftos.launcher import layout
 
 PROBE_S = 10
 _PROBE = "import _ssl, sys, zlib; sys.exit(sys.version_info < (3, 11))"
-_MAIN = (
-    "import sys; sys.path.append(sys.argv.pop(1)); from raftos.launcher.main import main; sys.exit(main())"
-)
+_MAIN = "import sys; sys.path.append(sys.argv.pop(1)); from raftos.launcher.{} import main; sys.exit(main())"
 _CA_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
 
 
@@ -56,8 +54,7 @@ class JobRuntime:
         if argv[0] != layout.PROGRAM or self._python is None:
             return argv, {}
         try:
-            if not (self._is_current and self._archive.exists() and is_own_folder(str(self._archive.parent))):
-                self._write_archive()
+            self._write_archive()
         except OSError as error:  # The attempt fails with this message as its reason.
             return ["sh", "-c", 'echo "$0" >&2; exit 125', f"cannot install the job launcher: {error}"], {}
         variables = {name: os.environ[name] for name in _CA_VARIABLES if name in os.environ}
@@ -65,7 +62,15 @@ class JobRuntime:
             variables[layout.UV_VARIABLE] = self._uv
         if self._cli:
             variables[layout.CLI_VARIABLE] = self._cli
-        return [self._python, "-IS", "-c", _MAIN, str(self._archive), *argv[1:]], variables
+        return [self._python, "-IS", "-c", _MAIN.format("main"), str(self._archive), *argv[1:]], variables
+
+    def eviction_command(self, cache: Path) -> list[str] | None:
+        """The command with which a task user cleans its cache; None if jobs cannot run. Raises OSError."""
+        if self._python is None:
+            return None
+        self._write_archive()
+        program = _MAIN.format("eviction")
+        return [self._python, "-IS", "-c", program, str(self._archive), str(cache), self._uv or ""]
 
     def _find(self, name: str, *probe: str) -> str | None:
         candidates = (f"{each}/{name}" for each in self._directories if each.startswith("/"))
@@ -86,6 +91,8 @@ class JobRuntime:
         return False
 
     def _write_archive(self) -> None:
+        if self._is_current and self._archive.exists() and is_own_folder(str(self._archive.parent)):
+            return
         import zipfile
 
         work = self._archive.parent

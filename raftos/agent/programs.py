@@ -32,9 +32,9 @@ def run_blocking(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
     return _checked(argv, process.returncode, output, errors)
 
 
-async def run(argv: Sequence[str], timeout_s: float) -> str:
+async def run(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
     """Cancelling this kills the program too."""
-    starting = asyncio.create_task(asyncio.create_subprocess_exec(*argv, **_OPTIONS))
+    starting = asyncio.create_task(asyncio.create_subprocess_exec(argv[0], *argv[1:], **_OPTIONS, **options))
     try:
         async with asyncio.timeout(timeout_s):
             process = await asyncio.shield(starting)  # A cancelled start would kill only the first process.

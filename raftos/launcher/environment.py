@@ -2,6 +2,7 @@
 
 A task holds a shared lock on its environment while it runs, so eviction skips those in use.
 Tasks with different versions of a project share one, so the project's own packages are installed beside it.
+uv gets caches that only raftos uses (`eviction.py`), unless the task's variables choose one.
 """
 
 from __future__ import annotations
@@ -14,17 +15,15 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from raftos.launcher import unsynced
+from raftos.launcher import eviction, unsynced
 from raftos.launcher.api import JobError
 from raftos.launcher.files import StagedFiles
 from raftos.launcher.layout import UV_OPTIONS_FILE, UV_VARIABLE, VERSION_VARIABLES, FileTable, Project
 
-UNUSED_S = 14 * 86_400
 INSTALL_S = 3_600
 SITE_VARIABLE = "RAFTOS_PROJECT_SITE"
 _SITE_HOOK = f"import os, site; path = os.environ.get({SITE_VARIABLE!r}); path and site.addsitedir(path)\n"
@@ -39,7 +38,7 @@ _COMPARISONS = {
 
 
 def cache_directory(name: str) -> Path:
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftos" / name
+    cache = eviction.cache_root(os.environ.get("XDG_CACHE_HOME"), Path.home()) / name
     cache.mkdir(mode=0o700, parents=True, exist_ok=True)
     return cache
 
@@ -80,12 +79,12 @@ def _entry_of(table: FileTable) -> Path:
 def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> Iterator[Path]:
     entry = _entry_of(table)
     unsynced.recover(cache_directory("unsynced"), lambda name: _discard(entry.with_name(name)), _caches)
-    with (entry / "in-use").open("w") as in_use:
-        fcntl.flock(in_use, fcntl.LOCK_SH)
+    with eviction.in_use(entry):
         with (entry / "installing").open("w") as installing:
             fcntl.flock(installing, fcntl.LOCK_EX)
             if not _is_ready(entry):
-                evict_unused(entry.parent)
+                with suppress(OSError):  # Nodes do this too, but do not know a task's own XDG_CACHE_HOME.
+                    eviction.evict(entry.parents[1])
                 with _writing(entry):
                     staged.extract(table, entry)
                     _install(entry, work)
@@ -119,11 +118,14 @@ def _caches() -> list[Path]:
 
 def _discard(entry: Path) -> None:
     """Have an environment installed again, and not from uv's cache, whose files it may share."""
+    import shutil
+
     try:
         _uv(entry, entry.parent, "cache", "clean", "--force")
     except JobError:  # An older uv has no such option, and never waits for other processes.
         _uv(entry, entry.parent, "cache", "clean")
     (entry / "ready").unlink(missing_ok=True)
+    shutil.rmtree(entry / eviction.BUILDS, ignore_errors=True)
 
 
 def install_packages(venv: Path, project: Project, tree: Path) -> None:
@@ -134,12 +136,21 @@ def install_packages(venv: Path, project: Project, tree: Path) -> None:
         command = ["pip", "install", "--no-deps", "--python", str(venv), "--target", str(site)]
         command += [each for each in project["packages"] if versions.get(each, "") == version]
         variables = dict.fromkeys(VERSION_VARIABLES if version else (), version)
+        own = variables | _own_cache(venv.with_name(eviction.BUILDS))
         if was_built:  # Then uv has cached the build backend, and the index may be down.
             with suppress(JobError):
-                _uv(venv, tree, *command, "--offline", **variables)
+                _uv(venv, tree, *command, "--offline", **own)
                 continue
-        with _writing(venv.parent):
-            _uv(venv, tree, *command, **variables)
+        try:
+            with _writing(venv.parent):
+                _uv(venv, tree, *command, **own)
+        except JobError as error:
+            if not was_built:
+                raise
+            try:  # Versions before 0.7.0 kept the backend in the user's cache.
+                _uv(venv, tree, *command, "--offline", **variables, UV_CACHE_DIR="")
+            except JobError:
+                raise error from None
     built.touch()
     os.environ.update({SITE_VARIABLE: str(site), "PATH": f"{site}/bin:{os.environ['PATH']}"})
 
@@ -160,41 +171,49 @@ def _install(entry: Path, work: Path) -> None:
             _uv(venv, work, "venv", "--clear", str(venv), *options)
         except JobError as error:
             raise JobError(str(error), "no_python") from error
-        # uv uses only the first index that has a name. Searching all is safe if hashes pin every file.
-        pins = re.findall(r"(?m)^\w\S*==.*", requirements.read_text("utf-8").replace("\\\n", ""))
-        is_pinned = pins and all("--hash=" in each for each in pins)
-        strategy = {"UV_INDEX_STRATEGY": "unsafe-best-match"} if is_pinned else {}
-        _uv(
-            venv, work, "pip", "install", "--no-deps", f"--python={venv}", "-r", str(requirements), **strategy
-        )
+        _install_requirements(venv, work, requirements)
     else:
         _uv(venv, work, "sync", "--active", "--no-install-local")
     for site in venv.glob("lib/*/site-packages"):
         (site / "raftos-project.pth").write_text(_SITE_HOOK)
 
 
+def _install_requirements(venv: Path, work: Path, requirements: Path) -> None:
+    """By default, uv uses the first index that has a name. Searching all is safe if hashes pin every file.
+
+    That search comes second, because it sends every name to every index, and fails if one is unreachable.
+    """
+    command = ("pip", "install", "--no-deps", f"--python={venv}", "-r", str(requirements))
+    try:
+        _uv(venv, work, *command)
+    except JobError:
+        pins = re.findall(r"(?m)^\w\S*==.*", requirements.read_text("utf-8").replace("\\\n", ""))
+        if not (pins and all("--hash=" in each for each in pins)):
+            raise
+        _uv(venv, work, *command, UV_INDEX_STRATEGY="unsafe-best-match")
+
+
+def _own_cache(cache: Path) -> dict[str, str]:
+    """Empty if the task may depend on the contents of the user's cache, or on links into it."""
+    if "UV_OFFLINE" in os.environ or os.environ.get("UV_LINK_MODE") == "symlink":
+        return {}
+    return {"UV_CACHE_DIR": str(cache), "UV_LINK_MODE": "hardlink"}
+
+
 def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> str:
-    done = subprocess.run(
-        [os.environ.get(UV_VARIABLE, "uv"), *["--quiet"] * (arguments[0] != "cache"), *arguments],
-        env={"UV_PYTHON_DOWNLOADS": "never", **defaults, **os.environ, "VIRTUAL_ENV": str(venv)},
-        cwd=directory,
-        capture_output=True,
-        text=True,
-        timeout=INSTALL_S,
-        check=False,
-    )
+    root = cache_directory("jobs").parent
+    defaults = {"UV_PYTHON_DOWNLOADS": "never", **_own_cache(root / eviction.DOWNLOADS), **defaults}
+    with eviction.running_uv(root):
+        done = subprocess.run(
+            [os.environ.get(UV_VARIABLE, "uv"), *["--quiet"] * (arguments[0] != "cache"), *arguments],
+            env={name: value for name, value in defaults.items() if value}
+            | {**os.environ, "VIRTUAL_ENV": str(venv)},
+            cwd=directory,
+            capture_output=True,
+            text=True,
+            timeout=INSTALL_S,
+            check=False,
+        )
     if done.returncode:
         raise JobError(f"cannot install the dependencies: {' '.join(done.stderr.split())}", "uv_failed")
     return done.stdout
-
-
-def evict_unused(cache: Path) -> None:
-    """Delete old environments. Their lock files stay, because another task may have them open."""
-    import shutil
-
-    for ready in cache.glob("*/ready"):
-        with suppress(BlockingIOError, FileNotFoundError), ready.with_name("in-use").open("w") as in_use:
-            fcntl.flock(in_use, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if time.time() - ready.stat().st_mtime > UNUSED_S:
-                ready.unlink()
-                shutil.rmtree(ready.with_name("venv"))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import os
-import time
 from contextlib import suppress
 from pathlib import Path
 
-from raftos.launcher.environment import UNUSED_S, cache_directory
+from raftos.launcher.environment import cache_directory
+from raftos.launcher.eviction import evict_files
 from raftos.launcher.files import StagedFiles
 from raftos.launcher.layout import FileTable, Project
 
@@ -58,9 +58,7 @@ def _copy_cached(cached: str, target: str, mode: int) -> bool:
 
 
 def _update_cache(cache: Path, table: FileTable, work: Path) -> None:
-    for entry in list(os.scandir(cache)):
-        if time.time() - entry.stat().st_mtime > UNUSED_S:
-            Path(entry).unlink(missing_ok=True)
+    evict_files(cache)
     for name, (sha256, _) in table.items():
         if (work / name).stat().st_size <= MAX_CACHED_BYTES:
             (cache / sha256).write_bytes((work / name).read_bytes())

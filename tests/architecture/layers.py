@@ -32,10 +32,10 @@ MAY_IMPORT = {
     "probes": {"config", "state.domains"},
     "agent": {
         "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
-        "common.durable", "levels", "config", "common.system", "errors", "backup.cipher",
+        "common.durable", "levels", "config", "common.system", "errors", "backup.cipher", "launcher.eviction",
     },
     "client": {
-        "bundled.catalog", "bundled.dask_tls", "launcher.layout",
+        "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.eviction",
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },

@@ -1,8 +1,10 @@
 """A project gets what `uv run` or `poetry run` gives it: workspaces, extras, groups and versions from git."""
 
 import functools
+import hashlib
 import http.server
 import json
+import socket
 import subprocess
 import threading
 import zipfile
@@ -324,6 +326,28 @@ def test_second_index_does_not_hide_a_locked_version(cluster, tmp_path, monkeypa
         finally:
             index.shutdown()
     assert (ran.stdout, "warning" in ran.stderr) == ("23.2\n", False), ran.stderr
+
+
+def test_locked_libraries_of_a_mirror_need_no_other_index(cluster, tmp_path, monkeypatch):
+    write_wheel(tmp_path / "mirror/raftos-test-tool", "raftos_test_tool", "1")
+    digest = hashlib.sha256(next(tmp_path.glob("mirror/*/*.whl")).read_bytes()).hexdigest()
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path / "mirror")
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as mirror, socket.socket() as blocked:
+        threading.Thread(target=mirror.serve_forever, daemon=True).start()
+        blocked.bind(("127.0.0.1", 0))
+        exported = f"""--extra-index-url http://127.0.0.1:{mirror.server_port}
+            --index-url http://127.0.0.1:{blocked.getsockname()[1]}
+            raftos-test-tool==1 --hash=sha256:{digest}
+        """.replace("    ", "")
+        monkeypatch.setattr(Project, "_resolve", lambda *_: ["", exported, ""])
+        write(
+            {"pyproject.toml": HEAD.format("app") + 'dependencies = ["six"]', "poetry.lock": "", "a.py": LIST}
+        )
+        try:
+            ran = cluster.cli("run", "--project", ".", "a.py")
+        finally:
+            mirror.shutdown()
+    assert (ran.exit_code, ran.stdout.replace("_", "-")) == (0, "raftos-test-tool\n"), ran.stderr
 
 
 def test_poetry_project_imports_what_only_the_node_has_with_a_warning(cluster):

@@ -15,8 +15,11 @@ from pathlib import Path
 from raftos.client.files.staging import Staging
 from raftos.common.home import home
 from raftos.errors import InvalidInput, RaftosError, needs_extra
+from raftos.launcher.eviction import evict_files
 
 LOCK_S = 600
+UNUSED_S = 365 * 86_400
+"""Long, because a lock that is resolved again can have other versions."""
 OLDEST_PYTHON = "3.11"
 _TRACEBACK = re.compile(r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*")
 
@@ -28,11 +31,15 @@ def resolve_once(key: tuple[object, ...], resolve: Callable[[Path], bytes]) -> b
     with suppress(FileNotFoundError):
         # Versions before 0.7.0 did not sync it, so a power cut may have left it empty or with zeros.
         if (content := cached.read_bytes()) and b"\0" not in content:
+            with suppress(OSError):  # The home may be read-only.
+                cached.touch()
             return content
     import tempfile
 
     home().mkdir(mode=0o700, parents=True, exist_ok=True)
     cached.parent.mkdir(exist_ok=True)
+    with suppress(OSError):
+        evict_files(cached.parent, UNUSED_S)
     with tempfile.TemporaryDirectory() as directory:
         resolved = resolve(Path(directory))
     with closing(Staging()) as staging:

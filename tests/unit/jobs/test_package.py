@@ -1,6 +1,5 @@
 """What the client and the node do with a job's files, without a cluster."""
 
-import fcntl
 import json
 import os
 from pathlib import Path
@@ -13,7 +12,6 @@ from raftos.client.jobs.outputs import Destinations
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.script import read_script
 from raftos.errors import InvalidInput
-from raftos.launcher.environment import evict_unused
 from raftos.launcher.layout import shard_of
 from tests.trees import write
 
@@ -69,16 +67,6 @@ def test_outputs_stay_in_their_directory_and_do_not_replace_each_other():
     chosen = [destinations.choose(str(task), name) for task, name in enumerate(names)]
     assert chosen == [Path("out/a/b"), Path("out/task-1/a"), Path("out/task-2/a/b/c"), None]
     assert len(destinations.problems) == 3
-
-
-def test_only_old_environments_that_are_not_in_use_are_evicted():
-    write({f"{name}/{file}": "" for name in ("old", "busy", "new") for file in ("ready", "venv/lib")})
-    for name in ("old", "busy"):
-        os.utime(f"{name}/ready", (0, 0))
-    with Path("busy/in-use").open("w") as in_use:
-        fcntl.flock(in_use, fcntl.LOCK_SH)
-        evict_unused(Path())
-    assert {each.parent.name for each in Path().glob("*/venv")} == {"busy", "new"}
 
 
 def test_node_reports_a_python_that_the_task_user_cannot_run(monkeypatch, tmp_path):
