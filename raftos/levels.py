@@ -40,6 +40,7 @@ never falls.
 |       |         | volumes keep their path, encrypted moves, transfers on a drained node             |
 |       |         | late claims of a mount's small files                                              |
 | 8     | 0.7.0   | members report what makes a stop unsafe                                           |
+|       |         | departed agents expire, the lifetime of a token, an index of folder quotas        |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -318,6 +319,12 @@ INODE_CLAIMS_SINCE = 7
 
 BLOCKERS_SINCE = 8
 """Members report why no further member may stop."""
+
+AGENT_EXPIRY_SINCE = 8
+"""The records and credentials of departed agents expire."""
+
+NOTICES_SINCE = 8
+"""Tokens record their lifetime, and folders with a quota are indexed."""
 
 
 def unknown(level: int) -> str:

@@ -209,9 +209,9 @@ def _volumes_on(run: Invocation, name: str) -> str:
 def _homes_on(run: Invocation, name: str) -> str:
     """The users who have run tasks under their own uid on this node; empty if the cluster cannot tell."""
     with suppress(RaftosError), run.client() as client:
-        for each in client.machines.list(stale=True):
-            if name in {each.name, each.id} and each.labels.get("private_uids") == "yes":
-                return ", ".join(repr(row.name) for row in client.usage.report(node=each.name))
+        name = next((each.name for each in client.machines.list(stale=True) if each.id == name), name)
+        if client.machines.show(name, stale=True).labels.get("private_uids") == "yes":
+            return ", ".join(repr(row.name) for row in client.usage.report(node=name))
     return ""
 
 

@@ -36,7 +36,7 @@ from raftos.config import (
     with_port,
 )
 from raftos.config.env import read_overrides
-from raftos.errors import Conflict, InvalidInput, RaftosError, StartupError, Unauthorized, Unavailable
+from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, StartupError, Unauthorized, Unavailable
 from raftos.host.address import adopt, follow_host
 from raftos.host.home import Home, Role
 from raftos.host.relocation import relocate
@@ -223,30 +223,13 @@ def _prepare_agent(
 
     With `waits`, an agent that has joined this cluster keeps its credential if the cluster is unavailable.
     """
-    from raftos.client import contexts
-
     address = split_address(with_port(host, API_PORT))[0] if host else None
     if address is not None and not is_host(address):
         raise InvalidInput(f"--advertise {host!r} is not a host name or IP address")
     with home.exclusively():
-        known = home.agent()
-        if known is None and home.config_file.exists():
+        if home.agent() is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
-        may_stay = known is not None and (not through or (waits and name in {None, known.name}))
-        uses_context = run.context and (through or known is None)
-        has_token = uses_context or _can_read_join_token(run, is_needed=not may_stay)
-        if known is None or (has_token and (through or _is_for_another_cluster(run, home, known))):
-            access = contexts.resolve(list(through or run.endpoints) or None, run.context)
-            try:
-                require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
-                known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
-                _record_join_token(home)
-            except Unavailable as error:
-                if not (waits and known and name in {None, known.name} and _has_joined(known, access)):
-                    raise
-                run.output.warn(
-                    f"{known.name} has already joined, and waits for its cluster: {error.message}"
-                )
+        known = _redirected(home, through, name) or _enrolled(run, home, through, name, waits=waits)
         if address not in {None, known.task_address}:
             save(home.config_file, msgspec.structs.replace(known, task_address=address))
     run.output.data(
@@ -258,6 +241,42 @@ def _prepare_agent(
         },
         lambda: f"{known.name} runs tasks of {known.cluster}; its folder is {home.folder}",
     )
+
+
+def _redirected(home: Home, through: tuple[str, ...], name: str | None) -> AgentConfig | None:
+    """The agent, if `--join` names members that accept its own credential."""
+    from raftos.client import contexts
+
+    if not through or (known := home.agent()) is None or name not in {None, known.name}:
+        return None
+    endpoints = contexts.resolve(list(through), token=known.token).endpoints
+    return home.redirect_agent(known, endpoints, CREDENTIAL_CHECK_S)
+
+
+def _enrolled(
+    run: Invocation, home: Home, through: tuple[str, ...], name: str | None, *, waits: bool
+) -> AgentConfig:
+    from raftos.client import contexts
+
+    known = home.agent()
+    may_stay = known is not None and (not through or (waits and name in {None, known.name}))
+    uses_context = run.context and (through or known is None)
+    has_token = uses_context or _can_read_join_token(run, is_needed=not may_stay)
+    if known is not None and not (has_token and (through or _is_for_another_cluster(run, home, known))):
+        return known
+    access = contexts.resolve(list(through or run.endpoints) or None, run.context)
+    try:
+        require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
+        known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
+        _record_join_token(home)
+    except (Unauthorized, Denied):  # The cluster may have been unavailable at the first check.
+        if (known := _redirected(home, through, name)) is None:
+            raise
+    except Unavailable as error:
+        if not (waits and known and name in {None, known.name} and _has_joined(known, access)):
+            raise
+        run.output.warn(f"{known.name} has already joined, and waits for its cluster: {error.message}")
+    return known
 
 
 def _can_read_join_token(run: Invocation, *, is_needed: bool) -> bool:

@@ -223,6 +223,22 @@ groups:
         annotations:
           summary: "The newest backup is more than eight days old"
           runbook: docs/operations/alarms.md#backup_overdue
+      - alert: RaftosTokenExpiring
+        expr: max by (job) (raftos_warning{warning="TOKEN_EXPIRING"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A token that work depends on expires within two weeks; raftos status names it"
+          runbook: docs/operations/alarms.md#token_expiring
+      - alert: RaftosQuotaLow
+        expr: max by (job) (raftos_warning{warning="QUOTA_LOW"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A quota is 90% used; raftos status names it"
+          runbook: docs/operations/alarms.md#quota_low
       - alert: RaftosAgentDown
         expr: min by (job, node) (raftos_agent_up) == 0
         for: 1m

@@ -71,6 +71,10 @@ STOPPING_S = 0.2
 REFUSED_S = 2.0
 """The retry interval after the cluster rejects the agent's registration; each retry proposes a command."""
 LOST_S = 5.0
+REJECTED = (
+    "the cluster rejects this agent's token, which may have expired or been revoked; stop the agent, and run "
+    "`raftos start --agent --join URL` with a new join token"
+)
 REVOKED_S = 10.0
 """Service instances are stopped once the cluster has rejected this agent's token for this long."""
 ADDRESS_REFRESH_S = 30.0
@@ -284,7 +288,7 @@ class Heartbeats:
             if boot_s() - self._rejected_s >= REVOKED_S:
                 for run in (*self._instances.monitors, *self._sessions.running):
                     self._stop(run, self._attempts.grace_of(run))
-        self._log_connectivity(error.message)
+        self._log_connectivity(REJECTED if isinstance(error, Unauthorized) else error.message)
 
     def _schedule_next(self, delay_s: float) -> None:
         if delay_s:

@@ -243,6 +243,24 @@ class Home:
 
         return _call(access, timeout_s, ask)
 
+    def redirect_agent(
+        self, known: AgentConfig, endpoints: tuple[str, ...], timeout_s: float
+    ) -> AgentConfig | None:
+        """Save these endpoints if they accept the agent's own credential; otherwise return None."""
+        from raftos.client.contexts import Target
+        from raftos.rpc.cluster import STATUS, ShowStatus
+
+        if {each.partition(":")[0] for each in endpoints} != {
+            each.partition(":")[0] for each in known.endpoints
+        }:
+            return None  # Never send a credential without the TLS that it was issued with.
+        access = Target(endpoints, known.token, authority=known.authority)
+        try:
+            _call(access, timeout_s, lambda core: core.ask(STATUS, ShowStatus()))
+        except RaftosError:
+            return None
+        return self.configure_agent(known.name, known.cluster, access)
+
     def configure_agent(
         self, name: str, cluster: str, access: Target, *, task_user: str | None = None, agent_id: str = ""
     ) -> AgentConfig:

@@ -28,6 +28,7 @@ from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.member.health import content_check, disk_guard, load_history
 from raftos.member.health.maintenance import Placement, read_placement
 from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.health.notices import notices
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.health.reports import Machines, Report, encode_report
 from raftos.member.health.shared_uids import shared_uid_alarms
@@ -325,6 +326,13 @@ class Member:
             return listed if isinstance(listed, agents.Agents) else agents.Agents([])
 
         return await self.monitor.status(await agents.list_all(read), with_blockers=is_complete)
+
+    def notices(self, who: Identity) -> list[Alarm]:
+        """Return the warnings about tokens and quotas that the caller may see."""
+        try:
+            return self.read_now(lambda db: notices(db, who, self.consensus.cluster_time_ms()))
+        except RaftosError:  # The state is unreadable, which an alarm reports.
+            return []
 
     def alarms(self) -> list[Alarm]:
         """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""

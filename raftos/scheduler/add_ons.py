@@ -7,14 +7,12 @@ from typing import Protocol
 
 from prometheus_client import Metric
 
-from raftos.levels import VOLUMES_SINCE
 from raftos.member.member import Member
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.controller import ServiceController
 from raftos.scheduler.triggers.controller import Submit, TriggerController
-from raftos.state.domains.volumes.domain import has_volumes
 from raftos.state.events import EventBatch
 
 
@@ -36,5 +34,3 @@ CONTROLLERS: tuple[Callable[[Member, HeartbeatTracker, int, Submit], Controller]
 )
 GATES = (SecretGate,)
 """Each can hold submissions back from placement."""
-NODE_DATA = ((VOLUMES_SINCE, has_volumes),)
-"""From that level, each tells whether a node has data, so that its agent must not be deleted."""

@@ -27,9 +27,9 @@ class Fleet:
 
     @cached_property
     def departed(self) -> list[Node]:
-        """Those that are down, and belong to a member or have shut down."""
+        """Those that are down, and belong to a member."""
         down = (node for node in self._all.values() if node.is_known and not node.alive)
-        return [node for node in down if node.is_shutting_down or (node.agent and node.agent.endpoint)]
+        return [node for node in down if node.agent and node.agent.endpoint]
 
     @cached_property
     def capacity(self) -> Counter[str]:

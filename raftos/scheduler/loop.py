@@ -49,6 +49,7 @@ from raftos.scheduler.search import Budget
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import access, agents, tasks
+from raftos.state.domains.agents import departed
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.queries import (
     Work,
@@ -78,7 +79,7 @@ LOAD_S = 3.0
 """A new leader waits this long for its whole queue, and then plans with the part that it has."""
 MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
-LEFT_AFTER_MS = 3_600_000
+EXPIRE_S = 60.0
 NOTIFY_TIMEOUT_S = 1.0
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -107,7 +108,7 @@ class SchedulerTerm:
         self._jobs = Jobs()
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
-        self._periodic_s = self._ticked_s = self._explain_at_s = 0.0
+        self._periodic_s = self._ticked_s = self._explain_at_s = self._expire_at_s = 0.0
         self._is_placement_due = True
         self._explained: object = None
         """What the last explanation depended on, if it was final."""
@@ -248,7 +249,7 @@ class SchedulerTerm:
             self._ticked_s, commands = now_s, self._agents.tick(now_s)
         if now_s - self._periodic_s >= PERIOD_S:
             self._periodic_s, self._is_placement_due = now_s, True
-            commands += self._forget_commands()
+            commands += self._forget_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         is_done = all(gate.update(cache) for gate in self._gates) and (
             cache.ready.refresh() if is_paused else self._place(now_ms)
@@ -318,29 +319,19 @@ class SchedulerTerm:
             self._error = error or self._error
             self._wakeup.set()
 
-    def _forget_commands(self) -> list[Command]:
-        """The commands that delete the agents of removed members and of deleted hosts, once they are idle."""
+    def _forget_commands(self, now_s: float, now_ms: int) -> list[Command]:
+        """The commands that delete departed agents, and the idle agents of removed members."""
         members = self._member.roster.records()
-        return [
+        commands: list[Command] = [
             agents.Forget(node.name)
             for node in self._cache.fleet.departed
-            if node.agent is not None and not node.tasks
-            and (members and node.agent.id not in members if node.agent.endpoint
-                 else self._has_left(node.agent))
-        ]  # fmt: skip
-
-    def _has_left(self, agent: agents.Agent) -> bool:
-        """Whether it shut down long ago, and would lose nothing by registering again."""
-        wall_ms = self._member.consensus.cluster_time_ms() + self._member.machine.tallies[CLOCK_AHEAD]
-        return (
-            not agent.draining
-            and wall_ms - agent.since_ms >= LEFT_AFTER_MS
-            and all(
-                self._member.machine.level >= since
-                and not self._member.read_now(partial(has_data, node=agent.name))
-                for since, has_data in add_ons.NODE_DATA
-            )
-        )
+            if node.agent is not None and not node.tasks and members and node.agent.id not in members
+        ]
+        if now_s >= self._expire_at_s:
+            due = self._member.read_now(partial(departed.due, now_ms=now_ms, term=self._term))
+            self._expire_at_s = now_s if due else now_s + EXPIRE_S
+            commands += due
+        return commands
 
     async def _submit(self, commands: Sequence[Command]) -> list[RaftosError | None]:
         """Commit commands; return each one's error or None. Raises Unavailable."""
@@ -393,7 +384,8 @@ class SchedulerTerm:
         yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
         for controller in self._controllers:
             yield from controller.metrics()
-        yield from metrics.node_metrics(self._cache)
+        with suppress(RaftosError):  # The state is unreadable, which an alarm reports.
+            yield from metrics.node_metrics(self._cache, self._member.read_now(departed.names))
         if not self._cache.unloaded:  # Too little demand would mislead an autoscaler.
             yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 

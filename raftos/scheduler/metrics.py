@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
@@ -57,8 +57,8 @@ def gpu_metrics(loads: Mapping[str, Load]) -> Iterator[Metric]:
         )
 
 
-def node_metrics(cache: SchedulerCache) -> Iterator[Metric]:
-    known = [node for node in cache.nodes.values() if node.is_known]
+def node_metrics(cache: SchedulerCache, left: Container[str] = ()) -> Iterator[Metric]:
+    known = [node for node in cache.nodes.values() if node.is_known and node.name not in left]
     agents = [node for node in known if node.agent and not node.agent.endpoint]
     yield _gauge(
         "agent_up", "1 while an agent sends heartbeats.", "node", (((n.name,), n.alive) for n in agents)

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import format12, format13, level6, level7
+from raftos.state import format12, format13, level6, level7, level8
 from raftos.state.tally import enabled_level
 
 Action = str | Callable[[sqlite3.Connection], None]
@@ -57,6 +57,7 @@ MIGRATIONS: Sequence[Migration] = (
     Migration(13, 5, format13.ACTIONS),
     Migration(13, 6, level6.ACTIONS),
     Migration(13, 7, level7.ACTIONS),
+    Migration(13, 8, level8.ACTIONS),
 )
 
 FROM_FIRST_RELEASE = """

@@ -162,6 +162,10 @@ ADD_ON_EXCEPTIONS = {
         ("member/handlers/users.py", add_on): "removing a user lists everything that the user owns"
         for add_on in ("ledger", "services", "triggers", "volumes")
     },
+    **{
+        ("member/health/notices.py", add_on): "a warning names the work that ends with a token"
+        for add_on in ("services", "triggers")
+    },
     ("member/member.py", "secrets"): "handlers, policies and the scheduler share the member's cipher",
     ("member/policy/files.py", "mount"): "an inode is authorized by the rules for its file's path",
     ("member/policy/tasks.py", "sessions"): "a session is a task, and is listed by the same rule",

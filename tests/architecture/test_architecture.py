@@ -38,13 +38,15 @@ DOMAIN_FILES = (
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
     "chunk_sizes", "contents", "history", "charges", "retention", "purge", "metering", "admission",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
-    "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop", "apply_multipart",
+    "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
+    "apply_multipart",
     "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 
 # The domains that each domain may use, where one command has to check or change both atomically.
 DOMAIN_USES = {
     "access": {"files"},
+    "agents": {"access"},
     "inodes": {"files", "kv"},
     "ledger": {"access"},
     "usage": {"access", "ledger", "tasks"},

@@ -59,6 +59,34 @@ def test_rejected_agent_enrolls_again_only_with_a_new_token(
     assert after.token != before.token
 
 
+@pytest.mark.parametrize("tls", ["0", "1"])
+def test_enrolled_agent_needs_no_join_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tls) -> None:
+    monkeypatch.setenv("RAFTOS_DEV_TLS", tls)
+    folder = tmp_path / "agent"
+    with running_cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        token = cluster.cli("token", "create", "--role", "agent").stdout.strip()
+        before = started(cluster, folder, monkeypatch, token)
+
+        def restart(variable: str, value: str):
+            with monkeypatch.context() as patch:
+                patch.setenv(variable, value)
+                url = cluster.members[0].endpoint
+                return cluster.cli("start", "--agent", "--join", url, "--data-dir", str(folder), "--prepare")
+
+        assert restart("RAFTOS_TOKEN", token).exit_code == 0
+        assert cluster.cli("token", "revoke", token.split("_")[2]).exit_code == 0
+        assert restart("RAFTOS_TOKEN", token).exit_code == 0
+        assert restart("RAFTOS_TOKEN_FILE", str(tmp_path / "missing")).exit_code == 0
+        assert load_agent(folder / "member.json") == before
+        assert cluster.cli("token", "revoke", before.token.split("_")[2]).exit_code == 0
+        rejected = restart("RAFTOS_TOKEN", token)
+        assert (rejected.exit_code, "expired" in rejected.output) == (6, True), rejected.output
+        new = cluster.cli("token", "create", "--role", "agent").stdout.strip()
+        assert restart("RAFTOS_TOKEN", new).exit_code == 0
+        assert load_agent(folder / "member.json").token != before.token
+
+
 @needs_root
 def test_agent_drains_before_it_exits(tmp_path: Path) -> None:
     """Its task finishes, its service instance moves, and after a restart it takes tasks again."""

@@ -33,13 +33,13 @@ def rules() -> list[dict[str, Any]]:
     return found
 
 
-def fired(alarm: str, members: dict[str, int]) -> dict[str, Any]:
+def fired(alarm: str, members: dict[str, int], kind: str = "alarm") -> dict[str, Any]:
     """Build a `promtool` test in which members report `alarm` as 1 or 0 for 20 minutes, and it alerts."""
     rule = next((rule for rule in rules() if f'"{alarm}"' in rule["expr"]), None)
     assert rule is not None, f"deploy/prometheus/alerts.yml has no alert for {alarm}"
     series = [
         {
-            "series": f'raftos_alarm{{job="raftos", instance="{name}", alarm="{alarm}"}}',
+            "series": f'raftos_{kind}{{job="raftos", instance="{name}", {kind}="{alarm}"}}',
             "values": f"{value}x40",
         }
         for name, value in members.items()
@@ -76,6 +76,7 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     names = [alarm for alarm in alarms.NAMES if alarm not in {alarms.SERVICE_DOWN, alarms.TRIGGER_FAILED}]
     tests = [fired(alarm, {"a": 1, "b": 1}) for alarm in names]
     tests += [fired(alarm, {"a": 1, "b": 0}) for alarm in names if alarm != alarms.NO_QUORUM]
+    tests += [fired(each, {"a": 1, "b": 1}, "warning") for each in (alarms.TOKEN_EXPIRING, alarms.QUOTA_LOW)]
     tests += [
         named(alarms.SERVICE_DOWN, "service_name", "critical", "The service web has no healthy instance"),
         named(alarms.TRIGGER_FAILED, "trigger", "warning", "The trigger web has failed or cannot run"),

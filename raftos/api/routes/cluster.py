@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import msgspec
+
 from raftos.member.member import Member
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import (
@@ -42,8 +44,10 @@ class ClusterService:
         )
 
     async def _status(self, _: ShowStatus, who: Identity, _deadline: float) -> Status:
-        # Every agent polls this, only to find the members.
-        return await self._member.status(is_complete=who.role != "agent")
+        if who.role == "agent":  # Every agent polls this, only to find the members.
+            return await self._member.status(is_complete=False)
+        status = await self._member.status()
+        return msgspec.structs.replace(status, warnings=[*status.warnings, *self._member.notices(who)])
 
     async def _busiest(self, _: ShowBusiest, _who: Identity, _deadline: float) -> Busiest:
         rates: Counter[str] = Counter()

@@ -29,6 +29,7 @@ from raftos.consensus.base import Role
 from raftos.files.store import Store
 from raftos.member.health import alarms
 from raftos.member.member import Member
+from raftos.rpc.base import HOLDER
 from raftos.security.throttle import AuthThrottle
 from raftos.state.tally import UNLIMITED
 
@@ -178,7 +179,7 @@ class Metrics(Collector):
             jobs.add_metric([name], each.total)
         warnings = GaugeMetricFamily("raftos_warning", "1 while it is active.", labels=["warning", "node"])
         own = [each for source in self._member.warning_sources for each in source()]
-        found = (*own, *self._member.agent_relay.machines().warnings)
+        found = (*own, *self._member.agent_relay.machines().warnings, *self._member.notices(HOLDER))
         for labels in {(each.alarm, each.node or "") for each in found}:
             warnings.add_metric(labels, 1)
         yield from (jobs, warnings)

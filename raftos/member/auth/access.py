@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 
 import msgspec
 
-from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, Unauthorized
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.levels import PRINCIPALS_SINCE, TEAMS_SINCE
 from raftos.member.member import Member
 from raftos.member.requests.feature_gate import not_enabled
@@ -60,7 +61,7 @@ from raftos.rpc.users import (
 from raftos.security import keys, passwords
 from raftos.state.command import Command, created_ms, new_request_id
 from raftos.state.domains.access import CreateToken, DeriveToken, Revoked, RevokeToken, SetPassword, Use
-from raftos.state.domains.access.domain import password_of, tokens_of
+from raftos.state.domains.access.domain import credentials_of, password_of, tokens_of
 from raftos.state.domains.agents.domain import name_if_alive
 from raftos.state.domains.secrets import check_secret
 from raftos.state.limits import check_count
@@ -103,6 +104,7 @@ class AccessService:
 
         Raises Unauthorized, Unavailable.
         """
+        await self._member.consensus.read_barrier(deadline)  # The user or the password may be new.
         left_s = deadline - time.monotonic()  # Not counting the check's queue, which a retry would lengthen.
         if not await self._is_password(request.user, request.password, address, deadline + extra_s):
             raise Unauthorized("invalid user name or password")
@@ -229,14 +231,21 @@ class AccessService:
     async def enroll(self, request: Enroll, who: Identity, deadline: float) -> Enrolled:
         """Issue a credential for one agent. This consumes one use of a join token that has a use limit.
 
-        The new credential is bound to this agent and cannot enroll another. Raises Denied, and Conflict if
-        the agent would take over the id, and thus the tasks, of a live node.
+        The new credential replaces the agent's earlier ones, and cannot enroll another agent. Raises Denied,
+        and Conflict if the agent would take over the id, and thus the tasks, of a live node.
         """
         if request.id in self._member.roster.all_records():
             raise Denied("this id belongs to a member, which needs no credential to run tasks")
+        await self._member.consensus.read_barrier(deadline)
         self._reject_live_duplicate(request)
+        earlier = self._member.read_now(lambda db: credentials_of(db, request.id))
         if who.token:
             await self._member.submit_own(Use(who.token, request.id), deadline)
+        # The credential in use stays: it renews the leases of running tasks, and this response may be lost.
+        current = self._member.credentials.identify(request.token)
+        for token_id in set(earlier) - {who.token, current.token if current else ""}:
+            with suppress(NotFound):
+                await self._member.submit_own(RevokeToken(token_id), deadline)
         token = keys.mint(self._pin)
         command = CreateToken(token.id, keys.hashed(token), request.id, "agent", uses=1)
         await self._member.submit_own(command, deadline)

@@ -37,7 +37,13 @@ class Authorizer:
             await self._consensus.read_barrier(deadline)
             known = self._credentials.identify(token)
         if known is None:
-            raise Unauthorized("send a token of this cluster: `Authorization: Bearer $(raftos token show)`")
+            # Released clients recognize the start of this message.
+            raise Unauthorized(
+                "send a token of this cluster: this one has expired, was revoked, or is not from here; run "
+                "`raftos login` again, or ask an admin for a new one from `raftos token create`"
+                if token
+                else "send a token of this cluster: `Authorization: Bearer $(raftos token show)`"
+            )
         return known
 
     async def identify_by_id(self, token_id: str, deadline: float) -> Identity:
@@ -46,7 +52,9 @@ class Authorizer:
             await self._consensus.read_barrier(deadline)
             known = self._credentials.of_token(token_id)
         if known is None:
-            raise Unauthorized("the token of this certificate has expired or was revoked")
+            raise Unauthorized(
+                "the token of this certificate has expired or was revoked; ask an admin for a new one"
+            )
         return known
 
     async def identify_signer(self, access_key: str, deadline: float) -> tuple[Identity, tuple[str, ...]]:
@@ -56,7 +64,10 @@ class Authorizer:
             await self._consensus.read_barrier(deadline)
             known = self._credentials.signing(access_key)
         if known is None:
-            raise Unauthorized("there is no such access key; `raftos token show --s3` prints yours")
+            raise Unauthorized(
+                "there is no such access key, or its token has expired or was revoked; `raftos token show "
+                "--s3` prints yours"
+            )
         return known
 
     def allow(

@@ -29,7 +29,7 @@ Its trigger controller raises `TRIGGER_FAILED` while a trigger has failed, is st
 `BACKUP_OVERDUE` is raised while no backup has completed within the maximum age, if one is set.
 
 Any alarm fails `status --check`, so a new condition in which a cluster can still work is a **warning**
-instead: see `Member.warning_sources` and `Machines.warnings`.
+instead: see `Member.warning_sources`, `Machines.warnings` and `notices.py`.
 
 Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
 status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
@@ -81,6 +81,7 @@ NAMES = (
     SHARED_UID, TRIGGER_FAILED, OVERLOADED, SLOW_DISK, BACKUP_OVERDUE,
 )  # fmt: skip
 NO_ENDPOINT, NO_LINK, REPAIRED, REPLACED = "NO_ENDPOINT", "NO_LINK", "REPAIRED", "REPLACED"
+TOKEN_EXPIRING, QUOTA_LOW = "TOKEN_EXPIRING", "QUOTA_LOW"
 """The names of warnings."""
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import pwd
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import TracebackType
@@ -210,6 +211,22 @@ class Api:
         assert response.headers["content-type"] == "application/msgpack"
         results: list[Any] = msgspec.msgpack.decode(response.body)["results"]
         return results
+
+
+def advancing(monkeypatch) -> Callable[..., None]:
+    """Return a function that advances the cluster time of in-memory members, without writing an entry."""
+    ahead_ms = 0
+
+    def advance(days: float) -> None:
+        nonlocal ahead_ms
+        ahead_ms += int(days * 86_400_000)
+
+    monkeypatch.setattr(
+        MemoryConsensus,
+        "_stamp_ms",
+        lambda self: max(self.machine.time_ms, time.time_ns() // 1_000_000 + ahead_ms),
+    )
+    return advance
 
 
 def run(

@@ -382,7 +382,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "secrets.store", "secrets.reencrypt", "secrets.wrap_key", "secrets.add_key", "secrets.drop_keys",
         "ledger.expire", "ledger.store_contract", "ledger.record_call", "usage.meter", "usage.charge",
         "triggers.advance", "triggers.checkpoint", "triggers.review", "sessions.expire",
-        "agents.lead", "agents.register", "agents.mark",
+        "agents.lead", "agents.register", "agents.mark", "agents.expire",
         "tasks.assign_new",
         "tasks.assign", "tasks.recall", "tasks.start", "tasks.finish", "tasks.lose", "tasks.explain",
         "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",

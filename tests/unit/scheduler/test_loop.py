@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -22,7 +23,7 @@ from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.queries import show
 from raftos_cli.bench.fake_agents import Actor, OnStart, succeed
-from tests.unit.api.harness import Api, run
+from tests.unit.api.harness import Api, advancing, run
 
 
 @asynccontextmanager
@@ -202,11 +203,26 @@ def test_copy_gets_no_call_of_its_original(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_agent_that_shut_down_expires_and_keeps_its_token(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("raftos.scheduler.loop.LEFT_AFTER_MS", 4_000)
+def test_departed_agents_leave_the_lists_and_later_lose_their_tokens(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("raftos.scheduler.loop.EXPIRE_S", 0)
+    advance = advancing(monkeypatch)
 
     async def scenario(api: Api) -> None:
-        token = (await api.post("/v1/agents/enroll", {"id": "left"})).json["token"]
+        async def listed(*expected: str) -> None:
+            for _ in range(100):
+                nodes = (await api.get("/v1/status")).json["nodes"]
+                if (names := [each["name"] for each in nodes if each["role"] == "agent"]) == list(expected):
+                    break
+                await asyncio.sleep(0.1)
+            assert names == list(expected)
+            metrics = (await api.get("/metrics")).body.decode()
+            assert sorted(re.findall(r'raftos_agent_up{node="(.*)"}', metrics)) == names
+
+        def valid() -> set[str]:
+            return {name for name, token in tokens.items() if api.member.credentials.identify(token)}
+
+        everyone = ("crashed", "drained", "left", "removed")
+        tokens = {n: (await api.post("/v1/agents/enroll", {"id": n})).json["token"] for n in everyone}
         async with fake_agents(api):
             async with fake_agents(api, "stores", act=keep_running, beside=True) as [stores]:
                 await submitted(api, services.PutService("db", tasks.Spec(("db",)), volumes={"data": ""}))
@@ -214,15 +230,23 @@ def test_agent_that_shut_down_expires_and_keeps_its_token(tmp_path: Path, monkey
                 await api.post("/v1/services/remove", {"name": "db"})
                 await until(lambda: not stores.held)
             ids = {"stores": agent(api, "stores").id}
-            for name in ("crashed", "drained", "stores", "left"):
+            for name in (*everyone, "stores"):
                 labels = {} if name == "crashed" else {agents.SHUTTING_DOWN: "yes"}
                 sync = Sync(agent=ids.get(name, name), about=About(name, labels=labels))
                 await api.member.agent_relay.sync(sync, HOLDER, time.monotonic() + 9)
             await submitted(api, agents.Drain("drained"))
             await asyncio.sleep(4)
-            assert agent(api, "left").state == "down"
-            await until(lambda: api.member.read_now(lambda db: found(db, "left")) is None)
-            assert {agent(api, name).state for name in ("crashed", "drained", "stores")} == {"down"}
-            assert api.member.credentials.identify(token).name == "left"
+            await until(lambda: all(agent(api, name).state == "down" for name in (*everyone, "stores")))
+            await listed(*everyone, "stores")
+            advance(days=0.05)
+            await listed("crashed", "drained", "stores")
+            assert (await api.post("/v1/agents/forget", {"name": "removed"})).status == 200
+            advance(days=89)
+            await listed("drained", "stores")
+            assert valid() == {"crashed", "drained", "left"}
+            advance(days=1)
+            await until(lambda: valid() == {"drained"})
+            await listed("drained", "stores")
+            assert api.machine.tallies[agents.AGENTS] == 2
 
     run(tmp_path, scenario)

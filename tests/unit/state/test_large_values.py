@@ -119,7 +119,7 @@ def test_state_of_the_first_commits_with_level_7_is_completed(feeders):
     level7.ACTIONS[0](early.machine._db)
     early.machine._db.execute("UPDATE tallies SET value = 7 WHERE name = ?", (CLUSTER_LEVEL,))
     early.reopen()
-    enabled(whole.machine)
+    enabled(whole.machine, 7)
     schemas = [{*each.machine._db.execute("SELECT sql FROM sqlite_schema")} for each in (early, whole)]
     assert schemas[0] == schemas[1]
     assert (early.ask(kv.List()), early.due()) == (whole.ask(kv.List()), whole.due())

@@ -10,6 +10,7 @@ import msgspec
 
 from raftos.levels import (
     ACCESS_SINCE,
+    NOTICES_SINCE,
     POLICIES_SINCE,
     PRINCIPALS_SINCE,
     TEAMS_SINCE,
@@ -81,7 +82,8 @@ CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms
 """
 """The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the nodes that joined
 with the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
-itself. From `TEAMS_SINCE` on, `label` marks a personal token and those derived from it.
+itself. From `TEAMS_SINCE` on, `label` marks a personal token and those derived from it. From `NOTICES_SINCE`
+on, `ttl_ms` is the lifetime that it was created with.
 """
 
 
@@ -107,6 +109,8 @@ SELECT id FROM tokens WHERE user = ? AND source IS NULL {} ORDER BY created DESC
 """
 _OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? ORDER BY created DESC, id LIMIT -1 OFFSET ?"
 _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id LIMIT ?"
+AGENT_CREDENTIAL = "role = 'agent' AND uses = 1 AND used_by = name"
+"""An SQL condition that tells the credential of an enrolled agent from a join token."""
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
 _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
@@ -176,6 +180,8 @@ def apply_create_token(
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
     row = (command.id, command.hash, name, command.role, command.user, context.revision)
     db.execute(_INSERT, (*row, expires_ms, command.uses, None))
+    if context.level >= NOTICES_SINCE:
+        db.execute("UPDATE tokens SET ttl_ms = ? WHERE id = ?", (command.ttl_ms, command.id))
     context.counts[TOKENS] += 1
     if command.policies is not msgspec.UNSET:
         policies.set_attached(db, f"token:{command.id}", command.policies, context)
@@ -378,9 +384,16 @@ def tokens_of(db: sqlite3.Connection, user: str) -> list[Token]:
     return _listed(db, _LISTED + " WHERE tokens.user = ? ORDER BY created DESC, tokens.id", (user,))
 
 
-def list_tokens(db: sqlite3.Connection, _query: ListTokens) -> Tokens:
-    found = _listed(db, _NEWEST, (MAX_ROWS + 1,))
-    return Tokens(found[:MAX_ROWS], len(found) > MAX_ROWS)
+def credentials_of(db: sqlite3.Connection, agent_id: str) -> list[str]:
+    """The ids of the tokens that an agent got by enrolling."""
+    query = f"SELECT id FROM tokens WHERE {AGENT_CREDENTIAL} AND name = ?"  # noqa: S608
+    return [token_id for (token_id,) in db.execute(query, (agent_id,))]
+
+
+def list_tokens(db: sqlite3.Connection, query: ListTokens) -> Tokens:
+    limit = query.limit or MAX_ROWS
+    found = _listed(db, _NEWEST, (limit + 1,))
+    return Tokens(found[:limit], len(found) > limit)
 
 
 def password_of(db: sqlite3.Connection, name: str) -> str | None:

@@ -49,6 +49,7 @@ from raftos.state.limits import check_count, check_name, check_number, check_tex
 
 TOKENS, USERS, CHANGES = "access.tokens", "access.users", "access.changes"
 MAX_TOKENS, MAX_USERS = 10_000, 1_000
+MAX_LISTED = 50_000
 MAX_LOGINS = 100
 MAX_DERIVED = 5
 MAX_USES = 100
@@ -281,7 +282,15 @@ class Expire(Command, frozen=True, tag="access.expire"):
 
 
 class ListTokens(Query, frozen=True, tag="access.tokens"):
-    """List the newest 1 000 tokens, including logins. Their secrets are never returned."""
+    """List the newest tokens, including logins. Their secrets are never returned."""
+
+    limit: Annotated[
+        int | msgspec.UnsetType, described("How many; 1 000 if absent.", minimum=1, maximum=MAX_LISTED)
+    ] = msgspec.UNSET
+
+    def validate(self) -> None:
+        if self.limit is not msgspec.UNSET:
+            check_number("limit", self.limit, 1, MAX_LISTED)
 
 
 class ListUsers(Query, frozen=True, tag="access.users"):

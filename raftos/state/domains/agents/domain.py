@@ -14,6 +14,7 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain, deposed
+from raftos.state.domains.agents import departed
 from raftos.state.domains.agents.types import (
     AGENTS,
     ANSWERS,
@@ -26,6 +27,7 @@ from raftos.state.domains.agents.types import (
     AgentRegistered,
     Agents,
     Drain,
+    Expire,
     Forget,
     Get,
     Lead,
@@ -76,7 +78,6 @@ _ALL = (
     "FROM agents"
 )
 _BY_NAME = _ALL + " WHERE name = ?"
-_PAGE = _ALL + " WHERE name > ? ORDER BY name LIMIT ?"
 _WRITE = """
 REPLACE INTO agents VALUES (?1, ?2, ?3, ?4, 'alive', ?5,
     ifnull((SELECT since_ms FROM agents WHERE name = ?1 AND state = 'alive'), ?6), ?7)
@@ -186,6 +187,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
     more = _encode((command.capacity, command.labels, *optional))
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
     db.execute(_WRITE, row)
+    if not registered:
+        departed.claim_credentials(db, command.id, context)
     context.emit(AgentRegistered(command.name))
     return Ok(found(db, command.name))
 
@@ -252,7 +255,8 @@ def with_labels(db: sqlite3.Connection, where: dict[str, str]) -> Iterator[Agent
 
 
 def list_agents(db: sqlite3.Connection, query: List) -> Agents:
-    return Agents([_agent(*row) for row in db.execute(_PAGE, (query.after, query.limit))])
+    page = f"{_ALL} WHERE name > ? AND NOT {departed.has_left(db)} ORDER BY name LIMIT ?"
+    return Agents([_agent(*row) for row in db.execute(page, (query.after, query.limit))])
 
 
 def get(db: sqlite3.Connection, query: Get) -> Agent:
@@ -288,6 +292,7 @@ DOMAIN = Domain(
         Drain: apply_drain,
         Undrain: apply_undrain,
         Forget: apply_forget,
+        Expire: departed.apply_expire,
     },
     queries={List: list_agents, Get: get},
     answers=ANSWERS,

@@ -25,9 +25,16 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import AGENT_HOLDERS_SINCE, AGENT_LEVELS_SINCE, GROUPS_SINCE, TASKS_SINCE
+from raftos.levels import (
+    AGENT_EXPIRY_SINCE,
+    AGENT_HOLDERS_SINCE,
+    AGENT_LEVELS_SINCE,
+    GROUPS_SINCE,
+    TASKS_SINCE,
+)
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
+from raftos.state.domains.access.types import Expired
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
@@ -205,11 +212,18 @@ class Forget(Command, frozen=True, tag="agents.forget"):
     validate = _check_name
 
 
+class Expire(Command, frozen=True, tag="agents.expire"):
+    """Delete agents that have been down for 90 days, and let credentials without an agent expire."""
+
+    since: ClassVar[int] = AGENT_EXPIRY_SINCE
+    internal: ClassVar[bool] = True
+
+
 # Read-only queries of the agent registry
 
 
 class List(Query, frozen=True, tag="agents.list"):
-    """The nodes that run tasks, by name."""
+    """The nodes that run tasks, by name, except agents that have left."""
 
     after: Annotated[str, described("Only names after this one: the last of the previous page.")] = ""
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
@@ -306,6 +320,7 @@ ANSWERS: Answers = {
     Drain: Agent,
     Undrain: Agent,
     Forget: AgentName,
+    Expire: Expired,
     List: Agents,
     Get: Agent,
 }

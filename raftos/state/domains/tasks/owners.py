@@ -31,6 +31,10 @@ SELECT id, open FROM submissions WHERE principal = ? AND principal > 0 AND ended
     AND NOT EXISTS (SELECT 1 FROM service_instances WHERE task = id << {NUMBER_BITS})
 ORDER BY id LIMIT ?
 """
+_UNFINISHED = """
+SELECT kept FROM submissions INDEXED BY submissions_unfinished
+WHERE principal = ? AND principal > 0 AND ended_ms IS NULL LIMIT 100
+"""
 _RUNNING = f"""
 SELECT token, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE tasks.id = ? AND state IN ({RUNNING}, {STOPPING})
@@ -83,6 +87,16 @@ class _Permission(NamedTuple):
     needs_isolated_node: bool = False
 
 
+def _ends_with_token(stored: bytes) -> bool:
+    """Credentials, secrets and sessions end with the owner's token, so tasks that need them cannot run."""
+    kept = decode_kept(stored)
+    return bool(kept.spec.access or kept.spec.has_launcher_token or kept.spec.secret_names or kept.session)
+
+
+def has_work_that_ends_with_token(db: sqlite3.Connection, principal: int) -> bool:
+    return any(_ends_with_token(stored) for (stored,) in db.execute(_UNFINISHED, (principal,)).fetchall())
+
+
 def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
     if (row := db.execute(_NOT_OF_CLUSTER, (submission,)).fetchone()) is None:
         return _Permission()
@@ -90,9 +104,7 @@ def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
     assert kept.origin is not None
     origin, spec = kept.origin, kept.spec
     reason = principals.launch_refusal(db, origin, spec.image)
-    # Credentials, secrets and sessions end with the token, so tasks that need them cannot run.
-    is_self_contained = not (spec.access or spec.has_launcher_token or spec.secret_names or kept.session)
-    if reason and is_self_contained and principals.has_expired(db, origin):
+    if reason and not _ends_with_token(row[0]) and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.
         return _Permission(principals.budget_refusal(db, origin))
     if reason:

@@ -26,10 +26,6 @@ from raftos.state.limits import shown
 from raftos.state.tally import Tally, enabled_level
 
 
-def has_volumes(db: sqlite3.Connection, node: str) -> bool:
-    return db.execute("SELECT 1 FROM volumes WHERE node = ?", (node,)).fetchone() is not None
-
-
 def find(db: sqlite3.Connection, name: str) -> Volume | None:
     row = db.execute("SELECT * FROM volumes WHERE name = ?", (name,)).fetchone()
     return Volume(*row) if row else None

@@ -1,0 +1,141 @@
+"""Warnings about a token or a quota that will soon stop work.
+
+The member that serves a status or a scrape computes them from its own state, through indexes, so they cost
+nothing in between. Each caller gets only what it may read.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import defaultdict
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from raftos.levels import NOTICES_SINCE, OWN_PURGE_SINCE, SERVICES_SINCE
+from raftos.member.health.alarms import LOW_PERCENT, QUOTA_LOW, TOKEN_EXPIRING
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import Alarm
+from raftos.state.clock import LAST_DATE_MS
+from raftos.state.domains.files import tree
+from raftos.state.domains.services import records as services
+from raftos.state.domains.tasks.owners import has_work_that_ends_with_token
+from raftos.state.domains.triggers import records as triggers
+from raftos.state.tally import CLOCK_AHEAD, SCHEDULING, STATE_BYTES, UNLIMITED, enabled_level
+
+NOTICE_MS = 14 * 86_400_000
+MAX_NAMED = 5
+
+_REJECTED = {
+    "access.tokens": "logins, joins and new tokens",
+    "agents.known": "new nodes",
+    "tasks.kept": "new tasks and jobs",
+    "ledger.entries": "ledger transfers",
+}
+"""What a full quota stops, where its name does not say."""
+_QUOTAS = (
+    "SELECT name, value, most FROM tallies WHERE most BETWEEN 1 AND ? AND name NOT IN (?, ?) ORDER BY name"
+)
+_FOLDERS = "SELECT id, bytes, quota_bytes FROM file_folders WHERE quota_bytes > 0"
+_PATH = """
+WITH RECURSIVE up (id, path) AS (
+    SELECT ?, '' UNION ALL
+    SELECT parent, '/' || name || path FROM up JOIN file_folders USING (id) WHERE id != 0
+) SELECT iif(path = '', '/', path) FROM up WHERE id = 0
+"""
+_EXPIRING = """
+SELECT id, tokens.name, role, expires_ms, number, {is_long_lived}
+FROM tokens INDEXED BY tokens_expiry LEFT JOIN principals ON principals.name = 'token:' || id
+WHERE expires_ms > ?1 AND expires_ms <= ?1 + ?2 AND user IS NULL AND source IS NULL
+    AND (number IS NOT NULL OR role IN ('member', 'agent') AND (uses IS NULL OR
+        uses > length(used_by) - length(replace(used_by, ' ', '')) + (used_by != '')))
+ORDER BY expires_ms
+"""
+"""The tokens that own something or can still admit a node. A user's work outlasts the user's tokens."""
+_SUCCESSOR = """
+SELECT 1 FROM tokens WHERE name = ? AND role = ? AND uses IS NULL AND ifnull(expires_ms > ?, 1)
+"""
+
+
+def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
+    """The `TOKEN_EXPIRING` and `QUOTA_LOW` warnings that the caller may see, at this cluster time."""
+    level = enabled_level(db)
+    found = list(_count_quotas(db))
+    if level >= OWN_PURGE_SINCE:
+        found += _folder_quotas(db, who, level)
+    if level >= SERVICES_SINCE:
+        found += _tokens(db, who, now_ms, level)
+    return found
+
+
+def _is_low(used: int, limit: int) -> bool:
+    return used * 100 >= limit * LOW_PERCENT
+
+
+def _count_quotas(db: sqlite3.Connection) -> Iterator[Alarm]:
+    for name, used, limit in db.execute(_QUOTAS, (UNLIMITED - 1, STATE_BYTES, SCHEDULING)).fetchall():
+        if _is_low(used, limit):
+            rejected = _REJECTED.get(name, "new ones")
+            yield Alarm(
+                QUOTA_LOW,
+                f"the quota `{name}` is at {used} of {limit}, and at its limit {rejected} are rejected; "
+                f"delete what is unused, or run `raftos quota set {name} LIMIT`",
+            )
+
+
+def _folder_quotas(db: sqlite3.Connection, who: Identity, level: int) -> Iterator[Alarm]:
+    for number, used, limit in db.execute(_FOLDERS).fetchall() if level >= NOTICES_SINCE else ():
+        if not (_is_low(used, limit) and (row := db.execute(_PATH, (number,)).fetchone())):
+            continue
+        folder = tree.find(db, row[0]).folder  # Another one, or none, if this one is in the trash.
+        if folder and folder.number == number and who.grants.allows("read", "files", row[0]):
+            yield Alarm(
+                QUOTA_LOW,
+                f"the folder {row[0]!r} holds {used} of {limit} bytes, and at its quota writes there are "
+                "rejected; delete files, or raise the quota with `raftos fs set`",
+            )
+    for path, used, limit in db.execute("SELECT path, charged, quota FROM file_quotas WHERE quota > 0"):
+        if _is_low(used, limit) and who.grants.allows("read", "files", path):
+            yield Alarm(
+                QUOTA_LOW,
+                f"the folder {path!r} retains {used} of {limit} bytes of deleted files and old versions, and "
+                "at its quota writes there are rejected; run `raftos fs purge` on it",
+            )
+
+
+def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> Iterator[Alarm]:
+    # A token from before NOTICES_SINCE has no recorded lifetime.
+    is_long_lived = "ifnull(ttl_ms > ?2, 1)" if level >= NOTICES_SINCE else "0"
+    rows = db.execute(_EXPIRING.format(is_long_lived=is_long_lived), (now_ms, NOTICE_MS)).fetchall()
+    owned = _lasting_work(db, who) if any(row[4] for row in rows) else {}
+    [(ahead_ms,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (CLOCK_AHEAD,))
+    for token_id, name, role, expires_ms, number, lives_long in rows:
+        may_see = not who.grants.restricted or who.principal == f"token:{token_id}"
+        if work := owned.get(number):
+            more = f" and {len(work) - MAX_NAMED} more" if len(work) > MAX_NAMED else ""
+            effect = f"suspends {', '.join(work[:MAX_NAMED])}{more}"
+            remedy = "give them another owner with `raftos service chown` or `raftos trigger chown`"
+        elif not (lives_long and may_see):
+            continue
+        elif number is None and not db.execute(_SUCCESSOR, (name, role, now_ms + NOTICE_MS)).fetchone():
+            effect = f"lets no further host join as {'an agent' if role == 'agent' else 'a member'}"
+            remedy = f"give new hosts one from `raftos token create --role {role} --ttl TIME`, and revoke it"
+        elif number is not None and has_work_that_ends_with_token(db, number):
+            effect = "stops its unfinished jobs, and its tasks that use secrets or credentials"
+            remedy = "submit them with a new token from `raftos token create`"
+        else:
+            continue
+        date = datetime.fromtimestamp(min(expires_ms + ahead_ms, LAST_DATE_MS) // 1000, UTC)
+        text = f"the token {token_id} of {name!r} expires on {date:%Y-%m-%d %H:%M} UTC, which {effect}"
+        yield Alarm(TOKEN_EXPIRING, f"{text}; {remedy}")
+
+
+def _lasting_work(db: sqlite3.Connection, who: Identity) -> dict[int | None, list[str]]:
+    """The active services and triggers that the caller may read, by the number of their owner."""
+    owned: dict[int | None, list[str]] = defaultdict(list)
+    for service in services.load_all(db):
+        if not (service.stopped or service.removing) and who.grants.allows("read", "service", service.name):
+            owned[service.origin.number].append(f"the service {service.name}")
+    for trigger in triggers.load_all(db):
+        if not trigger.paused and who.grants.allows("read", "trigger", trigger.name):
+            owned[trigger.origin.number].append(f"the trigger {trigger.name}")
+    return owned
