@@ -181,17 +181,24 @@ def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str 
 @click.option("--keep", required=True, type=WholeNumber(1), metavar="N", help="Complete backups to keep.")
 @click.option("--across-clusters", is_flag=True, help="Keep N in total, not N of each cluster.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted.")
+@click.option("--no-verify", is_flag=True, help="Do not read a remaining backup in full before deleting any.")
 @passphrase_option
 @pass_invocation
 def prune(
-    run: Invocation, target: str, keep: int, across_clusters: bool, dry_run: bool, passphrase: str | None
+    run: Invocation,
+    target: str,
+    keep: int,
+    across_clusters: bool,
+    dry_run: bool,
+    no_verify: bool,
+    passphrase: str | None,
 ) -> None:
-    """Delete all backups older than the N newest complete ones."""
+    """Delete all backups older than the N newest complete ones, and free the contents that only they used."""
     from raftos.backup import maintenance
 
     repository = _open(target, passphrase)
     result = maintenance.prune(
-        repository, keep, no_progress, across_clusters=across_clusters, dry_run=dry_run
+        repository, keep, no_progress, across_clusters=across_clusters, dry_run=dry_run, check=not no_verify
     )
     run.output.data(result, lambda: "\n".join(result.removed) or None)
     run.output.say(

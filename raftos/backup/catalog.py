@@ -15,7 +15,7 @@ from typing import IO
 import msgspec
 
 from raftos.backup.index import ChunkIndex
-from raftos.backup.repository import Manifest, Repository
+from raftos.backup.repository import Manifest
 from raftos.backup.results import MAX_PATHS, DamagedBackup
 from raftos.backup.state_copy import open_state_copy
 from raftos.consensus.snapshots.files import write_to
@@ -123,11 +123,11 @@ def open_catalog(snapshot: IO[bytes]) -> Iterator[Catalog]:
 
 
 @contextmanager
-def catalog_of(repository: Repository, index: ChunkIndex, manifest: Manifest) -> Iterator[Catalog]:
+def catalog_of(index: ChunkIndex, manifest: Manifest) -> Iterator[Catalog]:
     """The state of a stored backup. Raises DamagedBackup."""
     with tempfile.TemporaryFile() as snapshot, ExitStack() as stack:
         try:
-            snapshot.writelines(repository.read_chunk(index.find(name)) for name in manifest.snapshot)
+            snapshot.writelines(map(index.read, manifest.snapshot))
             catalog = stack.enter_context(open_catalog(snapshot))
         except DamagedBackup as error:
             raise DamagedBackup(f"backup {manifest.backup.id} has lost its state: {error.message}") from error

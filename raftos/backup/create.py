@@ -17,7 +17,8 @@ from typing import BinaryIO, NamedTuple, Protocol, cast
 
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
-from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Repository, warned
+from raftos.backup.pack_writer import PackWriter
+from raftos.backup.repository import Manifest, Repository, warned
 from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.errors import Conflict
@@ -52,32 +53,10 @@ class _Batch(NamedTuple):
     size_bytes: int
 
 
-class _PackWriter:
-    def __init__(self, repository: Repository, index: ChunkIndex) -> None:
-        self._repository = repository
-        self._index = index
-        self._pending: list[tuple[bytes, Content, bool]] = []
-        self._pending_bytes = 0
-        self.written: dict[str, int] = {}
-
-    def add(self, name: bytes, content: Content) -> None:
-        self._pending.append(self._repository.encode_chunk(name, content))
-        self._pending_bytes += len(self._pending[-1][1])
-        if self._pending_bytes >= PACK_BYTES or len(self._pending) >= PACK_CHUNKS:
-            self.flush()
-
-    def flush(self) -> None:
-        if self._pending:
-            locations = self._repository.write_pack(self._pending)
-            self._index.add(locations)
-            self.written[locations[-1].pack] = locations[-1].offset + locations[-1].length
-            self._pending, self._pending_bytes = [], 0
-
-
 def create(repository: Repository, source: Source, progress: Progress) -> Backup:
     """Add a backup to a locked repository. After an interruption the next one reuses the packs written."""
     with open_index(repository) as index:
-        writer = _PackWriter(repository, index)
+        writer = PackWriter(repository, index)
         try:
             manifest = _copy(repository, index, writer, source, progress)
         except TargetError:  # Probably full: give the space back.
@@ -90,7 +69,7 @@ def create(repository: Repository, source: Source, progress: Progress) -> Backup
 
 
 def _copy(
-    repository: Repository, index: ChunkIndex, writer: _PackWriter, source: Source, progress: Progress
+    repository: Repository, index: ChunkIndex, writer: PackWriter, source: Source, progress: Progress
 ) -> Manifest:
     missing: list[str] = []
     with tempfile.TemporaryFile() as snapshot:
@@ -167,7 +146,7 @@ def _new_id(created_s: float, taken: list[str]) -> str:
 
 
 def _copy_chunks(
-    catalog: Catalog, index: ChunkIndex, writer: _PackWriter, source: Source, progress: Progress
+    catalog: Catalog, index: ChunkIndex, writer: PackWriter, source: Source, progress: Progress
 ) -> None:
     total_bytes = sum(size for name, size, _ in catalog.chunks() if not index.find(name))
     batches = _batches((name, size, group) for name, size, group in catalog.chunks() if not index.find(name))

@@ -37,7 +37,7 @@ def extract(
     """A folder's contents go into `destination`; a file becomes it, or goes into it if it is a directory."""
     path = path.rstrip("/") or "/"
     check_path(path)
-    with open_index(repository) as index, catalog_of(repository, index, manifest) as catalog:
+    with open_index(repository) as index, catalog_of(index, manifest) as catalog:
         total_bytes = 0
         root, local_name = _root(catalog, path, destination)
         for name, size_bytes in catalog.walk(path):
@@ -53,7 +53,7 @@ def extract(
                 continue
             stored = path if local_name else f"{path.rstrip('/')}/{name}"
             try:
-                _write(repository, index, catalog, stored, local, lambda: progress(done_bytes, total_bytes))  # noqa: B023
+                _write(index, catalog, stored, local, lambda: progress(done_bytes, total_bytes))  # noqa: B023
             except DamagedBackup as error:
                 lost.append(f"{stored} ({error.message})")
             else:
@@ -96,14 +96,7 @@ def _check(root: Path, name: str, reserve: NameCheck, *, overwrite: bool) -> Non
         raise Conflict(f"{local} exists; choose another destination, or --force. Nothing was written")
 
 
-def _write(
-    repository: Repository,
-    index: ChunkIndex,
-    catalog: Catalog,
-    stored: str,
-    local: Path,
-    tick: Callable[[], None],
-) -> None:
+def _write(index: ChunkIndex, catalog: Catalog, stored: str, local: Path, tick: Callable[[], None]) -> None:
     """Replace `local` once the whole file is verified and durable."""
     opened, chunks = catalog.open(stored)
     make_folder(local.parent)
@@ -113,7 +106,7 @@ def _write(
         with os.fdopen(descriptor, "wb") as file:
             for chunk in chunks:
                 tick()
-                digest.update(content := repository.read_chunk(index.find(chunk)))
+                digest.update(content := index.read(chunk))
                 file.write(content)
             if file.tell() != opened.size_bytes or opened.sha256 not in {"", digest.hexdigest()}:
                 raise DamagedBackup("its size or checksum is wrong")

@@ -5,17 +5,19 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 from raftos.backup.repository import Location, Repository
 from raftos.backup.results import DamagedBackup
-from raftos.errors import RaftosError
+from raftos.chunks.content import Content
+from raftos.errors import NotFound, RaftosError
 
 READERS = 8
 
 _SCHEMA = """
 CREATE TABLE chunks (hash, pack, offset, length, compressed, PRIMARY KEY (hash, pack)) WITHOUT ROWID;
 CREATE INDEX by_pack ON chunks (pack, offset);
+CREATE TABLE needed (hash PRIMARY KEY) WITHOUT ROWID;
 """
 
 
@@ -23,21 +25,33 @@ class ChunkIndex:
     def __init__(self, db: sqlite3.Connection, repository: Repository) -> None:
         self._db = db
         self._repository = repository
-        self.packs = repository.packs()
-        """The size of each pack that existed when the index was built."""
+        self.packs: dict[str, int] = {}
+        """The size of each pack that existed at the last `refresh`."""
         self.damaged: dict[str, str] = {}
         """For each damaged pack, a description of the error in its index or size."""
+        self._is_settled = False
+        """Whether a second listing has confirmed the packs. One beside a prune can miss a moving chunk."""
         db.executescript(_SCHEMA)
-        names = list(self.packs)
+        self.refresh()
+
+    def refresh(self) -> bool:
+        """Follow a prune or a backup in another process, and return whether the packs have changed."""
+        before, self.packs = self.packs, self._repository.packs()
+        for pack in before.keys() - self.packs:
+            self.forget(pack)
+        names = [pack for pack in self.packs if pack not in before]
         with ThreadPoolExecutor(READERS) as readers:
             for start in range(0, len(names), READERS):
                 for locations in readers.map(self._read, names[start : start + READERS]):
                     self.add(locations)
+        return self.packs != before
 
     def _read(self, pack: str) -> list[Location]:
         size_bytes = self.packs[pack]
         try:
             locations = self._repository.index_of(pack, size_bytes)
+        except NotFound:
+            return []
         except DamagedBackup as error:
             self.damaged[pack] = error.message
             return []
@@ -50,6 +64,31 @@ class ChunkIndex:
 
     def discard(self, location: Location) -> None:
         self._db.execute("DELETE FROM chunks WHERE hash = ? AND pack = ?", location[:2])
+
+    def forget(self, pack: str) -> None:
+        self._db.execute("DELETE FROM chunks WHERE pack = ?", (pack,))
+
+    def read(self, name: bytes) -> Content:
+        """The first intact copy of a chunk, even if a prune moves it meanwhile. Raises DamagedBackup."""
+        while True:
+            problem, copies = "a pack is missing or unreadable", self.find(name)
+            for copy in copies:
+                with suppress(NotFound):
+                    ((_, content),) = self._repository.read_chunks([copy])
+                    if content is not None:
+                        return content
+                    problem = f"{copy.pack} is damaged"
+            if (self._is_settled and not copies) or not self.refresh():
+                self._is_settled = True
+                raise DamagedBackup(problem)
+
+    def need(self, names: Iterable[bytes]) -> None:
+        """Mark chunks that a retained backup uses."""
+        self._db.executemany("INSERT OR IGNORE INTO needed VALUES (?)", zip(names))
+
+    def needed_in(self, pack: str) -> list[Location]:
+        query = "SELECT chunks.* FROM chunks JOIN needed USING (hash) WHERE pack = ? ORDER BY offset"
+        return [Location(*row) for row in self._db.execute(query, (pack,))]
 
     def find(self, name: bytes) -> list[Location]:
         return [Location(*row) for row in self._db.execute("SELECT * FROM chunks WHERE hash = ?", (name,))]

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from itertools import chain
 
 from raftos.backup.catalog import Catalog, catalog_of
 from raftos.backup.index import ChunkIndex, open_index
-from raftos.backup.repository import Manifest, Repository, warned
+from raftos.backup.repack import repack, sparse_packs
+from raftos.backup.repository import Location, Manifest, Repository, warned
 from raftos.backup.results import DamagedBackup, Progress, Pruned, Verification
 from raftos.backup.target import BACKUPS
 from raftos.errors import InvalidInput, NotFound
@@ -26,48 +28,53 @@ def verify(repository: Repository, backup_id: str | None, progress: Progress) ->
     with open_index(repository) as index:
         packs = set(index.packs)
         if backup_id is not None:
-            with catalog_of(repository, index, manifests[0]) as catalog:
-                packs = _packs_of(manifests[0], catalog, index)
+            with catalog_of(index, manifests[0]) as catalog:
+                names = _chunks_of(manifests[0], catalog)
+                packs = {location.pack for name in names for location in index.find(name)}
         read_bytes, total_bytes = 0, sum(index.packs[pack] for pack in packs)
         for pack in sorted(packs):
-            _verify_pack(repository, index, pack)
+            _verify(repository, index, index.in_pack(pack))
             read_bytes += index.packs[pack]
             progress(read_bytes, total_bytes)
-        losses = {each.backup.id: _losses(repository, index, each) for each in manifests}
+        losses = {each.backup.id: _losses(index, each) for each in manifests}
         problems += [text for pack, text in index.damaged.items() if pack in packs or any(losses.values())]
     problems += chain.from_iterable(losses.values())
     return Verification(not problems, [key for key, lost in losses.items() if not lost], problems, read_bytes)
 
 
-def _verify_pack(repository: Repository, index: ChunkIndex, pack: str) -> None:
-    if locations := index.in_pack(pack):
-        for location, content in repository.read_chunks(locations):
-            if content is None:
-                index.discard(location)
-                index.damaged.setdefault(pack, f"{pack} is damaged: a chunk fails its checksum")
+def _verify(repository: Repository, index: ChunkIndex, locations: list[Location]) -> None:
+    for location, content in repository.read_chunks(locations):
+        if content is None:
+            index.discard(location)
+            index.damaged.setdefault(location.pack, f"{location.pack} is damaged: a chunk fails its checksum")
 
 
-def _losses(repository: Repository, index: ChunkIndex, manifest: Manifest) -> list[str]:
+def _losses(index: ChunkIndex, manifest: Manifest) -> list[str]:
     try:
-        with catalog_of(repository, index, manifest) as catalog:
+        with catalog_of(index, manifest) as catalog:
             lost = catalog.unreadable_versions(index.find)
     except DamagedBackup as error:
         return [error.message]
     return [f"backup {manifest.backup.id} lacks the contents of {version}" for version in lost]
 
 
-def _packs_of(manifest: Manifest, catalog: Catalog, index: ChunkIndex) -> set[str]:
-    names = chain(manifest.snapshot, (name for name, _, _ in catalog.chunks()))
-    return {location.pack for name in names for location in index.find(name)}
+def _chunks_of(manifest: Manifest, catalog: Catalog) -> Iterator[bytes]:
+    return chain(manifest.snapshot, (name for name, _, _ in catalog.chunks()))
 
 
 def prune(
-    repository: Repository, keep: int, progress: Progress, *, across_clusters: bool, dry_run: bool
+    repository: Repository,
+    keep: int,
+    progress: Progress,
+    *,
+    across_clusters: bool,
+    dry_run: bool,
+    check: bool = True,
 ) -> Pruned:
-    """Delete backups older than the `keep` newest complete ones, then the packs that no backup uses.
+    """Delete backups older than the `keep` newest complete ones, then free the chunks that no backup uses.
 
     Each cluster counts separately: backups of a reinstalled, empty cluster must not displace the real ones.
-    No backup of a cluster is deleted until a newer one has been read whole and found intact.
+    With `check`, no backup of a cluster is deleted until a newer one has been read whole and found intact.
     """
     if keep < 1:
         raise InvalidInput("keep at least 1 backup")
@@ -75,7 +82,6 @@ def prune(
     removed: list[str] = []
     complete: Counter[str] = Counter()
     with repository.target.lock(), open_index(repository) as index:
-        unused = dict(index.packs)
         if not (manifests := repository.manifests()):  # The packs may be the only copy of the contents.
             raise NotFound(f"there are no backups in {repository.target}; nothing was pruned")
         clusters = ["" if across_clusters else each.backup.cluster_id for each in manifests]
@@ -86,26 +92,27 @@ def prune(
                 continue
             kept.insert(0, backup.id)
             try:
-                with catalog_of(repository, index, manifest) as catalog:
-                    packs = _packs_of(manifest, catalog, index)
+                with catalog_of(index, manifest) as catalog:
+                    index.need(_chunks_of(manifest, catalog))
                     counts = backup.complete and not backup.suspect
-                    if counts and not complete[cluster] and clusters.count(cluster) > keep:
-                        for pack in packs:
+                    if check and counts and not complete[cluster] and clusters.count(cluster) > keep:
+                        for pack in index.packs:
                             progress(0, 0)
-                            _verify_pack(repository, index, pack)
+                            _verify(repository, index, index.needed_in(pack))
                     complete[cluster] += counts and not catalog.unreadable_versions(index.find)
-                    for pack in packs:
-                        unused.pop(pack, None)
             except DamagedBackup as error:
                 raise DamagedBackup(
                     f"{error.message}; nothing was pruned. To give it up, delete {BACKUPS}/{backup.id}"
                 ) from error
-        # The contents of a pack with a damaged index are unknown, so it stays.
-        doomed = {f"{BACKUPS}/{backup_id}": 0 for backup_id in removed}
-        doomed |= {pack: size for pack, size in unused.items() if pack not in index.damaged}
-        done_bytes, total_bytes = 0, sum(doomed.values())
-        for name, size_bytes in () if dry_run else doomed.items():
+        unused, sparse = sparse_packs(index)
+        doomed = {f"{BACKUPS}/{backup_id}": 0 for backup_id in removed} | unused
+        done_bytes, total_bytes = 0, sum(unused.values()) + sum(sparse.values())
+        if dry_run:
+            return Pruned(removed, kept, total_bytes)
+        for name, size_bytes in doomed.items():  # First, because rewriting needs space.
             progress(done_bytes, total_bytes)
             repository.target.delete(name)
             done_bytes += size_bytes
-    return Pruned(removed, kept, total_bytes)
+        for size_bytes in repack(repository, index, list(sparse)):
+            progress(done_bytes := done_bytes + size_bytes, total_bytes)
+    return Pruned(removed, kept, done_bytes)

@@ -5,7 +5,8 @@
     backups/ID           a manifest: the description of a backup and the chunks of its snapshot
 
 Objects never change. A manifest is written after all that it needs, and deleted before. Chunks are looked up
-by hash in all packs, so a chunk that a later backup stores again also repairs the earlier backups.
+by hash in all packs, so a chunk that a later backup stores again also repairs the earlier backups, and a
+prune can move a chunk to a new pack.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -30,6 +31,8 @@ from raftos.errors import UNDECODABLE, Denied, InvalidInput, NotFound, needs_ext
 FORMAT = 1
 PACK_BYTES = 16 * 2**20
 PACK_CHUNKS = 20_000
+MAX_GAP_BYTES = 2**18
+"""Skipping more than this is worth another request."""
 
 _PACK_NAME = re.compile(r"[0-9a-f]{32}-[1-9][0-9]{0,7}")
 _BACKUP_ID = re.compile(r"[0-9]{8}-[0-9]{6}-[0-9a-f]{4}")
@@ -172,22 +175,20 @@ class Repository:
         return name, self.cipher.encrypt(smaller or content, name), smaller is not None
 
     def read_chunks(self, locations: Sequence[Location]) -> Iterator[tuple[Location, Content | None]]:
-        """Chunks of one pack, with a single read. The content is verified, and None if it is damaged."""
-        start = min(each.offset for each in locations)
-        end = max(each.offset + each.length for each in locations)
-        data = memoryview(self.target.read(locations[0].pack, start, end - start))
-        for each in locations:
-            yield each, self._decode_chunk(each, data[each.offset - start :][: each.length])
+        """Chunks of one pack, ordered by offset. The content is verified, and None if it is damaged.
 
-    def read_chunk(self, copies: Iterable[Location]) -> Content:
-        """The first intact copy of a chunk. Raises DamagedBackup."""
-        problem = "a pack is missing or unreadable"
-        for copy in copies:
-            ((_, content),) = self.read_chunks([copy])
-            if content is not None:
-                return content
-            problem = f"{copy.pack} is damaged"
-        raise DamagedBackup(problem)
+        Raises NotFound if the pack is gone.
+        """
+        runs: list[list[Location]] = []
+        for each in locations:
+            if not runs or each.offset - runs[-1][-1].offset - runs[-1][-1].length > MAX_GAP_BYTES:
+                runs.append([])
+            runs[-1].append(each)
+        for run in runs:
+            start = run[0].offset
+            data = memoryview(self.target.read(run[0].pack, start, run[-1].offset + run[-1].length - start))
+            for each in run:
+                yield each, self._decode_chunk(each, data[each.offset - start :][: each.length])
 
     def _decode_chunk(self, location: Location, stored: Content) -> Content | None:
         plain = self.cipher.decrypt(stored, location.hash)

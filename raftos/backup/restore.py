@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import IO, Protocol
+from contextlib import suppress
+from typing import IO, Protocol, TypeVar
 
 from raftos.backup.catalog import catalog_of
 from raftos.backup.index import open_index
 from raftos.backup.repository import PACK_BYTES, Location, Repository
 from raftos.backup.results import Backup, Progress
 from raftos.chunks.content import Content
+from raftos.errors import NotFound
 
 PACKS_IN_FLIGHT = 3
+
+Item = TypeVar("Item")
 
 
 class Destination(Protocol):
@@ -30,7 +34,7 @@ class Destination(Protocol):
 
 def export_state(repository: Repository, backup_id: str | None, output: IO[bytes]) -> Backup:
     manifest = repository.choose(backup_id)
-    with open_index(repository) as index, catalog_of(repository, index, manifest) as catalog:
+    with open_index(repository) as index, catalog_of(index, manifest) as catalog:
         catalog.export(output)
     return manifest.backup
 
@@ -40,16 +44,20 @@ def send_contents(repository: Repository, cluster: Destination, progress: Progre
     sent_bytes = done_bytes = 0
     sending: deque[tuple[Future[int], int]] = deque()
     with open_index(repository) as index, ThreadPoolExecutor(PACKS_IN_FLIGHT) as threads:
-        damaged, total_bytes = set(index.damaged), sum(index.packs.values())
-        for count, (pack, size_bytes) in enumerate(index.packs.items(), 1):
-            sending.append(
-                (threads.submit(_send_pack, repository, cluster, index.in_pack(pack), damaged), size_bytes)
-            )
-            while len(sending) >= (PACKS_IN_FLIGHT if count < len(index.packs) else 1):
-                sent, pack_bytes = sending.popleft()
-                sent_bytes += sent.result()
-                progress(done_bytes := done_bytes + pack_bytes, total_bytes)
-    return sent_bytes, sorted(damaged)
+        damaged, seen = set[str](), set[str]()
+        # A prune may move chunks to new packs meanwhile. It writes those before it deletes the old ones.
+        while packs := {pack: size for pack, size in index.packs.items() if pack not in seen}:
+            total_bytes = done_bytes + sum(packs.values())
+            for count, (pack, size_bytes) in enumerate(packs.items(), 1):
+                sent = threads.submit(_send_pack, repository, cluster, index.in_pack(pack), damaged)
+                sending.append((sent, size_bytes))
+                while len(sending) >= (PACKS_IN_FLIGHT if count < len(packs) else 1):
+                    sent, pack_bytes = sending.popleft()
+                    sent_bytes += sent.result()
+                    progress(done_bytes := done_bytes + pack_bytes, total_bytes)
+            seen.update(packs)
+            index.refresh()
+    return sent_bytes, sorted(damaged.union(index.damaged))
 
 
 def _send_pack(
@@ -60,7 +68,7 @@ def _send_pack(
         return 0
     batch: list[tuple[bytes, Content, int]] = []
     read_bytes = sent_bytes = 0
-    for location, content in repository.read_chunks(wanted):
+    for location, content in _unless_pruned(repository.read_chunks(wanted)):
         if content is None:
             damaged.add(location.pack)
             continue
@@ -71,3 +79,8 @@ def _send_pack(
             batch, sent_bytes = [], read_bytes
     cluster.store(batch)
     return read_bytes
+
+
+def _unless_pruned(chunks: Iterator[Item]) -> Iterator[Item]:
+    with suppress(NotFound):
+        yield from chunks

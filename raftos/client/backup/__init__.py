@@ -160,17 +160,25 @@ class AsyncBackup:
         keep: int,
         across_clusters: bool = False,
         dry_run: bool = False,
+        verify: bool = True,
         passphrase: str | None = None,
     ) -> Pruned:
         """Delete backups older than the `keep` newest complete ones of each cluster, or `across_clusters`.
 
-        Raises NotFound, Denied, Conflict (another writer).
+        With `verify`, a remaining backup is first read in full. Raises NotFound, Denied, Conflict (a writer).
         """
         from raftos.backup.maintenance import prune
 
         def operation(worker: BackupWorker) -> Pruned:
             repository = _open(target, passphrase)
-            return prune(repository, keep, worker.progress, across_clusters=across_clusters, dry_run=dry_run)
+            return prune(
+                repository,
+                keep,
+                worker.progress,
+                across_clusters=across_clusters,
+                dry_run=dry_run,
+                check=verify,
+            )
 
         return await self._run(operation)
 

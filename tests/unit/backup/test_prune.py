@@ -1,4 +1,9 @@
+import random
+
+import pytest
+
 from raftos import Client
+from raftos.backup.target import DirectoryTarget
 from tests.unit.client.conftest import file_cluster as file_cluster
 from tests.unit.client.conftest import home as home
 from tests.unit.client.conftest import memory_cluster as memory_cluster
@@ -15,3 +20,19 @@ def test_incomplete_backup_does_not_displace_a_complete_one(file_cluster, tmp_pa
         assert not client.backup.create(target).complete
         assert client.backup.prune(target, keep=1).removed == []
         assert complete in client.backup.list(target)
+
+
+@pytest.mark.slow
+def test_prune_reads_only_what_it_must(file_cluster, tmp_path, monkeypatch):
+    target, read, sizes = tmp_path / "backups", DirectoryTarget.read, []
+    with Client() as client:
+        client.files.put("/large", random.Random(1).randbytes(4_000_000))
+        for _ in range(3):
+            client.backup.create(target)
+        monkeypatch.setattr(
+            DirectoryTarget, "read", lambda *given: sizes.append(len(data := read(*given))) or data
+        )
+        assert len(client.backup.prune(target, keep=2, verify=False).removed) == 1
+        assert sum(sizes) < 4_000_000 / 20
+        assert len(client.backup.prune(target, keep=1).removed) == 1
+        assert sum(sizes) > 4_000_000

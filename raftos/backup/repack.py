@@ -1,0 +1,93 @@
+"""Frees the unused chunks of packs that backups still use, by copying the others to new packs.
+
+An old pack is deleted only after its needed chunks were read back from other packs. So an interruption leaves
+at most one pack of duplicates, and readers find a moved chunk by listing the packs again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+
+from raftos.backup.index import ChunkIndex
+from raftos.backup.pack_writer import PackWriter
+from raftos.backup.repository import PACK_BYTES, Location, Repository
+from raftos.backup.results import DamagedBackup, TargetError
+from raftos.common.textinput import WARNINGS
+
+MAX_UNUSED = 0.25
+"""The unused bytes that may remain, as a share of the needed ones."""
+
+
+def sparse_packs(index: ChunkIndex) -> tuple[dict[str, int], dict[str, int]]:
+    """The packs to delete, and those to rewrite, the emptiest first; each with the bytes that this frees.
+
+    A damaged pack stays, because its contents are unknown or may still be recovered.
+    """
+    needed = {
+        pack: sum(each.length for each in index.needed_in(pack))
+        for pack in index.packs
+        if pack not in index.damaged
+    }
+    unused = {pack: index.packs[pack] for pack, size_bytes in needed.items() if not size_bytes}
+    waste = {
+        pack: sum(each.length for each in index.in_pack(pack)) - size_bytes
+        for pack, size_bytes in needed.items()
+        if size_bytes
+    }
+    excess_bytes, sparse = sum(waste.values()) - MAX_UNUSED * sum(needed.values()), {}
+    for pack in sorted(waste, key=lambda pack: waste[pack] / needed[pack], reverse=True):
+        if excess_bytes <= 0:
+            break
+        sparse[pack] = waste[pack]
+        excess_bytes -= waste[pack]
+    return unused, sparse
+
+
+def repack(repository: Repository, index: ChunkIndex, packs: Sequence[str]) -> Iterator[int]:
+    """Rewrite packs, and yield the bytes freed by each batch. A target that takes no pack gives a warning."""
+    batch: list[str] = []
+    size_bytes = 0
+    for count, pack in enumerate(packs, 1):
+        batch.append(pack)
+        size_bytes += sum(each.length for each in index.needed_in(pack))
+        if size_bytes >= PACK_BYTES // 2 or count == len(packs):
+            try:
+                yield _rewrite(repository, index, batch, set(packs))
+            except TargetError as error:
+                text = (
+                    "every retained backup is intact, but some unused data remains until the next prune: %s"
+                )
+                logging.getLogger(WARNINGS).warning(text, error.message)
+                return
+            batch, size_bytes = [], 0
+
+
+def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], leaving: set[str]) -> int:
+    def is_elsewhere(location: Location) -> bool:
+        copies = (each for each in index.find(location.hash) if each.pack not in leaving)
+        return any(content is not None for each in copies for _, content in repository.read_chunks([each]))
+
+    writer, emptied, copied = PackWriter(repository, index), [], set[bytes]()
+    for pack in batch:
+        wanted = [
+            each for each in index.needed_in(pack) if each.hash not in copied and not is_elsewhere(each)
+        ]
+        for location, content in repository.read_chunks(wanted):
+            if content is None:
+                logging.getLogger(WARNINGS).warning(
+                    "%s is damaged and stays; run `raftos backup verify`", pack
+                )
+                break
+            writer.add(location.hash, content)
+            copied.add(location.hash)
+        else:
+            emptied.append(pack)
+    writer.flush()
+    for pack in writer.written:
+        if any(content is None for _, content in repository.read_chunks(index.in_pack(pack))):
+            raise DamagedBackup(f"the new {pack} reads back damaged, so the old ones stay; check the target")
+    for pack in emptied:
+        repository.target.delete(pack)
+        index.forget(pack)
+    return sum(index.packs[pack] for pack in emptied) - sum(writer.written.values())
