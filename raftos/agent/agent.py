@@ -203,6 +203,9 @@ class Agent:
             self._jobs.start(
                 "container cleanup", partial(self._settings.containers.sweep, self._attempts.is_running)
             )
+            self._jobs.every(
+                EVICT_S, "image eviction", self._settings.containers.evict_images, first_s=FIRST_EVICT_S
+            )
         self._jobs.every(EVICT_S, "cache eviction", self._caches.run, first_s=FIRST_EVICT_S)
         self.heartbeats.accepts_work = True
         self._due.set()

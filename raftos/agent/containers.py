@@ -1,6 +1,7 @@
 """Runs tasks in podman containers, and removes the records that killed containers leave.
 
 A container's cgroup is below its task's, so the supervisor kills it without podman's help.
+Each image that this node pulled has a record: a file with its tags, and the time of its last use.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ import os
 import re
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -21,6 +24,7 @@ import structlog
 from raftos.agent import programs
 from raftos.agent.supervisor.run import RESULT, Order
 from raftos.agent.supervisor.spawn import oom_score
+from raftos.launcher.eviction import UNUSED_S
 from raftos.state.domains.tasks.instance import ImageDigests
 
 PODMAN_TIMEOUT_S = 60
@@ -53,8 +57,9 @@ class _Inspected(msgspec.Struct, rename="pascal"):
 
 
 class ContainerEngine:
-    def __init__(self, podman: str, node_id: str) -> None:
-        self._podman = podman
+    def __init__(self, podman: str, node_id: str, records: Path) -> None:
+        self._podman, self._records = podman, records
+        self._evicting, self._resolving = asyncio.Lock(), 0
         self._prefix = f"raftos-{node_id}-"
         self._environment = {
             name: value for name, value in os.environ.items() if _ENGINE_VARIABLE.fullmatch(name)
@@ -66,10 +71,17 @@ class ContainerEngine:
         if pinned is not None:
             name = f"{re.sub(':[^/]*$', '', name)}@{pinned.manifest}"
         # An image that was built or loaded on each node has the same id there, but no registry.
-        found = (await self._inspect(pinned.id) if pinned else None) or await self._inspect(name)
+        async with self._evicting:
+            self._resolving += 1
+        try:
+            found = (await self._inspect(pinned.id) if pinned else None) or await self._inspect(name)
+        finally:
+            self._resolving -= 1
+        if found:
+            self._note_use(found.id)
         if found is None or (pull and not any(tag.startswith("localhost/") for tag in found.repo_tags or ())):
             with suppress(OSError, subprocess.SubprocessError):
-                await self._call("pull", "--quiet", "--", name, timeout_s=PULL_TIMEOUT_S)
+                await self._pull(name)
             found = await self._inspect(name)
         if found is None:
             return Image(name)
@@ -77,6 +89,40 @@ class ContainerEngine:
         return Image(
             found.id, digests if digests.is_valid else None, _signal_of(found.config.get("StopSignal"))
         )
+
+    async def _pull(self, name: str) -> None:
+        before = await self._call("images", "--all", "--quiet", "--no-trunc")
+        await self._call("pull", "--quiet", "--", name, timeout_s=PULL_TIMEOUT_S)
+        if (found := await self._inspect(name)) is None:
+            return
+        if (record := self._records / found.id).exists() or found.id not in before:
+            self._records.mkdir(exist_ok=True)
+            record.write_text("\n".join(found.repo_tags or ()))
+
+    def _note_use(self, image_id: str) -> None:
+        with suppress(OSError):  # The image is the user's own.
+            os.utime(self._records / image_id)
+
+    async def evict_images(self) -> None:
+        """Remove the unused images that this node pulled. One that a user has tagged becomes the user's."""
+        if not (records := list(self._records.glob("*"))):
+            return
+        try:
+            for image_id in (await self._call("ps", "--all", "--no-trunc", "--format={{.ImageID}}")).split():
+                self._note_use(image_id)
+            for record in records:
+                async with self._evicting:
+                    if not self._resolving and time.time() - record.stat().st_mtime > UNUSED_S:
+                        await self._evict(record.name)
+        except (OSError, subprocess.SubprocessError) as error:
+            _log.warning("cannot remove unused images", reason=getattr(error, "stderr", str(error)))
+
+    async def _evict(self, image_id: str) -> None:
+        self._note_use(image_id)  # If podman fails, the next round continues with the other images.
+        record, found = self._records / image_id, await self._inspect(image_id)
+        if found and (tags := {*(found.repo_tags or ())}) <= {*record.read_text().split()}:
+            await self._call("rmi", "--no-prune", "--", *(tags or [found.id]))
+        record.unlink()
 
     async def _inspect(self, name: str) -> _Inspected | None:
         with suppress(OSError, subprocess.SubprocessError, msgspec.DecodeError, IndexError):

@@ -140,7 +140,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,
         private_tmp=config.task_private_tmp,
-        containers=_container_engine(storage_id(config)) if config.containers else None,
+        containers=_container_engine(storage_id(config), data) if config.containers else None,
         capabilities=_capabilities(config) | _volume_label(str(volumes)),
         jobs=JobRuntime(user, work, config.task_env),
         access=access,
@@ -160,14 +160,14 @@ def _check_delegation(*, containers: bool) -> None:
         _log.warning(f"systemd stops this unit if one of its tasks runs out of memory; {remedy}")
 
 
-def _container_engine(node_id: str) -> ContainerEngine:
+def _container_engine(node_id: str, data: Path) -> ContainerEngine:
     if (podman := shutil.which("podman")) is None:
         raise StartupError("the setting `containers` needs podman; install it (apt install podman)")
     if os.geteuid() != 0 or containment.writable_cgroup() is None:
         raise StartupError(
             "the setting `containers` needs a daemon that runs as root and can write to cgroup v2"
         )
-    return ContainerEngine(podman, node_id)
+    return ContainerEngine(podman, node_id, data / "agent" / "images")
 
 
 def _volume_label(root: str) -> dict[str, str]:

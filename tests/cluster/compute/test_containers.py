@@ -1,8 +1,11 @@
 """Tasks and services with `--image`, on real podman with a store of its own."""
 
+import asyncio
+import http.server
 import os
 import shutil
 import tempfile
+import threading
 import time
 import urllib.request
 from functools import partial
@@ -11,6 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from raftos.agent.containers import ContainerEngine
 from raftos.errors import Denied, InvalidInput
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
 from tests.cluster.harness.daemons import wait_until
@@ -174,3 +178,62 @@ def test_container_is_frozen_during_an_outage(node):
         node.resume(node.members[0])
         done = client.tasks.wait(task)
         assert (done.state, done.attempt) == ("succeeded", 1)
+
+
+class Registry(http.server.SimpleHTTPRequestHandler):
+    """Serves each directory that `podman push` wrote as a repository."""
+
+    def translate_path(self, path):
+        name, kind, digest = [*path.split("/")[2:], "", ""][:3]
+        file = "manifest.json" if kind == "manifests" else digest.removeprefix("sha256:")
+        return f"{self.directory}/{name}/{file}"
+
+    def guess_type(self, path):
+        return "application/vnd.oci.image.manifest.v1+json"
+
+
+@pytest.mark.nightly
+@needs_root
+def test_node_removes_only_the_unused_images_that_it_pulled(monkeypatch):
+    names = ("old", "pinned", "recent", "tagged", "running", "own")
+    with (
+        tempfile.TemporaryDirectory() as name,
+        http.server.ThreadingHTTPServer(("127.0.0.1", 0), partial(Registry, directory=name)) as registry,
+    ):
+        threading.Thread(target=registry.serve_forever, daemon=True).start()
+        folder, host = Path(name), f"127.0.0.1:{registry.server_port}"
+        for variable, text in {
+            "CONTAINERS_CONF": SETTINGS.format(folder),
+            "CONTAINERS_STORAGE_CONF": STORE.format(folder).replace("overlay", "vfs"),
+            "CONTAINERS_REGISTRIES_CONF": f'[[registry]]\nlocation = "{host}"\ninsecure = true',
+        }.items():
+            (folder / variable).write_text(text)
+            monkeypatch.setenv(variable, str(folder / variable))
+        run = partial(output, program("podman", "podman"), environment=dict(os.environ))
+        output("tar", "-C", folder, "-cf", folder / "image.tar", "CONTAINERS_CONF")
+        for each in names:
+            run("import", "--change", f"CMD {each}", folder / "image.tar", each)
+            run("push", "--format=oci", "--digestfile", folder / f"{each}.digest", each, f"dir:{name}/{each}")
+        run("rmi", "--all")
+        run("pull", f"{host}/own")
+        engine = ContainerEngine(program("podman", "podman"), "node", folder / "records")
+
+        async def use_and_evict():
+            for each in names:
+                pin = f"@{(folder / 'pinned.digest').read_text()}" * (each == "pinned")
+                assert (await engine.resolve(f"{host}/{each}{pin}", None, pull=True)).digests
+            run("tag", f"{host}/tagged", "mine")
+            run("create", "--network=host", f"{host}/running")
+            for record in (folder / "records").iterdir():
+                os.utime(record, (0, 0))
+            await engine.resolve(f"{host}/recent", None, pull=False)
+            await engine.evict_images()
+
+        try:
+            asyncio.run(use_and_evict())
+            left = {each.rpartition("/")[2] for each in run("images", "--format={{.Repository}}").split()}
+        finally:
+            run("rm", "--all", "--force", "--time=0")
+            registry.shutdown()
+        assert left == {"recent", "tagged", "mine", "running", "own"}
+        assert len([*(folder / "records").iterdir()]) == 2

@@ -45,7 +45,7 @@ async def test_hanging_wrapper_is_killed_with_its_child(tmp_path, monkeypatch, c
         monkeypatch.setattr(gpus, "TIMEOUT_S", 0.5)
         assert gpus._query_uuids() == ()
     else:
-        engine = ContainerEngine(str(tmp_path / "nvidia-smi"), "node")
+        engine = ContainerEngine(str(tmp_path / "nvidia-smi"), "node", tmp_path)
         task = asyncio.create_task(
             engine.sweep(bool) if caller == "podman" else gpu_sampler.GpuSampler().run()
         )
