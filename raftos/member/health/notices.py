@@ -113,7 +113,7 @@ def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> I
         if work := owned.get(number):
             more = f" and {len(work) - MAX_NAMED} more" if len(work) > MAX_NAMED else ""
             effect = f"suspends {', '.join(work[:MAX_NAMED])}{more}"
-            remedy = "give them another owner with `raftos service chown` or `raftos trigger chown`"
+            remedy = "run `raftos service chown` for a service, and add a trigger again as another owner"
         elif not (lives_long and may_see):
             continue
         elif number is None and not db.execute(_SUCCESSOR, (name, role, now_ms + NOTICE_MS)).fetchone():
