@@ -76,7 +76,7 @@ class CacheCleaner:
             return
         ids = {"user": account.uid, "group": account.gid, "extra_groups": account.groups}
         if command := jobs.eviction_command(root):
-            env = {"PATH": SHELL_PATH, "HOME": account.home}
+            env = {"PATH": SHELL_PATH, "HOME": account.home, **self._settings.task_env}
             await programs.run(
                 command, EVICT_TIMEOUT_S, env=env, cwd="/", **({} if account.uid == os.geteuid() else ids)
             )
