@@ -41,6 +41,7 @@ never falls.
 |       |         | late claims of a mount's small files                                              |
 | 8     | 0.7.0   | members report what makes a stop unsafe                                           |
 |       |         | departed agents expire, the lifetime of a token, an index of folder quotas        |
+|       |         | a retry waits for dependencies and restarts whole groups                          |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -325,6 +326,9 @@ AGENT_EXPIRY_SINCE = 8
 
 NOTICES_SINCE = 8
 """Tokens record their lifetime, and folders with a quota are indexed."""
+
+WHOLE_RETRY_SINCE = 8
+"""A retried task waits for its unfinished dependencies, and its whole group restarts."""
 
 
 def unknown(level: int) -> str:

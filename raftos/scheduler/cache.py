@@ -280,8 +280,9 @@ class SchedulerCache:
     def _returned(self, event: dict[str, Any], now_ms: int) -> None:
         number, why = int(event["id"]), event["why"]
         if event["demand"] is not None:
-            self._queue(number, _demand(event["demand"]), now_ms, waits=False)
-            self._released(event, now_ms)
+            retried = self._queue(number, _demand(event["demand"]), now_ms, waits=False)
+            retried.waits = event.get("waits", False)
+            self._sync(retried)
             self._ended_now.clear()
         for task in map(task_of, event["tasks"]):
             place = self._unplace(task)

@@ -39,7 +39,7 @@ DOMAIN_FILES = (
     "chunk_sizes", "contents", "history", "charges", "retention", "purge", "metering", "admission",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
-    "apply_multipart",
+    "apply_multipart", "retry",
     "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 

@@ -32,6 +32,30 @@ def test_partitioned_node_with_a_slow_clock_kills_its_attempt_in_time():
     simulate(scenario, agents=2, agent_clock_rate=0.81, down_after_ms=20_000)
 
 
+def test_retried_group_waits_for_its_retried_dependency():
+    async def scenario(cluster):
+        async with cluster.client() as client:
+            first = (await client.tasks.submit(FOREVER)).id
+            group = (await client.tasks.submit(FOREVER, count=2, together=2, after=[first])).id
+            await client.tasks.cancel(first)
+            await client.tasks.wait(group)
+            await client.tasks.retry(first)
+            assert (await client.tasks.retry(f"{group}.2")).count == 2
+            await asyncio.sleep(3)
+            assert (await client.tasks.show(group)).states == {"pending": 2}
+            await client.tasks.cancel(first)
+            await client.tasks.wait(group)
+            await client.tasks.retry(group)
+            await cluster.until("the group", lambda: len(cluster.commands()) == 2)
+            before = len(cluster.started)
+            await client.tasks.cancel(f"{group}.1")
+            await client.tasks.wait(f"{group}.1")
+            await client.tasks.retry(f"{group}.1")
+            await cluster.until("its restart", lambda: len(cluster.started) == before + 2)
+
+    simulate(scenario, agents=2)
+
+
 def test_late_response_does_not_extend_a_lease():
     async def scenario(cluster):
         host = await start_task(cluster)

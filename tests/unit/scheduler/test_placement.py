@@ -212,17 +212,6 @@ def test_array_being_cancelled_is_not_placed(cluster: Cluster) -> None:
     assert cluster.round() == {"n1": [f"{name}.7"]}
 
 
-def test_retried_task_does_not_wait_for_dependencies(cluster: Cluster) -> None:
-    """No event would release the retried task if its dependency had already ended."""
-    cluster.node("n1", cores=4)
-    first = cluster.submit()
-    cluster.round()
-    second = cluster.submit(count=2, after=(first,))
-    cluster.ok(tasks.Cancel(f"{second}.1"))
-    cluster.ok(tasks.Retry(f"{second}.1"))
-    assert f"{second}.1" in cluster.round()["n1"]
-
-
 def test_a_group_is_not_starved_by_single_tasks(cluster: Cluster) -> None:
     """Both nodes are reserved for the group, not just the one closest to fitting."""
     for node in ("n1", "n2"):

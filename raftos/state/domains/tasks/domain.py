@@ -20,9 +20,10 @@ from raftos.state.domains.tasks.apply import (
 from raftos.state.domains.tasks.assign_new import AssignNew, apply_assign_new
 from raftos.state.domains.tasks.defaults import PAUSES, apply_set_defaults, get_defaults
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
-from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
+from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.queries import due, list_tasks, show
+from raftos.state.domains.tasks.retry import apply_retry
 from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, RUNNING, SUCCEEDED
 from raftos.state.domains.tasks.summaries import (
     SUMMARY_ANSWERS,

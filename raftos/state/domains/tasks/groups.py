@@ -1,4 +1,4 @@
-"""Restarts a failed group (`together`) that has retries left.
+"""Restarts a failed group (`together`) that has retries left, or that a user retries.
 
 The rank that failed is parked: pending, but not to be placed. The other ranks are stopped and parked too, and
 once none runs, all are released together, including those that had succeeded. The submission stays open
@@ -13,7 +13,7 @@ from typing import Annotated, ClassVar, NamedTuple
 from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
-from raftos.state.domains.tasks.lifecycle import PARKED_MS, end_some, pause_ms
+from raftos.state.domains.tasks.lifecycle import PARKED_MS, RETRY_REQUESTED, end_some, pause_ms
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -41,6 +41,7 @@ _RELEASE = f"""
 UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = ?, result = NULL
 WHERE id BETWEEN ? AND ?
 """
+_RESET = f"UPDATE tasks SET failures = {RETRY_REQUESTED}, losses = 0 WHERE id BETWEEN ? AND ?"
 _FORGET = "DELETE FROM task_group_restarts WHERE first = ?"
 
 
@@ -85,7 +86,8 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
                 context.emit(TasksReturned(str(submission), [name_of(task)], PARKED_MS, "recalled"))
     else:
         failures = max(rank.failures for rank in ranks)
-        not_before_ms = now_ms + pause_ms(first, failures)
+        is_requested = failures == RETRY_REQUESTED
+        not_before_ms = 0 if is_requested else now_ms + pause_ms(first, failures)
         db.execute(_FORGET, (first,))
         db.execute(_RELEASE, (now_ms, not_before_ms, failures + 1, first, last))
         db.execute(
@@ -93,8 +95,17 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
         )
         context.counts[STATE_BYTES] -= sum(rank.result_bytes for rank in ranks)
         names = [name_of(rank.task) for rank in ranks]
-        context.emit(TasksReturned(str(submission), names, not_before_ms, "failed"))
+        context.emit(
+            TasksReturned(str(submission), names, not_before_ms, "retried" if is_requested else "failed")
+        )
     return Ok(Done([]))
+
+
+def restart(db: sqlite3.Connection, first: int, last: int, context: Context) -> None:
+    """Begin a restart with all retries and no backoff. The caller has parked the unsuccessful ranks."""
+    db.execute(_RESET, (first, last))
+    db.execute("INSERT OR IGNORE INTO task_group_restarts VALUES (?, ?)", (first, last))
+    apply_restart_group(db, RestartGroup(first), context)
 
 
 def due(db: sqlite3.Connection) -> list[Command]:

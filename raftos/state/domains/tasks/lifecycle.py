@@ -15,8 +15,8 @@ work remains.
 | unsuccessfully, in a group (`together`)       | failed, and the rest of its group is cancelled          |
 
 A group cannot continue without one of its tasks, because the others wait for it at an address that may be
-gone. So it fails as a whole, as with `mpirun` and `torchrun`, and `tasks.retry` restarts it as a whole. While
-it has `retries` left, `groups.py` restarts it instead.
+gone. So it fails as a whole, as with `mpirun` and `torchrun`, and `groups.py` restarts it as a whole: while
+it has `retries` left, and after `tasks.retry`.
 """
 
 from __future__ import annotations
@@ -61,8 +61,6 @@ from raftos.state.domains.tasks.types import (
     Demand,
     Done,
     Ending,
-    Retried,
-    Retry,
     Settle,
     TasksEnded,
     TasksReleased,
@@ -92,6 +90,8 @@ PARKED_MS = 2**52
 """A timestamp in the far future. As a task's earliest start time, it keeps the task pending until its whole
 gang (tasks scheduled together) is restarted.
 """
+RETRY_REQUESTED = -1
+"""The `failures` of a group's tasks from `tasks.retry` until its restart, which counts one failure."""
 
 
 class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -206,6 +206,7 @@ WHERE id = ?
 """
 _RESTARTING = "SELECT first, last FROM task_group_restarts WHERE ? BETWEEN first AND last"
 _GIVEN_UP = f"SELECT 1 FROM tasks WHERE id BETWEEN ? AND ? AND state IN ({STOPPING}, {FAILED}, {CANCELLED})"
+_KEPT = "SELECT kept FROM submissions WHERE id = ?"
 _STORE_ATTEMPT = "INSERT INTO task_attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
 
 _ENDS: dict[int, Literal["succeeded", "failed", "cancelled"]] = {
@@ -248,7 +249,8 @@ class Ended:
         if row is None or (state == ASSIGNED and item.exit_code == 0):
             return False
         is_lost = item.exit_code is None or not item.started
-        if retries and not ending and self._restarts_group(item, may_retry=failures < retries):
+        may_restart = retries or failures == RETRY_REQUESTED
+        if may_restart and not ending and self._restarts_group(item, may_retry=failures < retries):
             self._store_attempt(item, lost=is_lost)
             self._requeue(item, PARKED_MS, "failed", failed=0, lost=0)
         elif state == STOPPING or ending:
@@ -293,7 +295,7 @@ class Ended:
 
     def _group(self, task: int) -> tuple[int, int] | None:
         """Return the first and last id of the tasks scheduled together with `task`; None if it runs alone."""
-        [blob, _] = self._db.execute(_KEPT, (task >> NUMBER_BITS,)).fetchone()
+        [blob] = self._db.execute(_KEPT, (task >> NUMBER_BITS,)).fetchone()
         together = decode_kept(blob).together or 1
         first = task - rank_of(task, together)
         return None if together == 1 else (first, first + together - 1)
@@ -459,64 +461,6 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
             if take_noted(context.noted) == [0]:
                 context.emit(TasksReleased(str(waiting)))
     return Ok(Done([]))
-
-
-# Manual retry of failed and cancelled tasks
-
-_RETRYABLE = f"""
-SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks
-WHERE id BETWEEN ? AND ? AND state IN ({FAILED}, {CANCELLED}) LIMIT ?
-"""
-_KEEP_ATTEMPT = "INSERT OR IGNORE INTO task_attempts VALUES (?, ?, ?, 0, ?, ?, ?, ?)"
-_RETRY = (
-    f"UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = 0, failures = 0, losses = 0 "
-    f"WHERE id = ?"
-)
-_REOPEN = """
-UPDATE submissions SET open = open + ?1, failed = failed - ?2, cancelled = cancelled - ?3, ended_ms = NULL,
-    ending = 0, waits = 0, explained = NULL WHERE id = ?4
-"""
-_KEPT = "SELECT kept, ending FROM submissions WHERE id = ?"
-
-
-def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Result:
-    first, last = range_of(command.id)
-    submission, now = first >> NUMBER_BITS, context.time_ms
-    row = db.execute(_KEPT, (submission,)).fetchone()
-    if row is None or (first == last and db.execute(_STATE, (first,)).fetchone() is None):
-        return missing(command.id)
-    blob, ending = row
-    if ending in {CANCELLING, DOOMED}:
-        return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
-    kept = decode_kept(blob)
-    if kept.service is not None:
-        return Rejected(
-            "conflict", f"{command.id} belongs to the service {kept.service.name}, which replaces it"
-        )
-    if kept.session is not None:
-        return Rejected("conflict", f"{command.id} is a session; open a new one")
-    if rejected := check_launch_allowed(db, kept.origin, kept.spec):
-        return rejected
-    retryable = db.execute(_RETRYABLE, (first, last, MAX_BULK)).fetchall()
-    if not retryable:
-        return Rejected(
-            "conflict",
-            reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=command.id),
-        )
-    if rejected := check_limits(db, kept, len(retryable), context):
-        return rejected
-    for task, _, attempt, node, exit_code, reason, usage, since_ms in retryable:
-        if node is not None:
-            db.execute(_KEEP_ATTEMPT, (task, attempt, node, since_ms, exit_code, reason, usage))
-            if db.execute("SELECT changes()").fetchone()[0]:
-                context.counts[STATE_BYTES] += ROW_BYTES + len((reason or "").encode())
-    db.executemany(_RETRY, [(now, task) for task, *_ in retryable])
-    failed = sum(state == FAILED for _, state, *_ in retryable)
-    db.execute(_REOPEN, (len(retryable), failed, len(retryable) - failed, submission))
-    db.executemany(_DROP_DEPENDENCY, [(int(name), submission) for name in kept.after])
-    tasks = [name_of(task) for task, *_ in retryable]
-    context.emit(TasksReturned(str(submission), tasks, 0, "retried", demand_of(kept)))
-    return Ok(Retried(command.id, len(retryable), len(retryable) == MAX_BULK))
 
 
 # Deleting old submissions

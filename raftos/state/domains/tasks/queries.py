@@ -18,7 +18,15 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
-from raftos.state.domains.tasks.lifecycle import KEPT, Kept, decode_kept, demand_of, missing, range_of
+from raftos.state.domains.tasks.lifecycle import (
+    KEPT,
+    RETRY_REQUESTED,
+    Kept,
+    decode_kept,
+    demand_of,
+    missing,
+    range_of,
+)
 from raftos.state.domains.tasks.naming import (
     STATE_RANGES,
     Candidate,
@@ -173,6 +181,8 @@ def _task(
     waits_for = None
     if state == PENDING and waits:
         waits_for = _unfinished(db, number, kept)
+    elif state == PENDING and failures == RETRY_REQUESTED:
+        waits_for = "the rest of its group to stop"
     elif state == PENDING:
         waits_for = explained or ("its retry backoff to end" if failures else None)
     has_node = state != PENDING and node is not None

@@ -563,6 +563,8 @@ class TasksReturned(Event, frozen=True, tag="tasks.returned"):
     """What the tasks require of a node. Set only when a user retries them, because the scheduler keeps these
     requirements in memory only while a submission is unfinished.
     """
+    waits: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set beside `demand` if the submission waits for a dependency."""
 
 
 class TasksEnded(Event, frozen=True, tag="tasks.ended"):

@@ -1,0 +1,132 @@
+"""Retries failed and cancelled tasks on request.
+
+A retry overrides a dependency that has failed, but waits for one that has not ended. A group restarts whole,
+through `groups.py`. Below `WHOLE_RETRY_SINCE`, a retry drops every dependency and ignores groups.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any
+
+from msgspec import UNSET
+
+from raftos.levels import WHOLE_RETRY_SINCE
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
+from raftos.state.domain import Context
+from raftos.state.domains.tasks.groups import restart
+from raftos.state.domains.tasks.lifecycle import (
+    CANCELLING,
+    DOOMED,
+    PARKED_MS,
+    Kept,
+    check_launch_allowed,
+    check_limits,
+    decode_kept,
+    demand_of,
+    missing,
+    range_of,
+)
+from raftos.state.domains.tasks.spec import (
+    CANCELLED,
+    FAILED,
+    MAX_BULK,
+    NUMBER_BITS,
+    PENDING,
+    name_of,
+    rank_of,
+)
+from raftos.state.domains.tasks.types import Retried, Retry, TasksReturned
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+_SUBMISSION = "SELECT kept, ending, ended_ms FROM submissions WHERE id = ?"
+_RETRYABLE = f"""
+SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks
+WHERE id BETWEEN ? AND ? AND state IN ({FAILED}, {CANCELLED}) LIMIT ?
+"""
+_KEEP_ATTEMPT = "INSERT OR IGNORE INTO task_attempts VALUES (?, ?, ?, 0, ?, ?, ?, ?)"
+_RETRY = f"""
+UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = 0, losses = 0 WHERE id = ?
+"""
+_REOPEN = """
+UPDATE submissions SET open = open + ?1, failed = failed - ?2, cancelled = cancelled - ?3, ended_ms = NULL,
+    ending = 0, waits = ?4, explained = NULL WHERE id = ?5
+"""
+_DEPENDENCY = "task_after WHERE waits_for = ? AND submission = ?"
+_WAIT_IF_OPEN = """
+INSERT OR IGNORE INTO task_after SELECT id, ?2 FROM submissions WHERE id = ?1 AND ended_ms IS NULL
+"""
+
+
+def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Result:
+    first, last = range_of(command.id)
+    submission = first >> NUMBER_BITS
+    row = db.execute(_SUBMISSION, (submission,)).fetchone()
+    if row is None or (
+        first == last and not db.execute("SELECT 1 FROM tasks WHERE id = ?", (first,)).fetchone()
+    ):
+        return missing(command.id)
+    blob, ending, ended_ms = row
+    if ending in {CANCELLING, DOOMED}:
+        return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
+    kept = decode_kept(blob)
+    if kept.service is not None:
+        return Rejected(
+            "conflict", f"{command.id} belongs to the service {kept.service.name}, which replaces it"
+        )
+    if kept.session is not None:
+        return Rejected("conflict", f"{command.id} is a session; open a new one")
+    if rejected := check_launch_allowed(db, kept.origin, kept.spec):
+        return rejected
+    rows = db.execute(_RETRYABLE, (first, last, MAX_BULK)).fetchall()
+    if not rows:
+        return Rejected(
+            "conflict",
+            reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=command.id),
+        )
+    if rejected := check_limits(db, kept, len(rows), context):
+        return rejected
+    waits = _renew_dependencies(db, submission, kept, context, is_live=not ending and ended_ms is None)
+    size, more = kept.together or 1, len(rows) == MAX_BULK
+    if size == 1 or context.level < WHOLE_RETRY_SINCE:
+        _reopen(db, rows, kept, waits, 0, context)
+        return Ok(Retried(command.id, len(rows), more))
+    heads = sorted({task - rank_of(task, size) for task, *_ in rows})
+    groups = [(head, head + size - 1) for head in heads[: max(1, MAX_BULK // size)]]
+    rows = [row for group in groups for row in db.execute(_RETRYABLE, (*group, size))]
+    _reopen(db, rows, kept, waits, PARKED_MS, context)
+    for group in groups:
+        restart(db, *group, context)
+    return Ok(Retried(command.id, len(groups) * size, more or len(groups) < len(heads)))
+
+
+def _renew_dependencies(
+    db: sqlite3.Connection, submission: int, kept: Kept, context: Context, *, is_live: bool
+) -> int:
+    """Return how many submissions it waits for. If it `is_live`, its other tasks keep their dependencies."""
+    pairs = [(each, submission) for each in dict.fromkeys(map(int, kept.after))]
+    if not is_live or context.level < WHOLE_RETRY_SINCE:
+        db.executemany(f"DELETE FROM {_DEPENDENCY}", pairs)
+    if context.level >= WHOLE_RETRY_SINCE:
+        db.executemany(_WAIT_IF_OPEN, pairs)
+    return sum(db.execute(f"SELECT count(*) FROM {_DEPENDENCY}", pair).fetchone()[0] for pair in pairs)
+
+
+def _reopen(
+    db: sqlite3.Connection, rows: list[Any], kept: Kept, waits: int, not_before_ms: int, context: Context
+) -> None:
+    """Make rows of `_RETRYABLE` pending, and store their last attempts."""
+    submission = rows[0][0] >> NUMBER_BITS
+    for task, _, attempt, node, exit_code, reason, usage, since_ms in rows:
+        if node is not None:
+            db.execute(_KEEP_ATTEMPT, (task, attempt, node, since_ms, exit_code, reason, usage))
+            if db.execute("SELECT changes()").fetchone()[0]:
+                context.counts[STATE_BYTES] += ROW_BYTES + len((reason or "").encode())
+    db.executemany(_RETRY, [(context.time_ms, not_before_ms, task) for task, *_ in rows])
+    failed = sum(state == FAILED for _, state, *_ in rows)
+    db.execute(_REOPEN, (len(rows), failed, len(rows) - failed, waits, submission))
+    tasks = [name_of(task) for task, *_ in rows]
+    context.emit(
+        TasksReturned(str(submission), tasks, not_before_ms, "retried", demand_of(kept), waits > 0 or UNSET)
+    )
