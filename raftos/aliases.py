@@ -77,6 +77,7 @@ MODULES: dict[str, str] = {
 """Old module -> new module. A package's row covers each submodule that has no row of its own."""
 
 NAMES: dict[str, str] = {
+    "raftos.client.opened:placed": "raftos.client.files.staging:placed",
     "raftos.client.files.handles:Reading": "raftos.client.files.objects:Reading",
     "raftos.client.files.handles:Writing": "raftos.client.files.objects:Writing",
     "raftos.client.files:Reading": "raftos.client.files.objects:Reading",
