@@ -37,6 +37,7 @@ class CacheCleaner:
         self._running: dict[str, int] = {}
         self._recent: set[int] = set()
         """The uids that have had an attempt since the last round."""
+        self._reported: set[Path] = set()
 
     def watch(self, run: str, account: Account | None) -> None:
         if account and account.uid:
@@ -89,6 +90,9 @@ class CacheCleaner:
         for parent, folders, files in os.walk(home):
             for path in (Path(parent, name) for name in (*folders, *files)):
                 if str(path.relative_to(home)) not in _EMPTY_CACHE or path.is_symlink():
+                    if home not in self._reported:
+                        self._reported.add(home)
+                        _log.info("an idle home has its user's files, and is never deleted", home=str(home))
                     return
         shutil.rmtree(home)
         for kind in ("passwd", "group"):

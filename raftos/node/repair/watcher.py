@@ -39,6 +39,8 @@ class RepairWatcher:
         self._started_s = self._retry_s = time.monotonic()
         self._renewer_peers: list[str] = []
         member.warning_sources.append(self._warnings)
+        for former in record.data.parent.glob("data.was-*"):
+            _log.info("the data from before a rejoin remains until you delete it", folder=str(former))
 
     def _warnings(self) -> list[Alarm]:
         """What this member has done automatically in the last week."""

@@ -9,6 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftos.agent.accounts import DEFAULT_UID_BASE, Account, Accounts, can_switch_to
 from raftos.agent.caches import CacheCleaner
@@ -125,9 +126,11 @@ async def test_node_cleans_each_home_as_its_owner(node):
         Settings(id="a", about=None, user="nobody", work=node, accounts=accounts, jobs=jobs)
     )
     cleaner.watch("1", Account(None, DEFAULT_UID_BASE + 4))
-    for _ in range(2):
-        await cleaner.run()
+    with capture_logs() as logs:
+        for _ in range(2):
+            await cleaner.run()
     assert names(homes) == {"2-own", "3-link", "4-busy"}
+    assert sorted(each["home"] for each in logs) == [str(homes / "2-own"), str(homes / "3-link")]
     assert not [*homes.glob("*/.cache/raftos/jobs/*"), *homes.glob("*/.cache/raftos/uv")]
     assert (names(node / "roots"), names(homes / "2-own/.cache/uv")) == ({"a"}, {"a"})
     cleaner.forget("1")
