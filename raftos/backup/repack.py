@@ -53,7 +53,7 @@ def repack(repository: Repository, index: ChunkIndex, packs: Sequence[str]) -> I
         size_bytes += sum(each.length for each in index.needed_in(pack))
         if size_bytes >= PACK_BYTES // 2 or count == len(packs):
             try:
-                yield _rewrite(repository, index, batch, set(packs))
+                yield _rewrite(repository, index, batch, {*packs, *index.damaged})
             except TargetError as error:
                 text = (
                     "every retained backup is intact, but some unused data remains until the next prune: %s"
@@ -64,6 +64,8 @@ def repack(repository: Repository, index: ChunkIndex, packs: Sequence[str]) -> I
 
 
 def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], leaving: set[str]) -> int:
+    """A copy in a `leaving` pack does not count. That includes damaged packs, which users take away."""
+
     def is_elsewhere(location: Location) -> bool:
         copies = (each for each in index.find(location.hash) if each.pack not in leaving)
         return any(content is not None for each in copies for _, content in repository.read_chunks([each]))
@@ -86,6 +88,7 @@ def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], le
     writer.flush()
     for pack in writer.written:
         if any(content is None for _, content in repository.read_chunks(index.in_pack(pack))):
+            repository.target.delete(pack)  # Or the next prune would rely on its other chunks.
             raise DamagedBackup(f"the new {pack} reads back damaged, so the old ones stay; check the target")
     for pack in emptied:
         repository.target.delete(pack)

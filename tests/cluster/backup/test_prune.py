@@ -171,3 +171,18 @@ def test_pack_stays_unless_its_chunks_read_back(client, target, monkeypatch, dam
         with pytest.raises(DamagedBackup):
             client.backup.prune(target, keep=1)
     assert pack.exists()
+    if damaged == "new":
+        monkeypatch.undo()
+        assert client.backup.verify(target).ok
+
+
+def test_damaged_pack_does_not_replace_an_intact_one(client, target, tmp_path):
+    """The manual has users move a damaged pack out of the target."""
+    before = shutil.copytree(target / "packs", tmp_path / "before")
+    client.backup.prune(target, keep=1)
+    [new] = [each for each in target.glob("packs/*") if not (before / each.name).exists()]
+    shutil.copytree(before, target / "packs", dirs_exist_ok=True)  # As if the prune had been killed.
+    new.write_bytes(new.read_bytes()[:-1])
+    client.backup.prune(target, keep=1)
+    new.unlink()
+    assert_restorable(client, target, tmp_path / "out")
