@@ -91,13 +91,17 @@ class ContainerEngine:
         )
 
     async def _pull(self, name: str) -> None:
-        before = await self._call("images", "--all", "--quiet", "--no-trunc")
+        """Record only the tags that the pull added, because the others may be a user's."""
+        before = await self._call(
+            "images", "--all", "--no-trunc", "--format={{.ID}}={{.Repository}}:{{.Tag}}"
+        )
         await self._call("pull", "--quiet", "--", name, timeout_s=PULL_TIMEOUT_S)
         if (found := await self._inspect(name)) is None:
             return
         if (record := self._records / found.id).exists() or found.id not in before:
             self._records.mkdir(exist_ok=True)
-            record.write_text("\n".join(found.repo_tags or ()))
+            tags = {tag for tag in found.repo_tags or () if f"{found.id}={tag}\n" not in before}
+            record.write_text("\n".join(tags.union(record.read_text().split() if record.exists() else ())))
 
     def _note_use(self, image_id: str) -> None:
         with suppress(OSError):  # The image is the user's own.

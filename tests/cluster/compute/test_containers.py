@@ -195,7 +195,7 @@ class Registry(http.server.SimpleHTTPRequestHandler):
 @pytest.mark.nightly
 @needs_root
 def test_node_removes_only_the_unused_images_that_it_pulled(monkeypatch):
-    names = ("old", "pinned", "recent", "tagged", "running", "own")
+    names = ("old", "pinned", "recent", "tagged", "running", "own", "again")
     with (
         tempfile.TemporaryDirectory() as name,
         http.server.ThreadingHTTPServer(("127.0.0.1", 0), partial(Registry, directory=name)) as registry,
@@ -223,6 +223,9 @@ def test_node_removes_only_the_unused_images_that_it_pulled(monkeypatch):
                 pin = f"@{(folder / 'pinned.digest').read_text()}" * (each == "pinned")
                 assert (await engine.resolve(f"{host}/{each}{pin}", None, pull=True)).digests
             run("tag", f"{host}/tagged", "mine")
+            run("tag", f"{host}/again", f"{host}/kept")
+            for each in ("again", "old"):
+                await engine.resolve(f"{host}/{each}", None, pull=True)
             run("create", "--network=host", f"{host}/running")
             for record in (folder / "records").iterdir():
                 os.utime(record, (0, 0))
@@ -235,5 +238,5 @@ def test_node_removes_only_the_unused_images_that_it_pulled(monkeypatch):
         finally:
             run("rm", "--all", "--force", "--time=0")
             registry.shutdown()
-        assert left == {"recent", "tagged", "mine", "running", "own"}
+        assert left == {"recent", "tagged", "mine", "running", "own", "again", "kept"}
         assert len([*(folder / "records").iterdir()]) == 2
