@@ -485,6 +485,7 @@ class SchedulerCache:
         self._use(node, queue.demand, times)
         if (queue.service or queue.demand.session) and queue.limit_ms == math.inf:
             add_needs(node.lasting, queue.demand, times)
+            add_needs(self.shares[queue.principal].lasting, queue.demand, times)
             node.update_emptied()
 
     def _use(self, node: Node, demand: Demand, times: int) -> None:

@@ -41,7 +41,7 @@ class Draft:
         self.withheld: defaultdict[str, set[str]] = defaultdict(set)
         """For each principal, the resources whose limit is kept free for one of its large tasks."""
         self.starting: set[str] = set()
-        """The nodes with a new task that must pick its ports before it may start."""
+        """The nodes with a new task that must pick its ports, or get its room, before it may start."""
         self.with_short: set[str] = set()
         """The nodes with a new short task."""
         self.count = self.visits = 0
@@ -212,7 +212,16 @@ class Draft:
         self.rooms |= {
             name: self.reserved.limit(name, self.rooms[name]) for name in names if name in self.rooms
         }
+        if self.cache.shares[queue.principal].limits and any(self.reserved[n].may_start_early for n in names):
+            # Otherwise its owner's other tasks could fill the limit, which would end the reservation.
+            add_needs(self.held[queue.principal], queue.demand, size)
         return names
+
+    def keep_room(self, name: str, queue: Queue, task: int) -> None:
+        """Account for a task that cannot start yet as if it had, so that no other takes what it needs."""
+        self.use(name, queue.demand, 1)
+        self._take(name, queue, [task])
+        self.starting.add(name)
 
     def use(self, name: str, demand: Demand, times: int) -> None:
         node = self.cache.nodes[name]

@@ -168,6 +168,8 @@ class ReadyIndex:
         self.entries: dict[int, Entry] = {}
         self.shapes: Counter[int] = Counter()
         self.changed: dict[int, Queue] = {}
+        self.replacements: list[int] = []
+        """The pending instances of services that have completed a rollout, oldest first. They go first."""
         self._pages: defaultdict[str, list[Page]] = defaultdict(list)
 
     def __bool__(self) -> bool:

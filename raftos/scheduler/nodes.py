@@ -13,6 +13,9 @@ from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import Demand
 
+SHORT_MS = 11 * 60_000
+"""A time limit of ten minutes, and a stop timeout of up to one."""
+
 
 class Ranked(NamedTuple):
     """An entry in the heap of nodes, least used first. Stale if its version, `rank`, is not the node's."""
@@ -36,14 +39,17 @@ class TaskLocation(msgspec.Struct, gc=False):
 
 
 class Reservation(NamedTuple):
-    """A node is kept for `slots` tasks of a submission, which starts by `start_ms`.
-
-    With no slots, the whole node is kept, because tasks without a time limit are in the way.
-    """
+    """A node is kept for `slots` tasks of a submission, which starts by `start_ms`."""
 
     submission: int
     start_ms: float
     slots: int
+    may_start_early: bool
+    """Whether tasks without a time limit are in the way, which may end at any moment."""
+
+    def backfill_ms(self, now_ms: int) -> float:
+        """How long another task may use the reserved resources."""
+        return SHORT_MS if self.may_start_early else self.start_ms - now_ms
 
 
 class Slot(NamedTuple):

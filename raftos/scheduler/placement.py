@@ -10,6 +10,7 @@ So after a few seconds, nodes are reserved for it, and take only tasks that can 
 Shares change while those nodes empty, so the submission keeps its turn in `cache.reserving`.
 
 **Service instances.** When an instance ends, its resources are held for its successor, which is placed first.
+Replacements on other nodes come next, and keep what becomes free there until they fit.
 """
 
 from __future__ import annotations
@@ -61,6 +62,7 @@ def plan(
     draft = Draft(cache, now_ms, under_way)
     if cache.holds:
         _place_successors(draft, most)
+    _place_replacements(draft, most)
     draft.rooms |= {
         name: old for name, old in searched.items() if name in draft.rooms and draft.rooms[name].covers(old)
     }
@@ -112,6 +114,26 @@ def _place_successors(draft: Draft, most: int) -> None:
     for hold in chain.from_iterable(holds.values()):
         if hold.service not in queued:
             add_needs(draft.held[hold.principal], hold.demand, 1)
+
+
+def _place_replacements(draft: Draft, most: int) -> None:
+    """Serve the instances without a hold before all tasks, unless no task's end would let them start."""
+    cache = draft.cache
+    for task in cache.ready.replacements:
+        queue = cache.queues.get(task >> NUMBER_BITS)
+        if queue is None or not queue.placeable() or draft.taken(queue) or draft.count >= most:
+            continue
+        name, share = queue.demand.where["node"], cache.shares[queue.principal]
+        if name not in draft.rooms or cache.hold_for(task, name) is not None:
+            continue
+        if not (cache.nodes[name].emptied.count(queue) and share.allowance(queue.demand, share.lasting)):
+            continue
+        if not draft.placeable(queue):
+            draft.withheld[queue.principal].update(share.exceeded(queue.demand, draft.held[queue.principal]))
+        elif draft.rooms[name].count(queue):
+            draft.assign(name, queue, [task])
+        else:
+            draft.keep_room(name, queue, task)
 
 
 class _Round:
@@ -182,7 +204,7 @@ class _Round:
                 for name, each in share.left(draft.held[page.principal]).items()
                 if name not in withheld
             }
-            over = page.allowed(rows ^ page.allowed(rows, left), share.left({}))
+            over = page.allowed(rows ^ page.allowed(rows, left), share.left(share.lasting))
             over = page.since_ms.at_most(over, draft.now_ms - RESERVE_AFTER_MS)
             found.append((over, self._cache.fleet.possible))
         return found

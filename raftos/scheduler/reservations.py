@@ -4,7 +4,8 @@ The time limits of the running tasks give the earliest time at which it is sure 
 on its nodes if it ends by then, or uses only what will be left over. So that time never moves back.
 
 A task without a limit may end at any moment. So the nodes that are closest to fitting are reserved too, and
-accept only short tasks. Once the tasks without a limit are gone, the start is at most `SHORT_MS` away.
+lend what it needs only to short tasks. Once the tasks without a limit are gone, the start is at most
+`SHORT_MS` away.
 """
 
 from __future__ import annotations
@@ -19,12 +20,9 @@ from msgspec.structs import replace
 
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.fit import Room, count_fitting
-from raftos.scheduler.nodes import Node, Reservation, Slot
+from raftos.scheduler.nodes import SHORT_MS, Node, Reservation, Slot
 from raftos.scheduler.queues import Queue
 from raftos.scheduler.shares import add_needs
-
-SHORT_MS = 11 * 60_000
-"""A time limit of ten minutes, and a stop timeout of up to one."""
 
 
 class Reservations(dict[str, Reservation]):
@@ -43,11 +41,10 @@ class Reservations(dict[str, Reservation]):
         """What is left of a node's room for backfill, if the node is reserved."""
         if (reservation := self.get(node)) is None:
             return room
-        if not reservation.slots:
-            return replace(room, limit_ms=SHORT_MS)
-        spare = self._free_at(self._cache.nodes[node], reservation.start_ms)
+        limit_ms = reservation.backfill_ms(self._now_ms)
+        spare = self._free_at(self._cache.nodes[node], self._now_ms + limit_ms)
         add_needs(spare, self._cache.queues[reservation.submission].demand, -reservation.slots)
-        return replace(room, limit_ms=reservation.start_ms - self._now_ms, spare=spare)
+        return replace(room, limit_ms=limit_ms, spare=spare)
 
     def reserve(self, queue: Queue, count: int) -> list[str]:
         """Reserve nodes for `count` tasks; return their names, or none if there are too few."""
@@ -57,11 +54,14 @@ class Reservations(dict[str, Reservation]):
             return []
         start_ms = max(earliest[-1].free_ms, self._now_ms)
         chosen = {each.node: each.number for each in earliest} if start_ms < math.inf else {}
+        early: dict[str, int] = {}
         if start_ms > self._now_ms + SHORT_MS:
             closest = self._best(queue, firsts, count, lambda each: each.shortfall)
             if any(each.free_ms == math.inf for each in closest):
-                chosen |= {each.node: 0 for each in closest}
-        self.update({name: Reservation(queue.number, start_ms, number) for name, number in chosen.items()})
+                early = {each.node: max(each.number, chosen.get(each.node, 0)) for each in closest}
+        chosen |= early
+        for name, slots in chosen.items():
+            self[name] = Reservation(queue.number, start_ms, slots, name in early)
         return list(chosen)
 
     def _first_slots(self, queue: Queue) -> list[Slot]:

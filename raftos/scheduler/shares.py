@@ -53,6 +53,8 @@ class Share(msgspec.Struct):
 
     held: dict[str, int] = {}
     """The resources of its assigned and running tasks."""
+    lasting: dict[str, int] = {}
+    """The part that its sessions and service instances hold, which are not expected to end."""
     submissions: int = 0
     limits: dict[str, Limit] = {}
     has_grant: bool = True
@@ -101,7 +103,11 @@ class Share(msgspec.Struct):
         if not self.has_grant:
             return NO_GRANT
         taken = self.held | dict.fromkeys(withheld, UNLIMITED)
-        for held, remedy in (({}, "a higher limit"), (taken, "its owner's other tasks to end")):
+        for held, remedy in (
+            ({}, "a higher limit"),
+            (self.lasting, "its owner's services or sessions to end"),
+            (taken, "its owner's other tasks to end"),
+        ):
             if names := self.exceeded(demand, held):
                 amount, policy = self.limits[names[0]]
                 return f"{remedy}; the policy {policy} allows {amount_of(names[0], amount)}"

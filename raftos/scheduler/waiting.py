@@ -26,6 +26,8 @@ MAX_POSITION = 1_000
 MAX_OBSTRUCTED = 1_000
 EXACT_POSITIONS = 20
 """Later positions are rounded, so that a moving queue writes few of them to the log."""
+MIN_BACKFILL_MS = 60_000
+"""A shorter gap may not even hold a stop timeout, so no time limit is suggested for it."""
 SLICE_STEPS = 250
 REASON_STEPS = 4
 MAX_SLICES = 80
@@ -152,18 +154,33 @@ class Explanation:
                 else f"about {round(position, 1 - len(str(position)))}"
             )
             reason = f"free capacity; its position in the queue is {shown}"
-            in_the_way = (each for name, each in reserved.items() if cache.nodes[name].room.count(queue))
-            if reservation := own.get(queue.number) or next(in_the_way, None):
-                reason += _describe(reservation, queue.number, self._ahead_ms)
+            if reservation := self._in_the_way(entry, reserved) or own.get(queue.number):
+                reason += self._describe(reservation, queue)
             # An instance with a reason stays on its node, but one that only waits for capacity should move.
             yield queue, "" if queue.number << NUMBER_BITS in cache.instances else reason
 
+    def _in_the_way(self, entry: Entry, reserved: dict[str, Reservation]) -> Reservation | None:
+        """The reservation that sets the longest time limit with which the task or group would start now."""
+        nodes, queue = self._cache.nodes, entry.queue
+        others = {name: each for name, each in reserved.items() if each.submission != queue.number}
+        if not (counts := {name: count for name in others if (count := nodes[name].room.count(queue))}):
+            return None
+        lacking = entry.size
+        if lacking > 1:
+            lacking -= sum(node.room.count(queue) for node in self._fleet.nodes if node.name not in others)
+            self._budget.steps += self._fleet.obstacle_steps
+        for name in sorted(counts, key=lambda name: -others[name].backfill_ms(self._now_ms)):
+            if (lacking := lacking - counts[name]) <= 0:
+                return others[name]
+        return None
 
-def _describe(reservation: Reservation, waiting: int, ahead_ms: int) -> str:
-    is_own = reservation.submission == waiting
-    text = "; nodes are reserved for " + ("it" if is_own else f"task {reservation.submission}")
-    if reservation.start_ms < math.inf:
-        minute = time.gmtime(math.ceil((reservation.start_ms + ahead_ms) / 60_000) * 60)
-        text += time.strftime(" until %Y-%m-%d %H:%M UTC at the latest", minute)
-    limit = "that ends before then" if reservation.slots else "of up to 10m"
-    return text if is_own else f"{text}, but take tasks with a --time-limit {limit}"
+    def _describe(self, reservation: Reservation, queue: Queue) -> str:
+        is_own = reservation.submission == queue.number
+        text = "; nodes are reserved for " + ("it" if is_own else f"task {reservation.submission}")
+        if reservation.start_ms < math.inf:
+            minute = time.gmtime(math.ceil((reservation.start_ms + self._ahead_ms) / 60_000) * 60)
+            text += time.strftime(" until %Y-%m-%d %H:%M UTC at the latest", minute)
+        if is_own or queue.service or reservation.backfill_ms(self._now_ms) < MIN_BACKFILL_MS:
+            return text
+        limit = "of up to 10m" if reservation.may_start_early else "that ends before then"
+        return f"{text}, but it could start now with a --time-limit {limit}"

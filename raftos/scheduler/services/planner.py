@@ -101,6 +101,10 @@ class ServicePlanner:
         cache.instances = {
             each.task: name for name, service in services.items() for each in service.instances
         }
+        established = (service for service in services.values() if service.record.stable)
+        cache.ready.replacements = sorted(
+            each.task for service in established for each in service.instances if each.task_state == PENDING
+        )
         holds = [
             (task, node, hold.service) for node, held in cache.holds.items() for task, hold in held.items()
         ]

@@ -8,6 +8,7 @@ from raftos.state.command import decode_result, encode_request, new_request_id
 from raftos.state.domains.tasks import Lose, task_of
 from tests.simulation.system import faults
 from tests.simulation.system.cluster import PEER_PORT, SINGLETON, simulate
+from tests.simulation.system.replacements import NODE_CPU
 from tests.simulation.system.workloads import FOREVER
 
 
@@ -167,3 +168,24 @@ def test_old_instance_runs_until_the_new_one_has_stayed_healthy():
         await cluster.until("the end of the old instance", lambda: versions() == {2})
 
     simulate(scenario, agents=1)
+
+
+@pytest.mark.slow
+def test_replacement_goes_before_a_queue_of_higher_priority():
+    cores = NODE_CPU / 1000
+
+    async def scenario(cluster):
+        def hosts():
+            return [host for command, host in cluster.commands().items() if command.version]
+
+        async with cluster.client() as client:
+            await client.services.run("web", FOREVER, cpu=cores, replace_after_s=1)
+            await client.services.wait("web")
+            await asyncio.sleep(15)
+            await client.tasks.submit(("work", "7", "0"), count=900, cpu=cores / 2, priority=100)
+        await asyncio.sleep(2)
+        [host] = hosts()
+        with cluster.isolated(host):
+            await cluster.until("the replacement", lambda: set(hosts()) - {host}, 45)
+
+    simulate(scenario, agents=2)

@@ -68,7 +68,7 @@ def test_short_tasks_run_beside_endless_ones_and_delay_the_group_once(cluster):
     assert [len(each) for each in short.values()] == [3] * 4
     cluster.end("n0", short["n0"].pop(), exit_code=0)
     assert (
-        f"reserved for task {group}, but take tasks with a --time-limit of up to 10m"
+        f"reserved for task {group}, but it could start now with a --time-limit of up to 10m"
         in reasons(cluster)[long]
     )
     cluster.now_ms += MINUTE_MS

@@ -92,7 +92,7 @@ def test_group_restarts_whole(cluster, part, is_stopping, has_new_leader):
         cluster.change_leader()
     if is_stopping:
         assert not started(cluster)
-        assert cluster.ask(Show(f"{name}.2")).waits_for == "the rest of its group to stop"
+        assert cluster.ask(Show(f"{name}.2")).waits_for == "its retry, once its group has stopped"
         cluster.end("n1", f"{name}.3", exit_code=143)
     assert started(cluster) == ranks(name, 1, 2, 3)
     assert [cluster.ask(Show(task)).result for task in ranks(name, 1, 4)] == [None, 7]

@@ -182,7 +182,7 @@ def _task(
     if state == PENDING and waits:
         waits_for = _unfinished(db, number, kept)
     elif state == PENDING and failures == RETRY_REQUESTED:
-        waits_for = "the rest of its group to stop"
+        waits_for = "its retry, once its group has stopped"
     elif state == PENDING:
         waits_for = explained or ("its retry backoff to end" if failures else None)
     has_node = state != PENDING and node is not None
