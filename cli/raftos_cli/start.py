@@ -250,7 +250,10 @@ def _redirected(home: Home, through: tuple[str, ...], name: str | None) -> Agent
     if not through or (known := home.agent()) is None or name not in {None, known.name}:
         return None
     endpoints = contexts.resolve(list(through), token=known.token).endpoints
-    return home.redirect_agent(known, endpoints, CREDENTIAL_CHECK_S)
+    if redirected := home.redirect_agent(known, endpoints, CREDENTIAL_CHECK_S):
+        with suppress(InvalidInput):  # Its file may be gone.
+            _record_join_token(home)
+    return redirected
 
 
 def _enrolled(

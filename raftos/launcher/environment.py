@@ -141,16 +141,8 @@ def install_packages(venv: Path, project: Project, tree: Path) -> None:
             with suppress(JobError):
                 _uv(venv, tree, *command, "--offline", **own)
                 continue
-        try:
-            with _writing(venv.parent):
-                _uv(venv, tree, *command, **own)
-        except JobError as error:
-            if not was_built:
-                raise
-            try:  # Versions before 0.7.0 kept the backend in the user's cache.
-                _uv(venv, tree, *command, "--offline", **variables, UV_CACHE_DIR="")
-            except JobError:
-                raise error from None
+        with _writing(venv.parent):
+            _uv(venv, tree, *command, **own)
     built.touch()
     os.environ.update({SITE_VARIABLE: str(site), "PATH": f"{site}/bin:{os.environ['PATH']}"})
 
@@ -215,5 +207,9 @@ def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> str:
             check=False,
         )
     if done.returncode:
+        # An offline node may have the packages in the user's cache, which versions before 0.7.0 used.
+        if arguments[0] in {"sync", "pip"} and defaults.get("UV_CACHE_DIR"):
+            with suppress(JobError):
+                return _uv(venv, directory, *arguments, **defaults | {"UV_CACHE_DIR": "", "UV_OFFLINE": "1"})
         raise JobError(f"cannot install the dependencies: {' '.join(done.stderr.split())}", "uv_failed")
     return done.stdout

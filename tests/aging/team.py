@@ -132,7 +132,8 @@ class Team:
             flag.parent.chmod(0o777)
             (script := self.folder / "long.sh").write_text(LONG_JOB)
             with self.log_in("ann") as ann:
-                self.long = ann.jobs.submit(script, [str(flag)], where={"node": "resident"}, cpu=0.1, losses=50, count=2).id
+                options = {"where": {"node": "resident"}, "cpu": 0.1, "losses": 50, "count": 2}
+                self.long = ann.jobs.submit(script, [str(flag)], **options).id
             with self.log_in("ben") as ben:
                 ben.jobs.submit(script, gpu=1)  # It is forgotten, and waits until the end.
         elif self.day == last:

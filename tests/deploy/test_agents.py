@@ -150,7 +150,7 @@ def test_joined_agent_waits_for_quorum(tmp_path: Path) -> None:
             agent = subprocess.Popen(argv, stdout=file, stderr=file)
         try:
             wait_until("it runs or exits", lambda: "serving tasks" in log.read_text() or bool(agent.poll()))
-            assert "waits for its cluster" in log.read_text()
+            assert agent.poll() is None  # The member accepts its credential without a quorum.
             cluster.start(*others)
             with cluster.client(timeout_s=30) as client:
                 wait_until("it registers", lambda: "late" in {node.name for node in client.machines.list()})

@@ -210,6 +210,19 @@ def test_nothing_is_deleted_while_the_level_is_held(tmp_path, request):
     assert (feeder.ask(agents.List()).items, feeder.ask(agents.Get("worker")).id) == ([], "a")
 
 
+def test_agent_that_has_left_may_return_under_another_name(tmp_path, request):
+    feeder = Feeder(tmp_path)
+    request.addfinalizer(feeder.close)
+    feeder.do(members.Register("m1", "n1", "", "", "", 8))
+    feeder.do(agents.Register(1, "a", "worker"), agents.Mark(1, "worker", "down"))
+    feeder.do(agents.Register(1, "a", "renamed"))
+    assert [each.name for each in feeder.ask(agents.List()).items] == ["worker"]
+    feeder.now_ms += 8 * DAY_MS
+    assert feeder.ok(agents.Register(1, "a", "renamed"))
+    assert feeder.machine.tallies[agents.AGENTS] == 1
+    feeder.machine.check()
+
+
 def test_sdk_lists_more_than_a_thousand_tokens(tmp_path):
     async def scenario(api):
         commands = [(None, access.CreateToken(f"t{number}", "0f" * 32, "some")) for number in range(1_002)]

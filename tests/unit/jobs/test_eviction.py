@@ -17,7 +17,9 @@ from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.settings import Settings
 from raftos.client.jobs.resolver import find_uv, resolve_once
 from raftos.launcher import eviction
-from raftos.launcher.environment import install_packages, virtual_environment
+from raftos.launcher.api import JobError
+from raftos.launcher.environment import _uv, install_packages, virtual_environment
+from raftos.launcher.layout import UV_VARIABLE
 
 OLD, BUSY, NEW = (each * 32 for each in "abc")
 BACKEND = """import zipfile
@@ -87,7 +89,7 @@ def test_builds_of_a_project_leave_nothing_behind(tmp_path, monkeypatch, package
             install_packages(venv, {"packages": [package]}, tree)
         for thread in set(threading.enumerate()) - threads:
             thread.join()
-        eviction.evict(root, find_uv())
+        eviction.evict(root, variables["RAFTOS_JOB_UV"])
         counts.append(len([*root.rglob("*")]))
         assert "app-1.dist-info" in names(tree.with_name("site"))
     assert counts[0] == counts[1]
@@ -130,7 +132,7 @@ async def test_node_cleans_each_home_as_its_owner(node):
         for _ in range(2):
             await cleaner.run()
     assert names(homes) == {"2-own", "3-link", "4-busy"}
-    assert sorted(each["home"] for each in logs) == [str(homes / "2-own"), str(homes / "3-link")]
+    assert [each["home"] for each in logs if each["log_level"] == "info"] == [str(homes / "2-own")]
     assert not [*homes.glob("*/.cache/raftos/jobs/*"), *homes.glob("*/.cache/raftos/uv")]
     assert (names(node / "roots"), names(homes / "2-own/.cache/uv")) == ({"a"}, {"a"})
     cleaner.forget("1")
@@ -147,3 +149,17 @@ def test_client_drops_only_locks_that_it_has_not_used(tmp_path, monkeypatch):
     for key in (b"used", b"new"):
         resolve_once((key,), lambda _, key=key: key)
     assert {each.read_bytes() for each in (tmp_path / "job-locks").iterdir()} == {b"used", b"new"}
+
+
+def test_offline_node_installs_from_the_cache_that_its_user_filled(tmp_path, monkeypatch):
+    """This uv has the library only in its default cache."""
+    (uv := tmp_path / "uv").write_text(
+        '#!/bin/sh\n[ -z "$UV_CACHE_DIR" ] && [ "$UV_OFFLINE" ] && echo "$2"\n'
+    )
+    uv.chmod(0o755)
+    monkeypatch.delenv("UV_CACHE_DIR", raising=False)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setenv(UV_VARIABLE, str(uv))
+    assert _uv(tmp_path, tmp_path, "sync") == "sync\n"
+    with pytest.raises(JobError):
+        _uv(tmp_path, tmp_path, "venv")

@@ -71,11 +71,21 @@ def apply_expire(db: sqlite3.Connection, _command: Expire, context: Context) -> 
     overdue = _overdue(db, context.time_ms)
     for name, agent_id in overdue:
         apply_revoke_agent(db, RevokeAgent(agent_id), context)
-        db.execute("DELETE FROM agents WHERE name = ?", (name,))
-        context.counts[AGENTS] -= 1
-        context.emit(AgentForgotten(name))
+        delete(db, name, context)
     _set_expiry(db, _UNCLAIMED, (context.time_ms + KEPT_MS,), context)
     return Ok(Expired(len(overdue)))
+
+
+def delete(db: sqlite3.Connection, name: str, context: Context) -> None:
+    db.execute("DELETE FROM agents WHERE name = ?", (name,))
+    context.counts[AGENTS] -= 1
+    context.emit(AgentForgotten(name))
+
+
+def may_rename(db: sqlite3.Connection, name: str, context: Context) -> bool:
+    """An agent that has left may return under another name, since no list shows its old one."""
+    query = f"SELECT 1 FROM agents WHERE {has_left(db, '?')} AND name = ?"  # noqa: S608
+    return context.level >= AGENT_EXPIRY_SINCE and bool(db.execute(query, (context.time_ms, name)).fetchone())
 
 
 def claim_credentials(db: sqlite3.Connection, agent_id: str, context: Context) -> None:

@@ -152,7 +152,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
     if rejected := deposed(command.term, context):
         return rejected
     registered = db.execute(_BY_ID, (command.id,)).fetchone()
-    if registered and registered[0] != command.name:
+    is_renamed = bool(registered) and registered[0] != command.name
+    if is_renamed and not departed.may_rename(db, registered[0], context):
         return Rejected(
             "conflict",
             reworded(
@@ -178,6 +179,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
                 ),
             )
         context.counts[AGENTS] += 1
+    if is_renamed:
+        departed.delete(db, registered[0], context)
     draining = agent is not None and agent.draining
     optional = tuple(takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address)))
     if command.holder:
