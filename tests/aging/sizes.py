@@ -19,7 +19,9 @@ BOUNDED = {
 }
 """What may grow for longer than the test runs, and its bound in docs/operations/disk-space.md."""
 SLACK = {"rows": 8, "entries": 8, "bytes": MIB // 4}
-DEPTH = 5
+DEPTH = 6
+_FAN_OUT = re.compile("[0-9a-f]{2}")
+"""One of the 256 directories of chunks."""
 _GENERATED = re.compile(r"[0-9a-f]{8,}|^[0-9a-f]{2}$|\d+")
 
 
@@ -36,7 +38,7 @@ def measure(state, roots):
         for folder, folders, names in os.walk(root):
             parts = [_GENERATED.sub("N", each) for each in Path(folder).relative_to(root).parts[:DEPTH]]
             key = "/".join((label, *parts))
-            found[f"entries {key}"] += len(folders) + len(names)
+            found[f"entries {key}"] += sum(not _FAN_OUT.fullmatch(each) for each in (*folders, *names))
             found[f"bytes {key}"] += sum(
                 _size(Path(folder, name)) for name in names if not name.endswith(".log")
             )
