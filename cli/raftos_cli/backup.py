@@ -193,7 +193,7 @@ def prune(
     no_verify: bool,
     passphrase: str | None,
 ) -> None:
-    """Delete all backups older than the N newest complete ones, and free the contents that only they used."""
+    """Delete all backups older than the N newest complete ones."""
     from raftos.backup import maintenance
 
     repository = _open(target, passphrase)

@@ -39,8 +39,8 @@ class Authorizer:
         if known is None:
             # Released clients recognize the start of this message.
             raise Unauthorized(
-                "send a token of this cluster: this one has expired, was revoked, or is not from here; run "
-                "`raftos login` again, or ask an admin for a new one from `raftos token create`"
+                "send a token of this cluster: this one has expired, was revoked, or is not from here; log "
+                "in again, or ask an admin for a new token"
                 if token
                 else "send a token of this cluster: `Authorization: Bearer $(raftos token show)`"
             )
