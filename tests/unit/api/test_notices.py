@@ -103,7 +103,7 @@ def test_only_a_long_lived_token_in_use_is_announced(
         await agreed(api, access.Expire((made.id,)))
         rejected = await api.get("/v1/status", authorization=f"Bearer {made}")
         assert (rejected.status, rejected.message.startswith("send a token of this cluster")) == (401, True)
-        assert all(words in rejected.message for words in ("expired", "raftos login"))
+        assert all(words in rejected.message for words in ("expired", "log in again"))
 
     run(tmp_path, scenario)
 
