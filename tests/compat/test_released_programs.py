@@ -88,8 +88,10 @@ def test_python_examples_run_against_a_new_cluster(commit, sdk, releases, home):
 @pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/operations/quotas.md"])
 def test_shell_examples_run_with_the_new_cli(commit, page, releases, home):
     source = releases[commit].source
-    if not (source / page).exists():
-        page = {"docs/operations/quotas.md": "docs/howto/bound-the-state.md"}[page]  # Its name in 0.1.0.
+    other_names = {
+        "docs/operations/quotas.md": ("docs/howto/bound-the-state.md", "docs/operations/disk-space.md")
+    }
+    page = next(each for each in (page, *other_names.get(page, ())) if (source / each).exists())
     played = list(console.play(source / page, home))
     assert played
     assert [(each.step.command, each.output) for each in played if each.code] == []
