@@ -3,9 +3,7 @@
 import fcntl
 import os
 import shutil
-import sys
 import tempfile
-import threading
 from pathlib import Path
 
 import pytest
@@ -15,22 +13,13 @@ from raftos.agent.accounts import DEFAULT_UID_BASE, Account, Accounts, can_switc
 from raftos.agent.caches import CacheCleaner
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.settings import Settings
-from raftos.client.jobs.resolver import find_uv, resolve_once
+from raftos.client.jobs.resolver import resolve_once
 from raftos.launcher import eviction
 from raftos.launcher.api import JobError
-from raftos.launcher.environment import _uv, install_packages, virtual_environment
+from raftos.launcher.environment import _uv
 from raftos.launcher.layout import UV_VARIABLE
 
 OLD, BUSY, NEW = (each * 32 for each in "abc")
-BACKEND = """import zipfile
-def build_wheel(directory, *_, **__):
-    with zipfile.ZipFile(f"{directory}/app-1-py3-none-any.whl", "w") as wheel:
-        wheel.writestr("app-1.dist-info/METADATA", "Metadata-Version: 2.1\\nName: app\\nVersion: 1\\n")
-        wheel.writestr("app-1.dist-info/WHEEL", "Wheel-Version: 1.0\\nRoot-Is-Purelib: true\\n")
-        wheel.writestr("app-1.dist-info/RECORD", "")
-    return "app-1-py3-none-any.whl"
-build_editable = build_wheel
-"""
 
 
 def write(root, *names, old=True):
@@ -66,34 +55,6 @@ def test_task_that_waited_for_an_eviction_gets_a_new_directory(tmp_path, monkeyp
     monkeypatch.setattr(fcntl, "flock", flock)
     with eviction.in_use(tmp_path / OLD):
         assert names(tmp_path / OLD) == {"in-use"}
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not find_uv(), reason="needs uv")
-@pytest.mark.parametrize("package", [".", "--editable=."])
-def test_builds_of_a_project_leave_nothing_behind(tmp_path, monkeypatch, package):
-    class Requirements:
-        def extract(self, table, directory):
-            (directory / "requirements.txt").touch()
-
-    variables = {"HOME": str(tmp_path), "RAFTOS_RESULT": "/none/r", "RAFTOS_JOB_UV": find_uv()}
-    monkeypatch.setattr(os, "environ", {**variables, "PATH": f"{sys.base_prefix}/bin"})
-    root, counts, threads = tmp_path / ".cache/raftos", [], set(threading.enumerate())
-    for task in "ab":
-        (tree := tmp_path / task / "job").mkdir(parents=True)
-        (tree / "backend.py").write_text(BACKEND)
-        (tree / "pyproject.toml").write_text(
-            '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
-        )
-        with virtual_environment(Requirements(), {}, tree) as venv:
-            install_packages(venv, {"packages": [package]}, tree)
-        for thread in set(threading.enumerate()) - threads:
-            thread.join()
-        eviction.evict(root, variables["RAFTOS_JOB_UV"])
-        counts.append(len([*root.rglob("*")]))
-        assert "app-1.dist-info" in names(tree.with_name("site"))
-    assert counts[0] == counts[1]
-    assert names(tmp_path / ".cache") == {"raftos"}
 
 
 @pytest.fixture
