@@ -42,6 +42,7 @@ never falls.
 | 8     | 0.7.0   | members report what makes a stop unsafe                                           |
 |       |         | departed agents expire, the lifetime of a token, an index of folder quotas        |
 |       |         | a retry waits for dependencies and restarts whole groups                          |
+|       |         | request ids from a wall clock                                                     |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -326,6 +327,9 @@ AGENT_EXPIRY_SINCE = 8
 
 NOTICES_SINCE = 8
 """Tokens record their lifetime, and folders with a quota are indexed."""
+
+WALL_CLOCK_IDS_SINCE = 8
+"""A request id may come from a wall clock, however far cluster time lags."""
 
 WHOLE_RETRY_SINCE = 8
 """A retried task waits for its unfinished dependencies, and its whole group restarts."""

@@ -208,7 +208,7 @@ class ApplyBatch:
         results: dict[bytes, bytes] = {}
         for request_id, body in requests:
             if (
-                lowest <= request_id <= highest
+                (lowest <= request_id <= highest or self._dedup.check_id(request_id, time_ms) is None)
                 and request_id not in known
                 and request_id not in new_checksums
                 and len(request_id) == REQUEST_ID_BYTES
@@ -232,11 +232,10 @@ class ApplyBatch:
         results: dict[bytes, bytes],
     ) -> bytes:
         """Return the rejection of an invalid request id, or the stored result of a retried request."""
-        refusal = self._dedup.check_id(request_id, self._context.time_ms)
-        if refusal is not None:
-            return encode_result(refusal)
         if request_id in new_checksums:
             checksum, result = new_checksums[request_id], results[request_id]
+        elif refusal := self._dedup.check_id(request_id, self._context.time_ms):
+            return encode_result(refusal)
         else:
             checksum, result = self._dedup.lookup(request_id)
         return result if crc32(body) == checksum else _ID_CONFLICT

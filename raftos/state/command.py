@@ -5,8 +5,8 @@ with its request id. An **entry** is the payload of one log entry: cluster time,
 and a batch of requests. Applying an entry gives one **result** for each request, in order.
 
 Request ids are RFC 9562 version 7 UUIDs. Their first 48 bits are the creation time in milliseconds of
-*cluster time*, so the state machine can reject as `expired` an id that is older than the results it still
-stores. In msgpack they are 16 bytes, in JSON the usual hyphenated text.
+cluster time or wall-clock time, so the state machine can reject as `expired` an id that is older than the
+results it still stores. In msgpack they are 16 bytes, in JSON the usual hyphenated text.
 
 Results are encoded as one-key maps, `{"ok": value}`, `{"rejected": {...}}`, `{"fault": {...}}`, so that the
 API can pass on a successful result without decoding it (`is_ok`).

@@ -14,6 +14,13 @@ An id may be up to one minute ahead of cluster time. Evicting such an id for lac
 horizon into the future and reject all new requests. So while the oldest row holds one, the table may grow to
 twice its limit before it evicts that row.
 
+From level 8, an id may instead match the leader's **wall clock**, which is ahead of cluster time by all past
+outages. Such an id must not move the horizon, yet cluster time will reach it one day. So when its result is
+evicted, the id alone moves to the table `spent_requests`, until the horizon passes it. After an outage of an
+hour, an id applied at 13:00 has its result until 13:11, and is **spent** until 14:10. An applied id is thus
+always known, spent or before the horizon, whatever any clock shows. The quota `requests.spent` bounds the
+table: at its limit, only ids from cluster time are accepted.
+
 The requests of one log entry share a row: one blob has their ids (16 bytes each) followed by the checksums of
 their bodies (4 bytes each), and another has their results. In memory, a dictionary maps each id to an anchor.
 An anchor stands for 16 consecutive log indexes, so that few integer objects stay alive. The row itself is
@@ -32,9 +39,11 @@ from zlib import crc32
 
 import msgspec
 
+from raftos.levels import WALL_CLOCK_IDS_SINCE
 from raftos.state.command import REQUEST_ID_BYTES, Rejected, created_ms, split_request
 from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply
+from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, SPENT, Tallies
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS requests (
@@ -51,6 +60,9 @@ AHEAD_MS = 60_000
 MAX_REQUESTS = 250_000
 SWEEP_INDEXES = 64
 SWEEP_ROWS = 1_000
+SWEEP_SPENT = 10_000
+SKEW_MS = 1_000
+"""An id that is further ahead of its log entry was not made from cluster time."""
 
 _ANCHOR_INDEXES = 16
 _ID_AND_CHECKSUM_BYTES = REQUEST_ID_BYTES + 4
@@ -58,6 +70,11 @@ _INSERT = "INSERT INTO requests VALUES (?, ?, ?, ?)"
 _FIND = "SELECT ids, results FROM requests WHERE log_index BETWEEN ? AND ? AND instr(ids, ?)"
 _OLDEST = "SELECT log_index, time_ms, ids FROM requests ORDER BY log_index LIMIT ?"
 _DELETE = "DELETE FROM requests WHERE log_index <= ?"
+_SPEND = "INSERT INTO spent_requests VALUES (?)"
+_FIND_SPENT = "SELECT 1 FROM spent_requests WHERE id = ?"
+_DELETE_SPENT = (
+    "DELETE FROM spent_requests WHERE id IN (SELECT id FROM spent_requests WHERE id < ? ORDER BY id LIMIT ?)"
+)
 
 _decode_results = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
@@ -94,12 +111,14 @@ class DedupTable:
         self,
         db: sqlite3.Connection,
         rows: RowBuffer,
+        tallies: Tallies,
         horizon_ms: int,
         max_requests: int,
         known: dict[bytes, int] | None = None,
     ) -> None:
         self._db = db
         self._rows = rows
+        self._counts, self._limits = tallies.values, tallies.most
         self._max_requests = max_requests
         self.horizon_ms = horizon_ms
         self.known = known or {}
@@ -120,14 +139,14 @@ class DedupTable:
         return self._count
 
     def window(self, time_ms: int) -> tuple[bytes, bytes]:
-        """Advance the expiry cutoff for request ids; return the lowest and highest acceptable id.
+        """Advance the expiry cutoff for request ids; return the range of ids that need no `check_id`.
 
         Ids start with their creation time, so they are compared as bytes.
         """
         self.horizon_ms = max(self.horizon_ms, time_ms - REJECT_AFTER_MS)
         lowest = self.horizon_ms.to_bytes(6, "big")
         highest = (time_ms + AHEAD_MS).to_bytes(6, "big") + b"\xff" * (REQUEST_ID_BYTES - 6)
-        return lowest, highest
+        return lowest, b"" if self._counts[SPENT] else highest
 
     def check_id(self, request_id: bytes, time_ms: int) -> Rejected | None:
         """Return the rejection of a request id that is malformed, too old or too far ahead; else None."""
@@ -143,13 +162,37 @@ class DedupTable:
                 f"the request was created {late_ms} ms before results are remembered; "
                 "find out whether it was applied, then send it under a new request id",
             )
+        if self._is_spent(request_id):
+            return Rejected("expired", "the request was executed, but its result is no longer stored")
         if created > time_ms + AHEAD_MS:
+            if self._counts[CLUSTER_LEVEL] >= WALL_CLOCK_IDS_SINCE:
+                return None if request_id in self.known else self._check_wall_clock(created - time_ms)
             return Rejected(
                 "expired",
                 f"the request's clock is {created - time_ms} ms ahead of cluster time; "
                 "send it under a new request id made from cluster time",
             )
         return None
+
+    def _check_wall_clock(self, ahead_ms: int) -> Rejected | None:
+        """Check a new id that is `ahead_ms` ahead of cluster time.
+
+        Both rejections are `expired`, because the SDK then retries with an id from cluster time.
+        """
+        off_ms = ahead_ms - self._counts[CLOCK_AHEAD]
+        if not -REJECT_AFTER_MS <= off_ms <= AHEAD_MS:
+            cause = f"the request id's time differs from the leader's clock by {off_ms} ms"
+        elif self._is_full():
+            cause = f"the quota `{SPENT}` allows no more request ids from a wall clock"
+        else:
+            return None
+        return Rejected("expired", f"{cause}; send it under a new id with the time in the header Raftos-Time")
+
+    def _is_full(self) -> bool:
+        return self._counts[SPENT] >= self._limits[SPENT]
+
+    def _is_spent(self, request_id: bytes) -> bool:
+        return bool(self._counts[SPENT] and self._db.execute(_FIND_SPENT, (request_id,)).fetchone())
 
     def __contains__(self, request_id: bytes) -> bool:
         return request_id in self.known
@@ -177,6 +220,8 @@ class DedupTable:
         """The result of an encoded request if exactly that request was applied, and has not expired."""
         request_id, command = split_request(request)
         if request_id not in self.known or created_ms(request_id) < self.horizon_ms:
+            return None
+        if self._is_spent(request_id):
             return None
         checksum, result = self.lookup(request_id)
         return result if crc32(command) == checksum else None
@@ -211,22 +256,36 @@ class DedupTable:
         last, buffered = None, self._rows.dirty[_INSERT]
         limit = max(SWEEP_ROWS, self._count - target_count)
         rows = chain(self._db.execute(_OLDEST, (limit,)), buffered.values())
+        spent: list[tuple[bytes]] = []
         for index, row_time_ms, blob, *_ in islice(rows, limit):
-            ids = split_ids(blob)
-            newest_ms = created_ms(max(ids))
+            evicted, first_spent = split_ids(blob), self._first_spent(row_time_ms)
+            ids = [each for each in evicted if each < first_spent]
+            newest_ms = created_ms(max(ids)) if ids else 0
             too_many = self._count > target_count and (
                 newest_ms < time_ms or self._count > 2 * self._max_requests
             )
             if not too_many and row_time_ms >= time_ms - EVICT_AFTER_MS:
                 break
             last = index
-            self._count -= len(ids)
-            self._evicted += ids
+            self._count -= len(evicted)
+            self._evicted += evicted
+            spent += [(each,) for each in evicted if each >= first_spent]
             self.horizon_ms = max(self.horizon_ms, newest_ms + 1)
         if last in buffered:
             self._rows.flush(self._db)
         if last is not None:
             self._db.execute(_DELETE, (last,))
+        if spent or self._counts[SPENT]:
+            self._db.executemany(_SPEND, spent)
+            passed = (self.horizon_ms.to_bytes(6, "big"), len(spent) + SWEEP_SPENT)
+            self._counts[SPENT] += len(spent) - self._db.execute(_DELETE_SPENT, passed).rowcount
+
+    def _first_spent(self, row_time_ms: int) -> bytes:
+        """Return the lowest id of a row that becomes spent on eviction. Lower ids move the horizon."""
+        if self._counts[CLUSTER_LEVEL] < WALL_CLOCK_IDS_SINCE:
+            return b"\xff" * (REQUEST_ID_BYTES + 1)
+        # The quota rejects no id within AHEAD_MS of cluster time, so at the limit those must not add rows.
+        return (row_time_ms + (AHEAD_MS if self._is_full() else SKEW_MS) + 1).to_bytes(6, "big")
 
     def commit(self) -> None:
         """Remove evicted request ids from memory, after the SQLite transaction has committed."""
@@ -257,6 +316,10 @@ class DedupTable:
             yield "a request id maps to the wrong row"
         if self._count != len(rows):
             yield f"{self._count} request ids are counted, {len(rows)} are stored"
+        if self._counts[CLUSTER_LEVEL] >= WALL_CLOCK_IDS_SINCE:
+            [(spent,)] = self._db.execute("SELECT count(*) FROM spent_requests")
+            if spent != self._counts[SPENT]:
+                yield f"{self._counts[SPENT]} spent request ids are counted, {spent} are stored"
 
     def _reset_pending(self) -> None:
         self._added.clear()

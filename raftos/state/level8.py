@@ -15,4 +15,4 @@ def _prepare_notices(db: sqlite3.Connection) -> None:
             db.execute(statement)
 
 
-ACTIONS = (_prepare_notices,)
+ACTIONS = (_prepare_notices, "CREATE TABLE spent_requests (id BLOB PRIMARY KEY) STRICT, WITHOUT ROWID")

@@ -12,6 +12,7 @@ written before the next read or commit, one row each. Commands must therefore re
 | `cluster.level`   | the enabled feature level; 0 until one is enabled                    |
 | `cluster.term`    | the term of the leader that runs the planners; see domain `agents`   |
 | `clock.ahead`     | the offset of wall-clock time from cluster time; `state/clock.py`    |
+| `requests.spent`  | evicted request ids that are ahead of the horizon; `state/dedup.py`  |
 | `kv.keys`, ...    | declared by a domain in `Domain.tallies`                             |
 
 A tally whose limit is `UNLIMITED` is bookkeeping. Every other limit is a quota. Operators can list and set a
@@ -28,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftos.levels import FIRST_LEVEL
+from raftos.levels import FIRST_LEVEL, WALL_CLOCK_IDS_SINCE
 
 if TYPE_CHECKING:
     import sqlite3  # Clients import the quota names from here, and should not load SQLite.
@@ -48,11 +49,13 @@ EVENTS_RESUMED = "events.resumed"
 CLUSTER_LEVEL = "cluster.level"
 CLOCK_AHEAD = "clock.ahead"
 LEADING_TERM = "cluster.term"
+SPENT = "requests.spent"
 SCHEDULING = "tasks.scheduling"
 """The name of the quota that pauses scheduling: while its limit is 0, the leader assigns no task. It exists
 only in a state restored from a backup.
 """
 MAX_STATE_BYTES = 8 * 2**30
+MAX_SPENT = 10_000_000
 ROW_BYTES = 64
 """The approximate overhead of one database row, counted toward the storage quota in addition to user data."""
 
@@ -75,6 +78,7 @@ DEFAULTS: Mapping[str, Tally] = {
     CLUSTER_LEVEL: Tally(),
     CLOCK_AHEAD: Tally(),
     LEADING_TERM: Tally(),
+    SPENT: Tally(MAX_SPENT, WALL_CLOCK_IDS_SINCE),
 }
 
 _LOAD = "SELECT name, value, most FROM tallies"

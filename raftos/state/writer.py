@@ -57,9 +57,11 @@ class StateWriter:
         self.applied = self.saved = Position(*db.execute(_LOAD).fetchone())
         self._rows = RowBuffer()
         known = previous.requests.known.copy() if previous else None
-        self.requests: DedupTable = DedupTable(db, self._rows, self.saved.horizon_ms, max_requests, known)
-        self._disk_waits = disk_waits
         self.tallies = Tallies(db, declared)
+        self.requests: DedupTable = DedupTable(
+            db, self._rows, self.tallies, self.saved.horizon_ms, max_requests, known
+        )
+        self._disk_waits = disk_waits
         self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
         self.has_failed = False
         """Set by a rollback. Until a commit succeeds, no further entry is left unsaved."""

@@ -87,7 +87,7 @@ REQUEST_ID: Schema = {
     "type": ["string", "null"],
     "format": "uuid",
     "description": (
-        "A version 7 UUID whose time is cluster time. When retried with the same id within 10 minutes, a "
+        "A version 7 UUID from a correct clock. When retried with the same id within 10 minutes, a "
         "command is not applied again and returns its first result. Without one the member generates an id."
     ),
 }

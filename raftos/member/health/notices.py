@@ -30,6 +30,7 @@ _REJECTED = {
     "agents.known": "new nodes",
     "tasks.kept": "new tasks and jobs",
     "ledger.entries": "ledger transfers",
+    "requests.spent": "request ids from a wall clock",
 }
 """What a full quota stops, where its name does not say."""
 _QUOTAS = (

@@ -40,6 +40,8 @@ class Feeder:
         self.folder = folder
         self.machine = Machine(folder, **self._settings)
         self.now_ms = START_MS
+        self.ahead_ms = 0
+        """How far the leader's wall clock is ahead of cluster time."""
         self._ids = 0
 
     def new_id(self, created_ms: int | None = None) -> bytes:
@@ -48,7 +50,8 @@ class Feeder:
 
     def entry(self, *requests: tuple[bytes, Command]) -> bytes:
         """Encode the requests as one log entry at the cluster time `now_ms`."""
-        return encode_entry(self.now_ms, [encode_request(*request) for request in requests])
+        encoded = [encode_request(*request) for request in requests]
+        return encode_entry(self.now_ms, encoded, self.now_ms + self.ahead_ms)
 
     def apply(self, *payloads: bytes) -> list[list[bytes]]:
         """Apply entry payloads in one call, and return the encoded results of each."""

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Callable
+from random import Random
 
 import pytest
 
 from raftos.state import dedup
 from raftos.state.command import Ok, Rejected, Result, encode_entry, encode_request
-from raftos.state.domains import kv
+from raftos.state.domains import kv, quota
+from tests.unit.enabling import enabled
 from tests.unit.state.feeder import START_MS, Feeder, request_id
 
 PUT = kv.Put("a", b"1")
 MINUTE_MS = 60_000
+HOUR_MS = 60 * MINUTE_MS
 
 
 def is_rejected(result: Result, code: str, words: str = "") -> bool:
@@ -203,3 +206,133 @@ def test_evicted_ids_expire_whatever_their_creation_order(
         assert all(is_rejected(result, "expired") for entry in entries for result in feeder.send(*entry))
         feeder.reopen()
     assert write_count(feeder) == 3
+
+
+# Ids from a wall clock
+
+
+@pytest.fixture
+def late(feeders: Callable[..., Feeder]) -> Feeder:
+    """A machine with a small table, whose cluster time lags by an hour."""
+    feeder = feeders(max_requests=20)
+    enabled(feeder.machine)
+    feeder.ahead_ms = HOUR_MS
+    return feeder
+
+
+def wall_id(feeder: Feeder, offset_ms: int = 0) -> bytes:
+    return feeder.new_id(feeder.now_ms + feeder.ahead_ms + offset_ms)
+
+
+def pass_time(feeder: Feeder, time_ms: int) -> None:
+    """Advance cluster time, and apply enough entries for one sweep."""
+    feeder.now_ms += time_ms
+    feeder.apply(feeder.entry(), *[b""] * dedup.SWEEP_INDEXES)
+
+
+def spent_count(feeder: Feeder) -> int:
+    return len(feeder.rows()["spent_requests"])
+
+
+@pytest.mark.parametrize("ahead_ms", [2 * MINUTE_MS, HOUR_MS, 9_000 * HOUR_MS])
+def test_wall_clock_id_is_accepted_after_an_outage_from_level_8(
+    feeders: Callable[..., Feeder], ahead_ms: int
+) -> None:
+    old, new = feeders(), feeders()
+    enabled(old.machine, 7)
+    enabled(new.machine)
+    old.ahead_ms = new.ahead_ms = ahead_ms
+    assert is_rejected(old.send((wall_id(old), PUT))[0], "expired", "ahead of cluster time")
+    request = (wall_id(new), PUT)
+    first, again = new.send(request, request)
+    assert isinstance(first, Ok)
+    assert [again] == [first] == new.send(request)
+    assert isinstance(new.do(PUT)[0], Ok)
+    assert write_count(new) == 2
+
+
+@pytest.mark.parametrize(
+    ("offset_ms", "is_accepted"),
+    [(-10 * MINUTE_MS - 1, False), (-10 * MINUTE_MS, True), (MINUTE_MS, True), (MINUTE_MS + 1, False)],
+)
+def test_wall_clock_has_the_same_window(late: Feeder, offset_ms: int, is_accepted: bool) -> None:
+    [result] = late.send((wall_id(late, offset_ms), PUT))
+    assert isinstance(result, Ok) if is_accepted else is_rejected(result, "expired", "Raftos-Time")
+
+
+def test_wall_clock_id_is_not_reapplied_when_cluster_time_reaches_it(late: Feeder) -> None:
+    request = (wall_id(late), PUT)
+    late.send(request)
+    for minute in range(1, 75):
+        pass_time(late, MINUTE_MS)
+        if minute % 20 == 0:
+            late.reopen()
+        [result] = late.send(request)
+        assert isinstance(result, Ok) if minute <= 11 else is_rejected(result, "expired")
+        assert spent_count(late) == (11 < minute <= 70)
+    assert write_count(late) == 1
+
+
+@pytest.mark.parametrize("ahead_ms", [30_000, 11 * MINUTE_MS, HOUR_MS])
+def test_evicted_wall_clock_ids_do_not_expire_those_from_cluster_time(late: Feeder, ahead_ms: int) -> None:
+    late.ahead_ms = ahead_ms
+    for step_ms in [1] * 60 + [MINUTE_MS] * 12:
+        pass_time(late, step_ms)
+        results = late.send((wall_id(late), PUT), (late.new_id(late.now_ms - 1), PUT))
+        assert all(isinstance(result, Ok) for result in results)
+    assert len(late.machine._writer.requests) <= 20
+
+
+def test_retry_gets_its_result_from_a_leader_with_a_wrong_clock(late: Feeder) -> None:
+    """It must not be advised to use a new id."""
+    request = (wall_id(late), PUT)
+    first = late.send(request)
+    for late.ahead_ms in (-HOUR_MS, 0, 99 * HOUR_MS):
+        pass_time(late, 1)
+        assert late.send(request) == first
+
+
+def test_full_quota_rejects_only_new_wall_clock_ids(late: Feeder) -> None:
+    late.ok(quota.Set(dedup.SPENT, 10))
+    sent = []
+    for _ in range(100):
+        late.now_ms += 1
+        sent.append((wall_id(late), PUT))
+        [result, other] = late.send(sent[-1], (late.new_id(), kv.Put("b", b"1")))
+        assert isinstance(other, Ok)
+    assert is_rejected(result, "expired", dedup.SPENT)
+    written = write_count(late)
+    assert spent_count(late) == written <= 10 + 20
+    pass_time(late, 60 * MINUTE_MS)
+    assert all(is_rejected(result, "expired") for result in late.send(*sent[:written]))
+    pass_time(late, 11 * MINUTE_MS)
+    assert spent_count(late) == 0
+    assert isinstance(late.send((wall_id(late), PUT))[0], Ok)
+
+
+def test_duplicate_in_the_entry_that_lowers_the_quota_gets_the_first_result(late: Feeder) -> None:
+    request = (wall_id(late), PUT)
+    first, _, again = late.send(request, (late.new_id(), quota.Set(dedup.SPENT, 0)), request)
+    assert isinstance(first, Ok)
+    assert again == first
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_id_is_applied_twice_whatever_the_clocks_show(feeders: Callable[..., Feeder], seed: int) -> None:
+    """A second machine applies the same log in one transaction, and must reach the same state."""
+    random, log, sent = Random(seed), [], []
+    feeder, follower = feeders(max_requests=8), feeders(max_requests=8)
+    enabled(feeder.machine)
+    enabled(follower.machine)
+    for step in range(300):
+        feeder.now_ms += random.choice([0, 1, 1, 900, 3 * MINUTE_MS])
+        if step % 15 == 0:
+            feeder.ahead_ms = random.choice([-60, 0, 1, 10, 22, 60]) * MINUTE_MS // 2
+        sent.append((random.choice([feeder.new_id(), wall_id(feeder)]), kv.Put(f"k{step}", b"1")))
+        log.append(feeder.entry(sent[-1], *random.choices(sent, k=10)))
+        feeder.apply(log[-1])
+    follower.apply(*log)
+    versions = [item.version for item in feeder.ask(kv.List(limit=1000)).items]
+    assert len(versions) > 150
+    assert set(versions) == {1}
+    assert feeder.rows() == follower.rows()
