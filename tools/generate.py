@@ -15,8 +15,10 @@ from typing import Any
 import click
 import msgspec
 
+from raftos.api.openapi.internal import INTERNAL
 from raftos.rpc.registry import SERVICES
 from raftos.state.domains.table import DOMAINS
+from raftos.state.domains.tasks.spec import Spec
 from raftos_cli.common.base import Command, common_options
 from raftos_cli.main import root
 from tools import sdk_reference
@@ -134,18 +136,32 @@ def _default(field: dict[str, Any]) -> str:
     return "none" if value is None else f"`{msgspec.json.encode(value).decode()}`"
 
 
+def _request_table(kind: type[msgspec.Struct]) -> str:
+    rows = (f"| `{field.name}` | {field.kind} | {field.presence} | {field.text} |" for field in _fields(kind))
+    return _table("| field | type | | |", rows)
+
+
+def _event_rows() -> Iterator[str]:
+    for event in (event for domain in DOMAINS for event in domain.events):
+        fields = " ".join(f"`{field.name}`: {field.text}" for field in _fields(event))
+        yield f"| `{event.__struct_config__.tag}` | {' '.join((event.__doc__ or '').split())} | {fields} |"
+
+
+def _internal_section(endpoint: str, kind: type[msgspec.Struct]) -> str:
+    summary = " ".join((kind.__doc__ or "").split()).partition(". ")[0].removesuffix(".")
+    names = ", ".join(f"`{field.name}`" for field in _fields(kind)) or "none"
+    return f"### `{endpoint}`\n\n{summary}. Fields: {names}.\n"
+
+
 def _endpoint_section(
     endpoint: str, kind: type[msgspec.Struct], response: type[msgspec.Struct] | None
 ) -> str:
     description = " ".join((kind.__doc__ or "").split())
-    request_rows = [
-        f"| `{field.name}` | {field.kind} | {field.presence} | {field.text} |" for field in _fields(kind)
-    ]
     response_rows = [
         f"| `{field.name}` | {field.kind} | {field.text} |"
         for field in (_fields(response) if response else ())
     ]
-    fields = _table("| field | type | | |", request_rows) or "No fields.\n"
+    fields = _request_table(kind) or "No fields.\n"
     response_table = _table("| response | type | |", response_rows)
     return "\n".join(
         part for part in (f"### `{endpoint}`\n", f"{description}\n", fields, response_table) if part.strip()
@@ -157,7 +173,24 @@ def command_reference() -> str:
 
 
 def endpoint_reference() -> str:
-    return "\n".join(_endpoint_section(*endpoint) for endpoint in endpoints())
+    public, internal = [], []
+    for endpoint, kind, response in endpoints():
+        if endpoint.split()[1] in INTERNAL:
+            internal.append(_internal_section(endpoint, kind))
+        else:
+            public.append(_endpoint_section(endpoint, kind, response))
+    parts = [
+        *public,
+        "## Task specification\n\nThe `spec` of a task, service or trigger has these fields:\n",
+        _request_table(Spec),
+        "## Event types\n",
+        "Each event also has `type`, `revision` and `time_ms`. Its first field is its subject.\n",
+        _table("| type | meaning | fields |", _event_rows()),
+        "## Internal endpoints\n",
+        "Members, agents, mounts and file transfers use these; `/openapi.json` has the details.\n",
+        *internal,
+    ]
+    return "\n".join(parts)
 
 
 PAGES = {"cli.md": command_reference, "api.md": endpoint_reference, "sdk.md": sdk_reference.reference}

@@ -18,6 +18,7 @@ from raftos.api.http.connection import Request
 from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json
 from raftos.api.openapi import contents, fixed
 from raftos.api.openapi.examples import example
+from raftos.api.openapi.internal import INTERNAL
 from raftos.api.openapi.operations import (
     CONSISTENCY,
     GROWING_ERRORS,
@@ -33,7 +34,17 @@ from raftos.api.openapi.operations import (
     ok_response,
     operation,
 )
-from raftos.api.openapi.schemas import ALIASES, FOLDER, Catalogue, Schema, parameters, sentence, without
+from raftos.api.openapi.schemas import (
+    ALIASES,
+    FOLDER,
+    Catalogue,
+    Schema,
+    parameters,
+    sentence,
+    tagged_union,
+    with_formats,
+    without,
+)
 from raftos.api.routes.domains import path_of
 from raftos.api.routes.swagger import compressed_response
 from raftos.errors import BY_CODE, ErrorBody
@@ -41,6 +52,7 @@ from raftos.rpc.base import Verb
 from raftos.rpc.registry import SERVICES
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domain import Domain
+from raftos.state.domains.kv import KeyWritten
 from raftos.state.domains.table import DOMAINS
 
 DESCRIPTION = """\
@@ -53,8 +65,15 @@ token (`raftos token show`): press **Authorize** and paste it.
 **Request ids.** When retried with the same `request_id` within 10 minutes, a command is not applied again and
 returns its first result.
 
+**Internal** operations, which have `x-raftos-internal` and come last, serve raftos' own programs.
+
 **Errors** have one shape: `{"error": {"code", "message", "retryable", "leader"}}`.
 """
+
+WATCHED_VALUE = {
+    "value": {"type": ["string", "null"], "description": "With `values`: the value; null if changed since."},
+    "value_base64": {"type": "string", "description": "Instead of `value`, where it is not UTF-8."},
+}
 
 Routes = Mapping[str, Mapping[str, Any]]
 """The route table: path -> method -> handler. This module ignores the handlers."""
@@ -87,7 +106,7 @@ def document(routes: Routes, open_routes: Collection[str], version: str) -> Sche
         **_domain_operations(catalogue),
     }
     paths: dict[str, Schema] = {}
-    for path, methods in routes.items():
+    for path, methods in sorted(routes.items(), key=lambda route: route[0] in INTERNAL):
         if path == "/" or path.startswith("/page/"):
             continue  # The dashboard is not part of the API.
         documented_path = "/docs/{file}" if path.startswith("/docs/") else path
@@ -95,6 +114,9 @@ def document(routes: Routes, open_routes: Collection[str], version: str) -> Sche
             described = known[method, documented_path]
             if path in open_routes:
                 described = {**described, "security": []}
+            if path in INTERNAL:
+                summary = f"Internal, for {INTERNAL[path]}: {described['summary']}"
+                described = {**described, "summary": summary, "x-raftos-internal": True}
             paths.setdefault(documented_path, {})[method.lower()] = described
     used = {described["tags"][0] for methods in paths.values() for described in methods.values()}
     return {
@@ -108,8 +130,8 @@ def document(routes: Routes, open_routes: Collection[str], version: str) -> Sche
         "servers": [{"url": "/", "description": "The member that served this document."}],
         "security": [{"secret": []}],
         "tags": [tag for tag in _tags() if tag["name"] in used],
-        "paths": paths,
-        "components": _components(catalogue),
+        "paths": with_formats(paths),
+        "components": with_formats(_components(catalogue)),
     }
 
 
@@ -123,6 +145,7 @@ def _catalogue() -> Catalogue:
         catalogue.add(kinds, f"{domain.name}.")
         for event in domain.events:
             _add_stream_fields(catalogue.schema(event))
+    catalogue.schema(KeyWritten)["properties"] |= WATCHED_VALUE
     catalogue.schema(ErrorBody)["properties"]["code"]["enum"] = sorted(BY_CODE)
     catalogue.schemas |= {alias: catalogue.schemas[name] for alias, name in ALIASES.items()}
     return catalogue
@@ -130,16 +153,19 @@ def _catalogue() -> Catalogue:
 
 def _add_stream_fields(event: Schema) -> None:
     """Add the `revision` and `time_ms` fields, which the event stream inserts, to an event's schema."""
-    event["properties"] |= {"revision": {"type": "integer"}, "time_ms": {"type": "integer"}}
+    event["properties"] |= {
+        "revision": {"type": "integer", "description": "The revision of the change."},
+        "time_ms": {"type": "integer", "description": "The wall-clock time of the change."},
+    }
     event["required"] += ["revision", "time_ms"]
 
 
 def _components(catalogue: Catalogue) -> Schema:
     error = {"type": "object", "required": ["error"], "properties": {"error": catalogue[ErrorBody]}}
-    events = {"oneOf": [catalogue[event] for domain in DOMAINS for event in domain.events]}
+    kinds = {tag_of(event): catalogue[event]["$ref"] for domain in DOMAINS for event in domain.events}
     secret = {"type": "http", "scheme": "bearer", "description": "An access token: `raftos token show`."}
     return {
-        "schemas": {**catalogue.schemas, "Error": error, "Event": events},
+        "schemas": {**catalogue.schemas, "Error": error, "Event": tagged_union(kinds)},
         "responses": error_responses(),
         "parameters": PARAMETERS,
         "headers": HEADERS,
@@ -183,6 +209,8 @@ def _rpc_operation(service: str, verb: Verb[Any, Any], catalogue: Catalogue) -> 
         arguments["parameters"] = [*_with_examples(parameters(fields), sample), TIMEOUT]
     else:
         arguments["requestBody"] = body(catalogue[verb.request], sample, MSGPACK)
+        if verb.request.__name__ == "Execute":  # In Go, its setter would have the name of the call itself.
+            arguments["x-codegen-request-body-name"] = "request"
     if verb.answer is bytes:
         response = ok_response({"type": "string", "format": "binary"}, media=verb.media)
     else:

@@ -15,7 +15,7 @@ from raftos.api.openapi.operations import (
     ok_response,
     operation,
 )
-from raftos.api.openapi.schemas import FOLDER, Schema
+from raftos.api.openapi.schemas import FOLDER, Schema, tagged_union
 from raftos.api.routes.access import PEM
 from raftos.api.routes.metrics import TEXT_FORMAT
 from raftos.state.domains.table import OFFERED, QUERIES
@@ -87,11 +87,7 @@ def _item() -> Schema:
 
 
 def _one_of(kinds: list[tuple[str, type]]) -> Schema:
-    references = {tag: f"{FOLDER}{tag.partition('.')[0]}.{kind.__name__}" for tag, kind in kinds}
-    return {
-        "oneOf": [{"$ref": reference} for reference in references.values()],
-        "discriminator": {"propertyName": "type", "mapping": references},
-    }
+    return tagged_union({tag: f"{FOLDER}{tag.partition('.')[0]}.{kind.__name__}" for tag, kind in kinds})
 
 
 def _events() -> dict[tuple[str, str], Schema]:

@@ -6,6 +6,8 @@ msgspec generates the schemas, and this module adapts them to the API's conventi
 * **Bytes.** A bytes field `value` is text under `value` or, if it is not UTF-8, base64 under `value_base64`.
   If the field is required, one of the two names is.
 * **Brevity.** Docstrings become one paragraph, and a nullable type becomes a `type` list.
+* **Generators.** Integers have a format, or Go would use 32 bits. A `$ref` has no default, which Go's
+  generator would paste into the code.
 """
 
 from __future__ import annotations
@@ -71,9 +73,25 @@ def tidy(schema: Any) -> Any:
     if not isinstance(schema, dict):
         return schema
     plain = {keyword: tidy(part) for keyword, part in schema.items() if not _is_redundant(keyword, part)}
+    if "$ref" in plain:
+        plain.pop("default", None)
     if isinstance(plain.get("description"), str):
         plain["description"] = sentence(plain["description"])
     return _with_bytes_as_text(_with_type_list(plain))
+
+
+def with_formats(node: Any) -> Any:
+    """Return part of the document with the width of every number declared."""
+    if isinstance(node, list):
+        return [with_formats(part) for part in node]
+    if not isinstance(node, dict):
+        return node
+    kinds = node["type"] if isinstance(node.get("type"), list) else [node.get("type")]
+    parts = {keyword: with_formats(part) for keyword, part in node.items()}
+    if "number" in kinds:
+        others = [kind for kind in kinds if kind != "integer"]
+        return parts | {"type": others if len(others) > 1 else "number", "format": "double"}
+    return parts | {"format": "int64"} if "integer" in kinds else parts
 
 
 def _is_redundant(keyword: str, part: Any) -> bool:
@@ -129,6 +147,14 @@ def _both_names(name: str, field: Schema) -> Schema:
             "contentEncoding": "base64",
             "description": f"Instead of `{name}`, where it is not UTF-8.",
         },
+    }
+
+
+def tagged_union(references: dict[str, str]) -> Schema:
+    """Return the union of these schemas, given by the value of their field `type`."""
+    return {
+        "oneOf": [{"$ref": reference} for reference in references.values()],
+        "discriminator": {"propertyName": "type", "mapping": references},
     }
 
 

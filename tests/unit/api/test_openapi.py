@@ -14,6 +14,7 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from raftos.api.http import codec
 from raftos.api.openapi import document
+from raftos.api.openapi.internal import INTERNAL
 from raftos.api.openapi.operations import STATUS_DESCRIPTIONS
 from raftos.api.routes import dashboard
 from raftos.api.routes.domains import path_of
@@ -279,3 +280,43 @@ def test_released_schema_names_stay_and_no_new_name_has_a_module_path() -> None:
     served = DOCUMENT["components"]["schemas"].keys()
     assert released - served == set()
     assert [name for name in served - released if "raftos." in name] == []
+
+
+def nodes_of(node: Any) -> Any:
+    if isinstance(node, dict):
+        yield node
+    for part in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        yield from nodes_of(part)
+
+
+def test_document_has_nothing_that_breaks_a_generated_go_client() -> None:
+    """The nightly part `clients` compiles one."""
+    for node in nodes_of(DOCUMENT):
+        if node.get("type") in ("integer", ["integer", "null"]):
+            assert node["format"] == "int64", node
+        assert not {"$ref", "default"} <= node.keys(), node
+
+
+def test_every_field_of_an_event_or_a_spec_is_described() -> None:
+    schemas = DOCUMENT["components"]["schemas"]
+    events = [each["$ref"].rpartition("/")[2] for each in schemas["Event"]["oneOf"]]
+    assert not [
+        (name, field)
+        for name in (*events, "tasks.Spec")
+        for field, schema in schemas[name]["properties"].items()
+        if field != "type" and not schema.get("description")
+    ]
+
+
+@pytest.mark.slow
+def test_internal_operations_are_marked_and_come_last(tmp_path: Path) -> None:
+
+    async def scenario(api: Api) -> None:
+        paths = (await fetch_document(api))["paths"]
+        marked = [
+            path for path, each in paths.items() if all("x-raftos-internal" in op for op in each.values())
+        ]
+        assert marked == list(paths)[-len(INTERNAL) :]
+        assert set(marked) == INTERNAL.keys()
+
+    run(tmp_path, scenario)

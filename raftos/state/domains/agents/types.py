@@ -290,27 +290,27 @@ class AgentName(msgspec.Struct, frozen=True):
 class AgentRegistered(Event, frozen=True, tag="agents.registered"):
     """An agent registered its name and capacity."""
 
-    name: str
+    name: Annotated[str, described("The agent's name.")]
 
 
 class AgentMarked(Event, frozen=True, tag="agents.marked"):
     """An agent went down or came back."""
 
-    name: str
-    state: State
+    name: Annotated[str, described("The agent's name.")]
+    state: Annotated[State, described("Its new state.")]
 
 
 class AgentDrained(Event, frozen=True, tag="agents.drained"):
     """An agent was drained or undrained."""
 
-    name: str
-    draining: bool
+    name: Annotated[str, described("The agent's name.")]
+    draining: Annotated[bool, described("Whether it is now drained.")]
 
 
 class AgentForgotten(Event, frozen=True, tag="agents.forgotten"):
     """An agent was removed."""
 
-    name: str
+    name: Annotated[str, described("The agent's name.")]
 
 
 ANSWERS: Answers = {

@@ -498,68 +498,68 @@ class Readers(msgspec.Struct, frozen=True):
 class RoomCreated(Event, frozen=True, tag="chat.created"):
     """A room was created."""
 
-    room: str
+    room: Annotated[str, described("The room.")]
 
 
 class RoomArchived(Event, frozen=True, tag="chat.archived"):
     """A room was archived."""
 
-    room: str
+    room: Annotated[str, described("The room.")]
 
 
 class RoomReopened(Event, frozen=True, tag="chat.reopened"):
     """An archived room was reopened."""
 
-    room: str
+    room: Annotated[str, described("The room.")]
 
 
 class RetentionChanged(Event, frozen=True, tag="chat.changed"):
     """A room's retention was changed."""
 
-    room: str
+    room: Annotated[str, described("The room.")]
 
 
 class RoomDeleted(Event, frozen=True, tag="chat.deleted"):
     """A room was deleted."""
 
-    room: str
+    room: Annotated[str, described("The room.")]
 
 
 class MessagePosted(Event, frozen=True, tag="chat.posted"):
     """A message was posted."""
 
-    room: str
-    sequence: int
-    sender: str
+    room: Annotated[str, described("The room.")]
+    sequence: Annotated[int, described("The message's sequence number.")]
+    sender: Annotated[str, described("The sender's name.")]
 
 
 class MessageEdited(Event, frozen=True, tag="chat.edited"):
     """A message was edited."""
 
-    room: str
-    sequence: int
+    room: Annotated[str, described("The room.")]
+    sequence: Annotated[int, described("The message's sequence number.")]
 
 
 class MessageRedacted(Event, frozen=True, tag="chat.redacted"):
     """A message was redacted."""
 
-    room: str
-    sequence: int
+    room: Annotated[str, described("The room.")]
+    sequence: Annotated[int, described("The message's sequence number.")]
 
 
 class MarkerMoved(Event, frozen=True, tag="chat.marked"):
     """A read marker moved."""
 
-    room: str
-    reader: str
-    sequence: int
+    room: Annotated[str, described("The room.")]
+    reader: Annotated[str, described("The reader's name.")]
+    sequence: Annotated[int, described("The message's sequence number.")]
 
 
 class RoomTrimmed(Event, frozen=True, tag="chat.trimmed"):
     """Retention deleted a room's messages before the sequence number `first`."""
 
-    room: str
-    first: int
+    room: Annotated[str, described("The room.")]
+    first: Annotated[int, described("The oldest remaining sequence number.")]
 
 
 ANSWERS: Answers = {

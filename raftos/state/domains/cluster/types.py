@@ -86,20 +86,17 @@ class Level(msgspec.Struct, frozen=True):
 
 
 class LevelEnabled(Event, frozen=True, tag="cluster.enabled"):
-    """A feature level was enabled. `name`, which watchers filter by, is always `cluster.level`."""
+    """A feature level was enabled."""
 
-    name: str
-    level: int
+    name: Annotated[str, described("Always `cluster.level`.")]
+    level: Annotated[int, described("The new level.")]
 
 
 class HistoryResumed(Event, frozen=True, tag="cluster.resumed"):
-    """A restore or a recovery continued the history from the revision `after`, and discarded any later ones.
+    """A restore or a recovery continued the history, and discarded its later revisions."""
 
-    `name`, which watchers filter by, is `restore` or `recovery`.
-    """
-
-    name: str
-    after: int
+    name: Annotated[str, described("`restore` or `recovery`.")]
+    after: Annotated[int, described("The last revision that was kept.")]
 
 
 # The record of backups

@@ -81,4 +81,4 @@ class SetAttributes(Command, frozen=True, tag="files.set_attributes"):
 class AttributesChanged(Event, frozen=True, tag="inodes.changed"):
     """A mode, time or owner was set. It is outside the topic `files`, whose triggers must not fire for it."""
 
-    path: str
+    path: Annotated[str, described("The absolute path.")]

@@ -396,19 +396,19 @@ class Done(msgspec.Struct, frozen=True):
 class ChunksStored(Event, frozen=True, tag="files.stored"):
     """Chunks were stored in these placement groups; replica nodes fetch any that they are missing."""
 
-    groups: list[int]
+    groups: Annotated[list[int], described("The placement groups.")]
 
 
 class ChunksReleased(Event, frozen=True, tag="files.released"):
     """Chunks that became unreferenced at this revision."""
 
-    hashes: list[bytes]
+    hashes: Annotated[list[bytes], described("The chunks' hashes.")]
 
 
 class GroupsPlaced(Event, frozen=True, tag="files.placed"):
     """The replica nodes of these placement groups changed."""
 
-    groups: list[int]
+    groups: Annotated[list[int], described("The placement groups.")]
 
 
 ANSWERS: Answers = {

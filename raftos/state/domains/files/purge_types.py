@@ -61,7 +61,7 @@ class RetainedSize(msgspec.Struct, frozen=True, omit_defaults=True):
 class ChunksPurged(Event, frozen=True, tag="files.purged"):
     """Chunks that a purge left unreferenced."""
 
-    hashes: list[bytes]
+    hashes: Annotated[list[bytes], described("The chunks' hashes.")]
 
 
 ANSWERS: Answers = {Purge: Purged, Retained: RetainedSize}

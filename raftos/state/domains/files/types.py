@@ -490,29 +490,29 @@ class Opened(msgspec.Struct, frozen=True):
 class FileWritten(Event, frozen=True, tag="files.written"):
     """A file was created, overwritten, copied or restored."""
 
-    path: str
-    version: int
+    path: Annotated[str, described("The absolute path.")]
+    version: Annotated[int, described("The file's new version.")]
 
 
 class FileRemoved(Event, frozen=True, tag="files.removed"):
     """A file or a folder was deleted."""
 
-    path: str
-    kind: Kind
+    path: Annotated[str, described("The absolute path.")]
+    kind: Annotated[Kind, described("What the path named.")]
 
 
 class FileMoved(Event, frozen=True, tag="files.moved"):
     """A file or a folder was moved."""
 
-    path: str
-    to: str
-    kind: Kind
+    path: Annotated[str, described("The absolute path.")]
+    to: Annotated[str, described("The new path.")]
+    kind: Annotated[Kind, described("What the path named.")]
 
 
 class FolderMade(Event, frozen=True, tag="files.made"):
     """A folder was created or restored."""
 
-    path: str
+    path: Annotated[str, described("The absolute path.")]
 
 
 ANSWERS: Answers = {

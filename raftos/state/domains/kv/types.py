@@ -534,28 +534,28 @@ class Page(msgspec.Struct, frozen=True):
 class KeyWritten(Event, frozen=True, tag="kv.written"):
     """A key has a new value."""
 
-    key: str
-    version: int
+    key: Annotated[str, described("The key.")]
+    version: Annotated[int, described("The key's new version.")]
 
 
 class KeyDeleted(Event, frozen=True, tag="kv.deleted"):
     """A key was deleted by a client or, if `expired`, by its TTL."""
 
-    key: str
-    expired: bool = False
+    key: Annotated[str, described("The key.")]
+    expired: Annotated[bool, described("Whether its TTL ended.")] = False
 
 
 class LockTaken(Event, frozen=True, tag="kv.locked"):
     """A lock was acquired."""
 
-    name: str
+    name: Annotated[str, described("The lock's name.")]
 
 
 class LockFreed(Event, frozen=True, tag="kv.unlocked"):
     """A lock was released by its holder or, if `expired`, by its TTL."""
 
-    name: str
-    expired: bool = False
+    name: Annotated[str, described("The lock's name.")]
+    expired: Annotated[bool, described("Whether its TTL ended.")] = False
 
 
 ANSWERS: Answers = {

@@ -324,7 +324,7 @@ class Blocks(msgspec.Struct, frozen=True):
 class AccountChanged(Event, frozen=True, tag="ledger.changed"):
     """A block has entries for this account."""
 
-    name: str
+    name: Annotated[str, described("The account.")]
 
 
 ANSWERS: Answers = {

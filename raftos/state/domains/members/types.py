@@ -220,29 +220,29 @@ class RemovedMembers(msgspec.Struct, frozen=True):
 class MemberAnnounced(Event, frozen=True, tag="members.announced"):
     """A member is about to join."""
 
-    id: str
-    name: str
+    id: Annotated[str, described("The member's id.")]
+    name: Annotated[str, described("The member's name.")]
 
 
 class MemberRegistered(Event, frozen=True, tag="members.registered"):
     """A member registered its name and address."""
 
-    id: str
-    name: str
+    id: Annotated[str, described("The member's id.")]
+    name: Annotated[str, described("The member's name.")]
 
 
 class MemberMarked(Event, frozen=True, tag="members.marked"):
     """A member went down or came back."""
 
-    id: str
-    state: Marking
+    id: Annotated[str, described("The member's id.")]
+    state: Annotated[Marking, described("Its new state.")]
 
 
 class MemberRemoved(Event, frozen=True, tag="members.removed"):
     """A member was removed from the cluster."""
 
-    id: str
-    name: str
+    id: Annotated[str, described("The member's id.")]
+    name: Annotated[str, described("The member's name.")]
 
 
 ANSWERS: Answers = {

@@ -83,8 +83,8 @@ class Quotas(msgspec.Struct, frozen=True):
 class QuotaChanged(Event, frozen=True, tag="quota.changed"):
     """A quota's limit changed."""
 
-    name: str
-    most: int
+    name: Annotated[str, described("The quota.")]
+    most: Annotated[int, described("Its new limit.")]
 
 
 ANSWERS: Answers = {Set: Quota, List: Quotas}

@@ -136,13 +136,13 @@ class KeysChanged(msgspec.Struct, frozen=True):
 class SecretWritten(Event, frozen=True, tag="secrets.written"):
     """A secret was created or replaced."""
 
-    name: str
+    name: Annotated[str, described("The secret.")]
 
 
 class SecretRemoved(Event, frozen=True, tag="secrets.removed"):
     """A secret was deleted."""
 
-    name: str
+    name: Annotated[str, described("The secret.")]
 
 
 ANSWERS: Answers = {

@@ -421,7 +421,7 @@ class ServiceChange(msgspec.Struct, frozen=True):
 class ServiceChanged(Event, frozen=True, tag="services.changed"):
     """A service or one of its instances changed."""
 
-    name: str
+    name: Annotated[str, described("The service.")]
 
 
 ANSWERS: Answers = {

@@ -170,7 +170,7 @@ class SessionPage(msgspec.Struct, frozen=True):
 class SessionExtended(Event, frozen=True, tag="sessions.extended"):
     """A session's duration was extended."""
 
-    id: str
+    id: Annotated[str, described("The session.")]
 
 
 ANSWERS: Answers = {

@@ -508,72 +508,64 @@ class Demand(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
-    """Tasks were added to a submission: `count` of them, from the number `first` on."""
+    """Tasks were added to a submission."""
 
-    id: str
-    first: int
-    count: int
-    waits: bool
-    """Whether the submission waits for dependencies; if so, a `tasks.released` event follows their
-    success.
-    """
-    demand: Demand
+    id: Annotated[str, described("The submission.")]
+    first: Annotated[int, described("The number of the first task.")]
+    count: Annotated[int, described("How many tasks were added.")]
+    waits: Annotated[bool, described("Whether it waits for dependencies, until `tasks.released`.")]
+    demand: Annotated[Demand, described("What the tasks require of a node.")]
 
 
 class TasksReleased(Event, frozen=True, tag="tasks.released"):
     """All dependencies of a submission have succeeded."""
 
-    id: str
+    id: Annotated[str, described("The submission.")]
 
 
 class TasksAssigned(Event, frozen=True, tag="tasks.assigned"):
-    """Tasks were assigned to a node; if `started`, it may run them immediately."""
+    """Tasks were assigned to a node."""
 
-    node: str
-    tasks: list[str]
-    attempts: list[int]
-    started: bool
+    node: Annotated[str, described("The node's name.")]
+    tasks: Annotated[list[str], described("The tasks' ids.")]
+    attempts: Annotated[list[int], described("The attempt number of each task.")]
+    started: Annotated[bool, described("Whether the node may run them immediately.")]
 
 
 class TasksStarted(Event, frozen=True, tag="tasks.started"):
     """A node may start these tasks."""
 
-    node: str
-    tasks: list[str]
+    node: Annotated[str, described("The node's name.")]
+    tasks: Annotated[list[str], described("The tasks' ids.")]
 
 
 class TasksStopping(Event, frozen=True, tag="tasks.stopping"):
     """A node must stop these cancelled tasks."""
 
-    node: str
-    tasks: list[str]
+    node: Annotated[str, described("The node's name.")]
+    tasks: Annotated[list[str], described("The tasks' ids.")]
 
 
 class TasksReturned(Event, frozen=True, tag="tasks.returned"):
-    """Tasks are pending again: their node was lost, they failed and are retried, or they were unassigned.
+    """Tasks are pending again: their node was lost, they failed and are retried, or they were unassigned."""
 
-    The scheduler does not assign them before `not_before_ms`, in cluster time.
-    """
-
-    id: str
-    tasks: list[str]
-    not_before_ms: int
-    why: Literal["lost", "failed", "not_started", "recalled", "retried"]
-    demand: Demand | None = None
-    """What the tasks require of a node. Set only when a user retries them, because the scheduler keeps these
-    requirements in memory only while a submission is unfinished.
-    """
-    waits: bool | msgspec.UnsetType = msgspec.UNSET
-    """Set beside `demand` if the submission waits for a dependency."""
+    id: Annotated[str, described("The submission.")]
+    tasks: Annotated[list[str], described("The tasks' ids.")]
+    not_before_ms: Annotated[int, described("The earliest next assignment, in cluster time.")]
+    why: Annotated[Literal["lost", "failed", "not_started", "recalled", "retried"], described("The cause.")]
+    demand: Annotated[Demand | None, described("What the tasks require; set only for a user's retry.")] = None
+    waits: Annotated[bool | msgspec.UnsetType, described("Set if a retry waits for a dependency.")] = (
+        msgspec.UNSET
+    )
 
 
 class TasksEnded(Event, frozen=True, tag="tasks.ended"):
-    """Tasks finished; `open` counts the submission's unfinished tasks."""
+    """Tasks finished."""
 
-    id: str
-    tasks: list[str]
-    state: Literal["succeeded", "failed", "cancelled"]
-    open: int
+    id: Annotated[str, described("The submission.")]
+    tasks: Annotated[list[str], described("The tasks' ids.")]
+    state: Annotated[Literal["succeeded", "failed", "cancelled"], described("Their final state.")]
+    open: Annotated[int, described("The submission's unfinished tasks.")]
 
 
 ANSWERS: Answers = {

@@ -200,7 +200,7 @@ class TriggerChange(msgspec.Struct, frozen=True):
 class TriggerChanged(Event, frozen=True, tag="triggers.changed"):
     """A trigger fired, or was changed or removed."""
 
-    name: str
+    name: Annotated[str, described("The trigger.")]
 
 
 ANSWERS: Answers = {

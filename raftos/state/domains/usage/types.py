@@ -134,8 +134,8 @@ class Budgets(msgspec.Struct, frozen=True):
 class BudgetChanged(Event, frozen=True, tag="usage.budget_changed"):
     """The budgets that draw on an account were exhausted, or have funds again."""
 
-    account: str
-    exhausted: bool
+    account: Annotated[str, described("The account.")]
+    exhausted: Annotated[bool, described("Whether it has no funds left.")]
 
 
 ANSWERS: Answers = {SetPrices: Prices, SetBudget: Budgets, GetUsage: UsageReport, ListBudgets: Budgets}
