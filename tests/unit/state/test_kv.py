@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from functools import partial
+
 import pytest
 
 from raftos.errors import InvalidInput, NotFound, RaftosError, TooLarge
 from raftos.state.command import Command, Failed, Ok, Query, Rejected
 from raftos.state.compat.messages import released_text
 from raftos.state.domains import kv
+from raftos.state.domains.kv.queries import list_keys
 from tests.unit.state.feeder import START_MS, Feeder
 
 LONGEST_KEY = "k" * 1024
@@ -225,6 +229,25 @@ def test_pages_have_no_gaps_or_overlaps(feeder: Feeder) -> None:
         cursor = page.cursor
     assert found == keys
     assert cursor is None
+
+
+@pytest.mark.parametrize("limit", [1, 2, 100])
+@pytest.mark.parametrize("grants", [(), ("a/b/1", "a/b/2", "a/c", "a0")])
+@pytest.mark.parametrize("prefix", ["", "a", "a/", "a/b", "a//", "none"])
+def test_listing_by_folder_names_each_folder_once(feeder: Feeder, prefix: str, grants, limit: int) -> None:
+    keys = ["/x", "a", "a.", "a/", "a//1", "a/b", "a/b/1", "a/b/2/3", "a/b0", "a/c/é", "a0", "é/1", "é/2"]
+    feeder.do(*(kv.Put(key, b"v") for key in keys), kv.Lock("held", b"me", 60_000))
+    prefixes = [each for each in grants if each.startswith(prefix)]
+    visible = [key for key in keys if key.startswith(tuple(prefixes) or prefix)]
+    expected = sorted({prefix + "".join(key[len(prefix) :].partition("/")[:2]) for key in visible})
+    found, cursor = [], None
+    with closing(feeder.machine.reader()) as reader:
+        while cursor or not found:
+            query = kv.List(prefix, limit, cursor, by_folder=True)
+            _, page = reader.at_once(partial(list_keys, query=query, prefixes=prefixes))
+            found.append(sorted([*page.folders, *(item.key for item in page.items)]))
+            cursor = page.cursor
+    assert found == ([expected[at : at + limit] for at in range(0, len(expected), limit)] or [[]])
 
 
 def test_keys_only_listing_omits_values(feeder: Feeder) -> None:

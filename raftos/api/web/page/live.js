@@ -374,8 +374,9 @@ export async function pastEvents(until) {
 }
 
 let gathered = [], soon = null;
-/** What members tell each other about contents of files, and how far people have read, is no news to anybody. */
-const SMALL = /^(files\.(stored|placed|released)|chat\.marked)$/;
+/** The cluster's own bookkeeping, and how far people have read. */
+const INTERNAL = /^(files\.(stored|placed|released|purged)|inodes\.changed|members\.announced|chat\.marked)$/;
+const isInternal = (event) => INTERNAL.test(event.type) || /^\/\.jobs(\/|$)/.test(event.path ?? "") || event.key?.startsWith?.(".flows/");
 
 function take(messages) {
   for (const found of messages) {
@@ -397,7 +398,7 @@ function take(messages) {
 export function lines(known, events) {
   const found = [...known];
   for (const event of events) {
-    if (SMALL.test(event.type)) continue;
+    if (isInternal(event)) continue;
     const many = /^(kv|tasks|files|services)\./.test(event.type);
     // Each failed submission keeps its own line.
     const alike = (line) => line.type === event.type && line.state === event.state && (event.type !== "services.changed" || line.name === event.name) && (event.state !== "failed" || line.id === event.id);

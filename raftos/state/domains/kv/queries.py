@@ -99,6 +99,8 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
     value = "NULL" if query.keys_only else "value"
     last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
     condition = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK
+    if query.by_folder:
+        return _list_folder(db, query, prefixes or [query.prefix], last, condition)
     items: list[Item] = []
     size_bytes = at_revision = 0
     for prefix in prefixes or [query.prefix]:
@@ -112,6 +114,30 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
             items.append(Item(key, version, revision, shown, expires_ms))
             size_bytes += len(shown or b"")
     return Page(items, None, at_revision)
+
+
+def _list_folder(
+    db: sqlite3.Connection, query: List, prefixes: Sequence[str], last: str, condition: str
+) -> Page:
+    """Each key or folder after `last` takes one seek, however many keys the folders have."""
+    items: list[Item] = []
+    folders: list[str] = []
+    for prefix in prefixes:
+        while True:
+            is_folder = "/" in last[len(query.prefix) :]
+            first, comparison = (f"{last[:-1]}0", ">=") if is_folder else (last, ">")
+            first, comparison = (first, comparison) if first >= prefix else (prefix, ">=")
+            head, *rows = db.execute(_PAGE.format("NULL", comparison, condition), (first, after(prefix), 1))
+            if not rows:
+                break
+            if len(items) + len(folders) == query.limit:
+                return Page(items, _cursor_of(last), head[2], folders)
+            [(key, version, revision, _, expires_ms)] = rows
+            if slash := key.find("/", len(query.prefix)) + 1:
+                folders.append(last := key[:slash])
+            else:
+                items.append(Item(last := key, version, revision, expires_ms=expires_ms))
+    return Page(items, None, head[2], folders)
 
 
 def value_of(db: sqlite3.Connection, written: Mapping[str, Any], revision: int) -> bytes | None:

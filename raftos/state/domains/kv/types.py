@@ -419,6 +419,10 @@ class List(Query, frozen=True, tag="kv.list"):
     limit: Limit = 100
     cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
     keys_only: Annotated[bool, described("Omit the values.")] = False
+    by_folder: Annotated[
+        bool | msgspec.UnsetType,
+        described("Omit the values, and list the keys with a further `/` only as their `folders`."),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         _check_prefix(self)
@@ -526,6 +530,7 @@ class Page(msgspec.Struct, frozen=True):
     items: list[Item]
     cursor: str | None
     revision: int = 0
+    folders: list[str] | msgspec.UnsetType = msgspec.UNSET
 
 
 # Events that watchers receive when a key or lock changes

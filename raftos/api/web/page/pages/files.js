@@ -2,7 +2,7 @@
 
 import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState } from "../lib.js";
 import { command, credential, may, me, useAnswer } from "../live.js";
-import { Pager } from "../table.js";
+import { Filter, Pager } from "../table.js";
 
 const PAGE = 500;
 /** It does not exist until the first upload. */
@@ -37,9 +37,14 @@ const Trail = ({ path }) => {
     <h1 class="trail">${parts.length ? html`<a href="#/files">Files</a>` : "Files"}${parts.map((part, at) => html` <span>/</span> ${at === parts.length - 1 ? part : html`<a href=${to("files", ...parts.slice(0, at + 1))}>${part}</a>`}`)}</h1>`;
 };
 
+/** A name that sorts after all that come before `start`, and before all that begin with it. */
+const justBefore = (start) => start.replace(/.$/su, (last) => `${String.fromCodePoint(Math.max(1, last.codePointAt(0) - 1))}\u{10FFFF}`);
+
 function Folder({ path }) {
-  const [after, setAfter] = useState(null);
+  const [position, setPosition] = useState(null), [start, setStart] = useState(""), after = position ?? justBefore(start);
   const { answer, problem, isMissing } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
+  const items = answer?.items.filter((entry) => entry.name.startsWith(start));
+  const next = answer?.next?.startsWith(start) ? answer.next : null;
   const put = async (files) => {
     setOver(false);
     let done = 0;
@@ -76,9 +81,10 @@ function Folder({ path }) {
       <header><${Trail} path=${path} />
         ${path === "/" && may("user") && html`<a class="quiet" href=${to("files", "home", me.value.name)}>${home()}</a>`}
         ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { put([...event.target.files]); event.target.value = ""; }} /></label>`}</header>
+      <${Filter} label="Start of the name" value=${start} set=${(text) => { setStart(text); setPosition(null); }} />
       <${Said} said=${said} />${problem && !isMissing && html`<p class="problem">${problem}</p>`}
-      ${isMissing || answer?.items.length === 0 ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
-      <${Pager} position=${after} next=${answer?.next} set=${setAfter} />
+      ${start && items?.length === 0 ? html`<${Empty} title=${`No name begins with “${start}”`} />` : isMissing || items?.length === 0 ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(items ?? []).map(row)}</ul>`}
+      <${Pager} position=${position} next=${next} set=${setPosition} />
       ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>`;
 }

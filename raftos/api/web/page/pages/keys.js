@@ -1,11 +1,14 @@
-// Keys: found by the beginning of their name, changed without overwriting anybody.
+// Keys and held locks: browsed by folder, changed without overwriting anybody.
 
-import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
-import { clusterWallMs, command, may, on, query } from "../live.js";
+import { Command, Empty, Icon, Back, Said, Split, bytes, clock, html, lasted, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
+import { clusterWallMs, command, may, on, query, useAnswer } from "../live.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
 const ABSENT = { version: 0 };
-const MIN_TTL_MS = 1000;
+const MIN_TTL_MS = 1000, LOCKED = "lock/", MAX_LOCKS = 1000;
+const LOCK_TOPICS = ["kv.locked", "kv.unlocked", "poll"]; // A renewal has no event.
+
+const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
 /** A textarea shows every line ending as LF. */
 const shown = (text) => text.replace(/\r\n?/g, "\n");
@@ -23,17 +26,19 @@ function withEdit(before, typed) {
 
 export function Keys({ rest }) {
   const chosen = rest.length ? rest.join("/") : undefined; // Whoever types an address leaves slashes as they are.
-  const [prefix, setPrefix] = useFilter("prefix"), [pages, setPages] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
+  const [prefix, setPrefix] = useFilter("prefix", folderOf(chosen ?? "")), [pages, setPages] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
+  const folder = folderOf(prefix), showsLocks = prefix.startsWith(LOCKED), isTyped = prefix !== folder;
+  const locks = useAnswer("kv/list", { prefix: showsLocks ? prefix : LOCKED, limit: MAX_LOCKS, keys_only: !showsLocks }, LOCK_TOPICS).answer;
   useEffect(() => {
     let gone = false;
     const timer = setTimeout(async () => {
       try {
-        const first = await query("kv/list", { prefix, limit: PAGE, keys_only: true });
-        if (!gone) { setPages([first]); setProblem(null); }
+        const first = await query("kv/list", { prefix, limit: PAGE, by_folder: true });
+        if (!gone) { setPages([{ ...first, folder }]); setProblem(null); }
       } catch (error) {
         if (!gone) setProblem(error.message);
       }
-    }, TYPING_MS);
+    }, isTyped ? TYPING_MS : 0);
     return () => { gone = true; clearTimeout(timer); };
   }, [prefix, fresh]);
   useEffect(() => {
@@ -43,26 +48,44 @@ export function Keys({ rest }) {
     });
     return () => { stop(); clearTimeout(timer); };
   }, [prefix]);
-  const more = async () => setPages([...pages, await query("kv/list", { prefix, limit: PAGE, cursor: pages.at(-1).cursor, keys_only: true })]);
-  const items = (pages ?? []).flatMap((page) => page.items), cursor = pages?.at(-1).cursor;
+  const more = async () => setPages([...pages, await query("kv/list", { prefix, limit: PAGE, cursor: pages.at(-1).cursor, by_folder: true })]);
+  const all = (field) => (pages ?? []).flatMap((page) => page[field]), cursor = pages?.at(-1).cursor;
+  const items = all("items"), folders = all("folders"), own = (key) => key.slice(pages[0].folder.length) || key;
+  const into = (path, icon, label, note) => html`
+    <li key=${path}><button onClick=${() => setPrefix(path)}><${Icon} name=${icon} /><span>${label}</span><small>${note}</small></button></li>`;
+  const held = !prefix && locks?.items.length > 0 && into(LOCKED, "secrets", "Locks", `${number(locks.items.length)}${locks.cursor ? "+" : ""} held`);
+  const keys = pages && !items.length && !folders.length && !held
+    ? html`<${Empty} title=${prefix ? `No key begins with “${prefix}”` : "No keys yet"}>${!prefix && html`<${Command}>raftos kv put greeting hello<//>`}<//>` : html`
+      <ul class="rows">${held}${folders.map((path) => into(path, "folder", own(path)))}${items.map((key) => html`
+        <li key=${key.key}><a href=${to("keys", key.key)} aria-current=${chosen === key.key}><${Icon} name="keys" /><span>${own(key.key)}</span><small>v${number(key.version)}</small></a></li>`)}</ul>
+      ${cursor && (items.length + folders.length < MOST ? html`<button class="quiet wide" onClick=${more}>Show more</button>` : html`<p class="hint">There are more: filter by prefix.</p>`)}`;
   const list = html`
     <section class="card list">
       <header><h1>Keys</h1>${may("user") && html`<a class="button" href="#/keys/"><${Icon} name="plus" />New</a>`}</header>
       <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Prefix …" aria-label="Key prefix" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
+      ${folder && html`<ul class="rows">${into(folderOf(folder.slice(0, -1)), "back", `Up to ${folderOf(folder.slice(0, -1)) || "all keys"}`)}</ul>`}
       ${problem && html`<p class="problem">${problem}</p>`}
-      ${pages && !items.length ? html`<${Empty} title=${prefix ? `No key begins with “${prefix}”` : "No keys yet"}>${!prefix && html`<${Command}>raftos kv put greeting hello<//>`}<//>` : html`
-        <ul class="rows">${items.map((key) => html`
-          <li key=${key.key}><a href=${to("keys", key.key)} aria-current=${chosen === key.key}><span>${key.key}</span><small>v${number(key.version)}</small></a></li>`)}</ul>`}
-      ${cursor && (items.length < MOST ? html`<button class="quiet wide" onClick=${more}>Show more</button>` : html`<p class="hint">There are more: filter by prefix.</p>`)}
+      ${showsLocks ? locks && html`<${Locks} page=${locks} />` : keys}
     </section>`;
   const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a key">or create one.<//></section>`
-    : html`<${Key} key=${chosen} name=${chosen} fresh=${fresh} />`;
+    : html`<${Key} key=${chosen} name=${chosen} folder=${showsLocks ? "" : folder} fresh=${fresh} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }
 
+const timeLeft = (lock) => (lock.expires_ms ? `${lasted(Math.max(1, Math.round((lock.expires_ms - clusterWallMs()) / 1000)) * 1000).replace(".0", "")} left` : "no expiry");
+
+function Locks({ page }) {
+  clock.value; // Reading it renders this again every second.
+  if (!page.items.length) return html`<${Empty} title="No lock is held" />`;
+  return html`
+    <ul class="rows" aria-label="Held locks">${page.items.map((lock) => html`
+      <li key=${lock.key} class="kept"><span class="parts"><b>${lock.key.slice(LOCKED.length)}</b><br />${lock.value}</span><small>${timeLeft(lock)}</small></li>`)}</ul>
+    ${page.cursor && html`<p class="hint">There are more: filter by prefix.</p>`}`;
+}
+
 /** The text in the form is the user's own until it is saved: what others write is shown, never put in its place. */
-function Key({ name, fresh }) {
-  const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(""), [said, setSaid] = useState(null);
+function Key({ name, folder, fresh }) {
+  const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(folder), [said, setSaid] = useState(null);
   const request = useRef(null); // A write whose outcome is unknown, with its id, so that a retry is applied once.
   const [theirs, setTheirs] = useState(null), [saving, setSaving] = useState(false); // `theirs` conflicts with the form's text.
   const current = useRef();
