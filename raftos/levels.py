@@ -43,6 +43,7 @@ never falls.
 |       |         | departed agents expire, the lifetime of a token, an index of folder quotas        |
 |       |         | a retry waits for dependencies and restarts whole groups                          |
 |       |         | request ids from a wall clock                                                     |
+|       |         | `keep_logs` of tasks, and its cluster-wide default                                |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -333,6 +334,9 @@ WALL_CLOCK_IDS_SINCE = 8
 
 WHOLE_RETRY_SINCE = 8
 """A retried task waits for its unfinished dependencies, and its whole group restarts."""
+
+KEEP_LOGS_SINCE = 8
+"""Any task can have its output copied to the file store, also by default."""
 
 
 def unknown(level: int) -> str:

@@ -32,8 +32,10 @@ from raftos.agent.heartbeats import Cluster, Heartbeats, first_of
 from raftos.agent.instances import InstanceMonitor
 from raftos.agent.orders import OrderBuilder, is_job
 from raftos.agent.outcomes import ended_of
+from raftos.agent.output import Piece
 from raftos.agent.output_names import OutputNames, run_in
 from raftos.agent.output_store import OutputStore
+from raftos.agent.output_upload import OutputUploader
 from raftos.agent.ports import PortReservations, pick_ports
 from raftos.agent.preparations import Preparations
 from raftos.agent.session import tmux
@@ -44,7 +46,7 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import Ended, Running, SupervisorClient
 from raftos.agent.volumes import VolumeStore
 from raftos.common.background import Jobs
-from raftos.launcher.layout import START_MARKER
+from raftos.launcher.layout import LOGS_MARKER, START_MARKER
 from raftos.rpc.agents import Assigned, Load
 from raftos.rpc.services import SIGN_INSTANCE
 
@@ -89,6 +91,7 @@ class Agent:
         self._jobs = Jobs()
         """Background asyncio tasks, which are cancelled when the agent stops."""
         self._to_clean: list[Ended] = []
+        self._uploader = OutputUploader(cluster, self._read_output, self._jobs, self._release_end)
         self._certificates = InstanceCertificates(
             settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request)
         )
@@ -220,6 +223,7 @@ class Agent:
             folder="/" if spec.image else spec.cwd or scratch,
             password=secrets.token_urlsafe(24) if allocation.session else "",
             start_marker=f"{scratch}/{START_MARKER}" if assigned.service and is_job(spec) else "",
+            logs_marker=f"{scratch}/{LOGS_MARKER}" if is_job(spec) else "",
         )
         self._caches.watch(run, allocation.account)
         variables = environment(
@@ -263,6 +267,7 @@ class Agent:
             self._attempts.on_running(event.run, allocation)
             self._instances.watch(event.run, allocation)
             self.sessions.watch(event.run, allocation)
+            self._uploader.watch(event.run, allocation)
             self._caches.watch(event.run, allocation.account)
             if allocation.service and allocation.service.tls:
                 self._certificates.watch(event, allocation.service.tls)
@@ -273,13 +278,24 @@ class Agent:
         self._certificates.forget(event.run)
         self._caches.forget(event.run)
         self._attempts.on_ended(event.run, ended_of(event, self.sessions.forget(event.run)))
-        if self._settings.containers and event.note and msgspec.convert(event.note, Allocation).is_container:
+        allocation = msgspec.convert(event.note, Allocation) if event.note else Allocation({})
+        if self._uploader.finish(event.run, allocation, event.end.output_bytes):
+            self._attempts.withheld.add(event.run)
+        if self._settings.containers and allocation.is_container:
             self._settings.containers.sweep_due.set()
         self._attempts.start_ready(boot_s())
         self._due.set()
         if not self._to_clean:
             self._jobs.start("task cleanup", self._clean_up_soon)
         self._to_clean.append(event)
+
+    def _read_output(self, run: str, after: int, max_bytes: int) -> list[Piece]:
+        return self.output_store.page(self.output_names.of(run), after, max_bytes)[0]
+
+    def _release_end(self, run: str) -> None:
+        if run in self._attempts.withheld:
+            self._attempts.withheld.remove(run)
+            self._due.set()
 
     async def _clean_up_soon(self) -> None:
         """Count ended tasks' output towards the disk limit and remove their files, in one thread call."""

@@ -61,6 +61,9 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     start_marker: str = ""
     """The file that the job launcher creates when it starts an instance's program."""
     pauses: bool = False
+    keeps_logs: bool = False
+    logs_marker: str = ""
+    """The file that the job launcher creates if the job has `--keep-logs`."""
 
     @property
     def volumes(self) -> set[str]:
@@ -135,6 +138,8 @@ class Attempts:
         self._held: dict[str, Held] = {}
         self.is_closed = False
         """Whether attempts are handed back instead of started."""
+        self.withheld: set[str] = set()
+        """The attempts whose end is not reported yet, because their output is being stored."""
 
     @property
     def has_queued(self) -> bool:
@@ -185,13 +190,13 @@ class Attempts:
         ]
         ends: list[Ended] = []
         left = MAX_RESULT_CHARACTERS
-        for each in self._held.values():
+        for run, each in self._held.items():
             if each.end is None:
                 continue
             left -= len(each.end.result)
-            if left >= 0 or not ends:
+            if (left >= 0 or not ends) and run not in self.withheld:
                 ends.append(each.end)
-            else:  # The result does not fit in this heartbeat, so list the attempt as still on this node.
+            else:  # The end must wait for a later heartbeat, so list the attempt as still on this node.
                 held.append(each)
         return tuple(each.attempt for each in held), tuple(starts), tuple(ends)
 
@@ -273,6 +278,7 @@ class Attempts:
                 is_container=spec.image is not None,
                 grace_s=spec.stop_timeout_ms / 1000,
                 pauses=spec.on_disconnect == "pause",
+                keeps_logs=assigned.keeps_logs,
             )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(

@@ -33,6 +33,7 @@ GAP, STDOUT, STDERR = 0, 1, 2
 
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
 _HEADER = struct.Struct(">qBI")
+HEADER_BYTES = _HEADER.size
 
 
 class Piece(NamedTuple):

@@ -18,8 +18,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from raftos.agent.output import Piece, Reader, free_bytes, tail
+from raftos.agent.output import GAP, STDOUT, Piece, Reader, free_bytes, tail
 from raftos.errors import NotFound
+from raftos.rpc import machines
 
 MAX_BYTES = 10 * 1024**3
 MIN_BYTES = 64 * 1024**2
@@ -138,3 +139,9 @@ def size_of(folder: Path) -> int:
             return sum(file.stat().st_size for file in files)
     except FileNotFoundError:
         return 0
+
+
+def to_api_piece(piece: Piece) -> machines.Piece:
+    if piece.stream == GAP:
+        return machines.Piece(piece.time_ms, "gap", missing_bytes=piece.missing_bytes)
+    return machines.Piece(piece.time_ms, "stdout" if piece.stream == STDOUT else "stderr", piece.data)

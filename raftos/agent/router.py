@@ -16,7 +16,8 @@ import msgspec
 from raftos.agent.agent import Agent
 from raftos.agent.attempts import attempt_of, run_of
 from raftos.agent.exec import EXEC_PREFIX, ExecCommands
-from raftos.agent.output import GAP, STDOUT, Piece
+from raftos.agent.output import GAP, Piece
+from raftos.agent.output_store import to_api_piece
 from raftos.agent.processes import ORDER, Processes
 from raftos.agent.session.runtime import SessionRuntime
 from raftos.client.contexts import Target
@@ -39,6 +40,8 @@ POLL_S = 0.05
 
 CallAgent = Callable[[str, str, bytes, float], Awaitable[bytes]]
 """Calls an agent that has no listener: `(agent_id, verb, request, timeout_s)`, with msgpack bodies."""
+ReadCopy = Callable[[verbs.ReadLogs, Callable[[], Awaitable[verbs.Logs]]], Awaitable[verbs.Logs]]
+"""Reads output from its copy in the file store, or with the given function from its node."""
 Answer = TypeVar("Answer")
 Asked = TypeVar("Asked", bound=verbs.Relayable)
 Streamed = TypeVar("Streamed", bound=streams.StreamRequest)
@@ -56,9 +59,10 @@ class NodeRouter:
         *,
         runs: bool = True,
         relay_call: CallAgent | None = None,
+        read_copy: ReadCopy | None = None,
     ) -> None:
         """`runs` is whether this node runs commands. `relay_call` reaches agents without a listener."""
-        self._call_agent = relay_call
+        self._call_agent, self._read_copy = relay_call, read_copy
         self.avoids: Callable[[str], bool] = lambda _endpoint: False
         """Whether an endpoint may lead to the cluster that this one was copied from."""
         self._name = name
@@ -153,6 +157,11 @@ class NodeRouter:
                 task = await self._task(request.id)
             attempt = request.attempt or task.attempt
             request = msgspec.structs.replace(request, attempt=attempt, node=_node_of(task, attempt))
+        if self._read_copy is None or request.relayed:
+            return await self._node_logs(request, until_s)
+        return await self._read_copy(request, lambda: self._node_logs(request, until_s))
+
+    async def _node_logs(self, request: verbs.ReadLogs, until_s: float) -> verbs.Logs:
         assert request.node is not None
         if request.node == self._name:
             return await self._own_logs(request, until_s)
@@ -325,9 +334,3 @@ def _node_of(task: tasks.TaskDetail, attempt: int) -> str:
         if each.attempt == attempt:
             return each.node
     raise NotFound(f"task {task.id} has no attempt {attempt}; its latest one is {task.attempt}")
-
-
-def to_api_piece(piece: Piece) -> verbs.Piece:
-    if piece.stream == GAP:
-        return verbs.Piece(piece.time_ms, "gap", missing_bytes=piece.missing_bytes)
-    return verbs.Piece(piece.time_ms, "stdout" if piece.stream == STDOUT else "stderr", piece.data)

@@ -21,7 +21,7 @@ from itertools import accumulate, chain
 from typing import Any, NamedTuple
 
 from raftos.errors import Conflict, InvalidInput, NotFound
-from raftos.launcher.layout import AFTER_VARIABLE, JOBS_FOLDER
+from raftos.launcher.layout import AFTER_VARIABLE, JOBS_FOLDER, LOGS_FOLDER
 from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Command, Query
 from raftos.state.domains import files, tasks
@@ -103,7 +103,9 @@ async def plan(query: Read, read: ReadAtOnce, wall_ms: int) -> AsyncIterator[lis
             yield batch
         async for batch in _old_runs(query, f"{root}/runs", jobs, before_ms):
             yield batch
-        for folder in (f"{root}/staged", f"{root}/runs", root):
+        async for batch in _old_logs(query, f"{root}/{LOGS_FOLDER}"):
+            yield batch
+        for folder in (f"{root}/staged", f"{root}/runs", f"{root}/{LOGS_FOLDER}", root):
             if (await read(partial(_is_empty, folder)))[1]:
                 yield [files.Remove(folder)]
 
@@ -179,6 +181,18 @@ async def _old_runs(
             and each.modified_ms < (since_ms := holds.since_ms(int(each.name)))
             and not await _is_stored(query, each.name)
             and not await _has_file_since(query, f"{folder}/{each.name}", since_ms)
+        ]:
+            yield batch
+
+
+async def _old_logs(query: Read, folder: str) -> AsyncIterator[list[files.Remove]]:
+    """Output is read through its task, so its copy expires with the task."""
+    async for page in _pages(query, folder):
+        names = [
+            each.name for each in page if each.kind == "folder" and re.fullmatch("[0-9]{1,13}", each.name)
+        ]
+        if batch := [
+            files.Remove(f"{folder}/{name}", True) for name in names if not await _is_stored(query, name)
         ]:
             yield batch
 

@@ -64,20 +64,22 @@ class Downloads:
     async def read_small(self, opened: files.Opened) -> bytes:
         """The whole content of a small file. Raises Unavailable."""
         content = b""
-        async with self._store.small_reads.buffer() as buffer:
+        async with self._pool_for(opened).buffer() as buffer:
             async for place in self.places(opened, 0, opened.size_bytes):
                 content += (await self.read(place.group, place.name, buffer))[
                     : opened.size_bytes - len(content)
                 ]
         return content
 
+    def _pool_for(self, opened: files.Opened) -> BufferPool:
+        return self._store.small_reads if opened.size_bytes <= PIECE_BYTES else self._store.to_readers
+
     async def begin(self, opened: files.Opened, start: int, stop: int) -> Download:
         """Start a download of the bytes from `start` up to `stop`, and wait for its first chunk.
 
         Raises Unavailable if no member has that chunk. The caller must close the download.
         """
-        pool = self._store.small_reads if opened.size_bytes <= PIECE_BYTES else self._store.to_readers
-        read = partial(self.read, for_client=True)
+        pool, read = self._pool_for(opened), partial(self.read, for_client=True)
         download = Download(self._store, pool, self.places(opened, start, stop), read, range(start, stop))
         try:
             await download.begin()

@@ -43,6 +43,7 @@ from raftos.files.repair import RepairWorker
 from raftos.files.replication import PreCommitRepair, QuorumWriter
 from raftos.files.salvage import POLL_S, SalvageWorker
 from raftos.files.store import Store
+from raftos.files.task_output import TaskOutput
 from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
 from raftos.files.verify import Verifier
@@ -53,6 +54,7 @@ from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.inodes import WRITE
+from raftos.rpc.machines import STORE_OUTPUT
 from raftos.state.domains import files
 from raftos.state.domains.files.apply_placement import list_stores
 
@@ -91,6 +93,7 @@ class Files:
         self.quorum_writer = QuorumWriter(self.groups, self.peers)
         self.uploads = Uploads(member, self.store, self.groups, self.quorum_writer)
         self.downloads = Downloads(self.store, self.groups, self.peers)
+        self.task_output = TaskOutput(member, self.uploads, self.downloads)
         self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
         self._unfilled = folder / "unfilled"
@@ -117,6 +120,7 @@ class Files:
             *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
             verbs.PUT_MANY.by(partial(put_many, member, self.uploads)),
             verbs.GET_MANY.by(partial(get_many, member, self.downloads)),
+            STORE_OUTPUT.by(self.task_output.store),
             *fsck.served,
             WRITE.by(InodeWrites(member, self.groups, self.uploads).write),
             *Verifier(self.store, self.groups, self.peers).served,

@@ -52,12 +52,12 @@ class UnreachableError(JobError):
 class Api(threading.local):
     """Each thread has its own connection. All methods raise JobError."""
 
-    def __init__(self, token: str | None = None) -> None:
+    def __init__(self, token: str | None = None, retry_s: float = 0.0) -> None:
         self._token = token or os.environ.get("RAFTOS_TOKEN", "")
         if not self._token:
             raise JobError("the task has no credential; submit it with --access user")
         self._endpoints = os.environ["RAFTOS_ENDPOINTS"].split(",")
-        self._retry_s = RETRY_S + float(os.environ.get(LEASE_VARIABLE, "0"))
+        self._retry_s = retry_s or RETRY_S + float(os.environ.get(LEASE_VARIABLE, "0"))
         self._connection: HTTPConnection | None = None
 
     def query(self, name: str, /, **fields: object) -> Any:

@@ -10,13 +10,14 @@ SHA-256, and the manifest names every other file by its SHA-256, so the command 
 
 from __future__ import annotations
 
+import re
 import zlib
 from typing import Any, NotRequired, TypedDict
 
 PROGRAM = "raftos-job"
 FAILED = 125
 """The exit code of a launcher that failed."""
-JOBS_FOLDER = "/.jobs"
+JOBS_FOLDER, LOGS_FOLDER = "/.jobs", "logs"
 LAUNCHER_LABEL = "launcher"
 V2_LABEL = "launcher_v2"
 """The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
@@ -46,6 +47,8 @@ LEASE_VARIABLE, GRACE_VARIABLE = "RAFTOS_JOB_LEASE_S", "RAFTOS_JOB_GRACE_S"
 CONTAINER_VARIABLE = "RAFTOS_JOB_CONTAINER"
 WORK_FOLDER, OUTPUT_FOLDER, START_MARKER = "job", "output", ".raftos-started"
 """In the task's scratch directory."""
+LOGS_MARKER = ".raftos-keep-logs"
+"""Created in the scratch directory if the manifest has `keep_logs`, which the agent does not read."""
 LOST_MARKER = ".raftos-lost"
 """Created in the scratch directory before the stop signal, if the cause is the node and not the task."""
 CONTAINER_INPUTS, CONTAINER_OUTPUT = "/inputs", "/output"
@@ -99,6 +102,19 @@ class Manifest(TypedDict):
 
 def shard_of(item: str, shard_count: int) -> int:
     return zlib.crc32(item.encode()) % shard_count
+
+
+def escape(user: str) -> str:
+    """A user's name as one path component, without a `{}` that a node would replace."""
+    return re.sub(r"[/{%]|^\.(?=\.?$)", lambda found: f"%{ord(found[0]):02X}", user)
+
+
+def user_folder(user: str) -> str:
+    return f"{JOBS_FOLDER}/{escape(user)}"
+
+
+def logs_folder(user: str, task: str, attempt: int) -> str:
+    return f"{user_folder(user)}/{LOGS_FOLDER}/{task.partition('.')[0]}/{task}-{attempt}"
 
 
 def root_of(manifest_path: str) -> str:

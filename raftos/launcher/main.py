@@ -21,12 +21,13 @@ from raftos.launcher.checkpoint import Checkpoint
 from raftos.launcher.environment import install_packages, is_met_by_node, virtual_environment
 from raftos.launcher.fallback import add_node_libraries, differences
 from raftos.launcher.files import StagedFiles, listing_of
-from raftos.launcher.outputs import store_tree, warn_about_leftovers
+from raftos.launcher.outputs import store_logs, store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
 from raftos.launcher.project import extract_project, link_files
 from raftos.launcher.steps import fetch_step
 
 KILLED = 137
+LOGS_RETRY_S = 10.0
 MAX_RESULT_BYTES = 64 * 1024
 """Repeats `common/limits.py`, which is not in the launcher's archive. A test compares the two."""
 
@@ -41,7 +42,8 @@ def main() -> int:
 
 def launch(manifest_path: str, argv: list[str]) -> int:
     env, root = os.environ, layout.root_of(manifest_path)
-    api, in_container = Api(env.pop(layout.TOKEN_VARIABLE, None)), layout.CONTAINER_VARIABLE in env
+    token = env.pop(layout.TOKEN_VARIABLE, None)
+    api, in_container = Api(token), layout.CONTAINER_VARIABLE in env
     folder, _, sha256 = manifest_path.rpartition("/")
     staged = StagedFiles(api, folder)
     manifest: layout.Manifest = staged.read_json(sha256)
@@ -49,6 +51,8 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     work, output, logs = (
         result.with_name(name) for name in (layout.WORK_FOLDER, layout.OUTPUT_FOLDER, "logs")
     )
+    if manifest["keep_logs"]:
+        result.with_name(layout.LOGS_MARKER).touch()
     for directory in (work, output, logs):
         directory.mkdir(exist_ok=True)  # Secret files are there already.
     if in_container:  # The image may run as any user. The host's users cannot enter the parent.
@@ -81,17 +85,22 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     # A program that was killed may have been writing its checkpoint.
     checkpoint.stop(store=was_stopped if code == 0 else code > 0 and code != KILLED)
     attempt = f"{task}/{number}"
-    store_tree(api, logs, attempt, follow_links=not in_container)
-    if code == 0:
-        warn_about_leftovers(work, before)
-        store_tree(api, output, f"{attempt}/output", follow_links=not in_container)
-        if after and was_stopped:
-            api.upload(f"{attempt}/{layout.STOPPED_FILE}", BytesIO())
-        if after:  # Written last: it marks the step's task as complete after the task has expired.
-            api.upload(
-                f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result, follow_link=not in_container))
-            )
+    try:
+        if code == 0:
+            warn_about_leftovers(work, before)
+            _store_outputs(api, result, attempt, is_step=bool(after), was_stopped=was_stopped)
+    finally:  # The outputs get the room in a quota first.
+        store_logs(Api(token, LOGS_RETRY_S), logs, attempt, follow_links=not in_container)
     return code if code >= 0 else 128 - code
+
+
+def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_stopped: bool) -> None:
+    follow_links = layout.CONTAINER_VARIABLE not in os.environ
+    store_tree(api, result.with_name(layout.OUTPUT_FOLDER), f"{attempt}/output", follow_links=follow_links)
+    if is_step and was_stopped:
+        api.upload(f"{attempt}/{layout.STOPPED_FILE}", BytesIO())
+    if is_step:  # Written last: it marks the step's task as complete after the task has expired.
+        api.upload(f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result, follow_link=follow_links)))
 
 
 def _prepare_environment(

@@ -27,7 +27,7 @@ from raftos.agent.gpus import detect_gpus
 from raftos.agent.heartbeats import RETRY_S
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
-from raftos.agent.router import CallAgent, NodeRouter
+from raftos.agent.router import CallAgent, NodeRouter, ReadCopy
 from raftos.agent.settings import Settings, holder_of
 from raftos.agent.shutdown import is_node_ending, stop_remaining_tasks
 from raftos.agent.supervisor import cgroup_v1, containment
@@ -67,7 +67,13 @@ class LocalAgent:
     """
 
     def __init__(
-        self, config: Config, data: Path, access: Target, probe: LoadSampler, relay_call: CallAgent
+        self,
+        config: Config,
+        data: Path,
+        access: Target,
+        probe: LoadSampler,
+        relay_call: CallAgent,
+        read_copy: ReadCopy | None = None,
     ) -> None:
         endpoint = access.endpoints[0]
         others = tuple(voter.endpoint for voter in config.voters if voter.id != config.member_id)
@@ -82,7 +88,13 @@ class LocalAgent:
         settings = settings_of(config, data, endpoint, renewer_access)
         self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))
         self.router = NodeRouter(
-            config.name, self._agent, self._core, access, runs=config.tasks, relay_call=relay_call
+            config.name,
+            self._agent,
+            self._core,
+            access,
+            runs=config.tasks,
+            relay_call=relay_call,
+            read_copy=read_copy,
         )
         self.served = self.router.served
         """The handlers of the node RPCs, for the API to serve."""

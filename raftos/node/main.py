@@ -299,9 +299,10 @@ async def running(
         stack.callback(member.witness.close)
         authority = certificates.authorities_pem if certificates else ""
         access = own_access((member.endpoint,), secrets[0], authority)
-        own = LocalAgent(copies.without_originals(member), path, access, probe, member.agent_caller.run)
-        own.router.avoids = partial(copies.may_be_original, member, driver.takeover)
         files = _open_files(member, path / "files", access, key)
+        call, read_copy = member.agent_caller.run, files.task_output.read
+        own = LocalAgent(copies.without_originals(member), path, access, probe, call, read_copy)
+        own.router.avoids = partial(copies.may_be_original, member, driver.takeover)
         gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
         server = Server(app, listener, certificates.api if certificates else None)

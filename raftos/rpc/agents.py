@@ -217,6 +217,7 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         described("Variables from the leader, such as credentials. The agent never stores them."),
     ] = {}
     files: Annotated[dict[str, bytes], described("The contents of the spec's `secret_files`.")] = {}
+    keeps_logs: Annotated[bool, described("Send its output to `tasks.store_output`.")] = False
 
 
 class Stop(msgspec.Struct, frozen=True, omit_defaults=True):

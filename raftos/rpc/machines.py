@@ -39,7 +39,7 @@ class Piece(msgspec.Struct, frozen=True, omit_defaults=True):
     time_ms: Annotated[int, described("When it was written, by the node's clock.")]
     stream: Literal["stdout", "stderr", "gap"]
     data: bytes = b""
-    missing_bytes: Annotated[int, described("The length of a gap.")] = 0
+    missing_bytes: Annotated[int, described("The length of a gap; 0 if it is unknown.")] = 0
 
 
 class Output(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,9 +56,9 @@ class Output(msgspec.Struct, frozen=True, kw_only=True):
 class ReadLogs(Relayable, frozen=True, kw_only=True):
     """Read the output of a task's latest attempt, or of the given attempt.
 
-    Output is stored on the node that ran the attempt; the error is `unavailable` while that node is
-    unreachable. The first MiB and the last 15 MiB are retained, unless the spec sets another limit; a `gap`
-    marks discarded output.
+    Output is stored on the node that ran the attempt; without `keep_logs`, the error is `unavailable` while
+    that node is unreachable. The first MiB and the last 15 MiB are retained, unless the spec sets another
+    limit; a `gap` marks discarded output.
     """
 
     id: Annotated[str, described("The task: `812`, or `812.17` of an array.", minLength=1)]
@@ -81,6 +81,27 @@ class Logs(Output, frozen=True, kw_only=True):
 
 LOGS = Verb(
     name="tasks.logs", request=ReadLogs, answer=Logs, raises=(NotFound, Unavailable), patience_s=PATIENCE_S
+)
+
+
+class StoreOutput(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Append to the copy of an attempt's output in the file store. Only its node may send this."""
+
+    id: Annotated[str, described("The task.", minLength=1)]
+    attempt: Annotated[int, msgspec.Meta(ge=1)]
+    start: Annotated[int, msgspec.Meta(ge=0, lt=10**15, description="The position of the first piece.")]
+    pieces: list[Piece]
+    is_last: bool = False
+
+
+class StoredOutput(msgspec.Struct, frozen=True):
+    """The position up to which the output is stored."""
+
+    next: int
+
+
+STORE_OUTPUT = Verb(
+    name="tasks.store_output", request=StoreOutput, answer=StoredOutput, raises=(NotFound, LimitReached)
 )
 
 # Remote commands
@@ -231,4 +252,4 @@ STATS = Verb(
     patience_s=PATIENCE_S,
 )
 
-VERBS = (LOGS, EXECUTE, WRITE, READ, STOP, PROCESSES, STATS)
+VERBS = (LOGS, STORE_OUTPUT, EXECUTE, WRITE, READ, STOP, PROCESSES, STATS)

@@ -443,6 +443,7 @@ class HeartbeatTracker:
                 session=work.session,
                 environment=work.environment if level >= PRINCIPALS_SINCE else {},
                 files=work.files,
+                keeps_logs=work.keeps_logs,
             )
 
     def _head(self, task: int, together: int) -> str | None:

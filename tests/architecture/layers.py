@@ -58,7 +58,7 @@ MAY_IMPORT = {
     "api.http": {"config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors"},
     "files": {
         "common.timers", "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys",
-        "common.durable", "levels", "errors",
+        "common.durable", "levels", "errors", "backup.cipher", "launcher.layout",
     },
     "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.fast_path": {"scheduler", "member", "state"},

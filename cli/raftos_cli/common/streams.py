@@ -15,7 +15,7 @@ FAILED = 125
 def write_piece(piece: Piece) -> None:
     """Write and flush remote output to the matching local stream. Report lost output on stderr."""
     if piece.stream == "gap":
-        sys.stderr.write(f"\n[{piece.missing_bytes} bytes were not kept]\n")
+        sys.stderr.write(f"\n[{piece.missing_bytes or 'any further'} bytes were not kept]\n")
         sys.stderr.flush()
         return
     stream = sys.stdout if piece.stream == "stdout" else sys.stderr

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 Callback = Callable[..., Any]
 JOB_OPTIONS = ("project", "package", "extras", "groups", "module", "inputs", "exclude", "keep_logs")
 
+keep_logs_option = click.option(
+    "--keep-logs", is_flag=True, help="Copy the output to the file store, so that it outlives the node."
+)
 output_dir_option = click.option(
     "--output-dir",
     type=click.Path(),
@@ -33,7 +36,6 @@ def job_options(command: Callback) -> Callback:
         metavar="PATH",
         help="Send this file or directory; repeatable.",
     )
-    logs = click.option("--keep-logs", is_flag=True, help="Also store stdout and stderr in the file store.")
     project = click.option(
         "--project",
         type=click.Path(),
@@ -56,7 +58,7 @@ def job_options(command: Callback) -> Callback:
         )
         for name, text in (("extra", "extra of the project"), ("group", "dependency group too"))
     )
-    return project(package(extras(groups(module(inputs(exclude(logs(command))))))))
+    return project(package(extras(groups(module(inputs(exclude(keep_logs_option(command))))))))
 
 
 def _parse_need(ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | None:

@@ -76,7 +76,7 @@ async def _print(client: AsyncClient, printer: Printer, task: str, selection: Se
         async for piece in client.tasks.logs(task, tail=selection.tail, follow=selection.follow):
             if piece.stream == "gap":
                 printer.run.output.say(
-                    f"{task}: {piece.missing_bytes} bytes of older output are no longer kept."
+                    f"{task}: {piece.missing_bytes or 'any further'} bytes of output were not kept."
                 )
             elif piece.time_ms < (selection.since_ms or 0):
                 continue

@@ -18,7 +18,6 @@ from raftos_cli.task.submit import submit
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos.state.domains.tasks.spec import OnDisconnect
 
 _ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
 STATES = ("pending", "assigned", "running", "succeeded", "failed", "cancelled")
@@ -203,10 +202,12 @@ def retry(run: Invocation, id: str) -> None:
 @click.option(
     "--on-disconnect", type=click.Choice(("stop", "pause")), help="Stop or freeze a task when its lease ends."
 )
+@click.option("--keep-logs/--no-keep-logs", default=None, help="Copy output to the file store.")
 @pass_invocation
-def defaults(run: Invocation, on_disconnect: OnDisconnect | None) -> None:
+def defaults(run: Invocation, /, **given: Any) -> None:
     """Show or set the cluster's defaults for new tasks. Only admins may set them."""
     with run.client() as client:
-        tasks = client.tasks
-        current = tasks.set_defaults(on_disconnect=on_disconnect) if on_disconnect else tasks.defaults()
-    run.output.data(current, lambda: f"on-disconnect: {current.on_disconnect}")
+        is_change = any(value is not None for value in given.values())
+        current = client.tasks.set_defaults(**given) if is_change else client.tasks.defaults()
+    lines = [f"on-disconnect: {current.on_disconnect}", f"keep-logs: {'yes' if current.keep_logs else 'no'}"]
+    run.output.data(current, lambda: "\n".join(lines))

@@ -52,10 +52,12 @@ class Printer:
             self._separator = None if self._separator is None else ","
         elif piece.stream != "gap":
             write_piece(piece)
-        if piece.stream == "gap" and gap_is_error:
+        if piece.stream == "gap" and gap_is_error and not piece.missing_bytes:
+            self.fail(f"the output of {task} may be incomplete: its node left before storing the end")
+        elif piece.stream == "gap" and gap_is_error:
             self.fail(
                 f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (over the "
-                "output limit, evicted, the node's disk was full, or a backup was restored); "
+                "output limit, evicted, a disk or quota was full, or a backup was restored); "
                 "use --output-limit or `raftos fs put`"
             )
 

@@ -15,6 +15,7 @@ from raftos_cli.common.base import Invocation, pass_invocation
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED
+from raftos_cli.job.options import keep_logs_option
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, task_options
 
@@ -36,6 +37,7 @@ COMPARED_ITEMS = 1_000
     """,
 )
 @task_options("task", output_limit="Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]")
+@keep_logs_option
 @click.option("--wait", is_flag=True, help="Wait for the task, print its output and exit with its exit code.")
 @pass_invocation
 @click.pass_context
@@ -54,7 +56,9 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
             run.output.warn(warning)
     try:
         with run.client() as client:
-            submitted = client.tasks.submit(words, **arguments, large_output=wait)
+            submitted = client.tasks.submit(
+                words, **arguments, large_output=wait, keep_logs=options["keep_logs"]
+            )
             warn_of_unknown_node(run, client, options["node"])
             if options["key"] is not None and _differs(client, submitted.id, words, arguments):
                 run.output.warn(

@@ -5,7 +5,6 @@ A reused file that is older than a day gets a new version, which postpones its e
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -17,7 +16,8 @@ from raftos.client.files.upload import Progress
 from raftos.client.machines import AsyncMachines
 from raftos.client.tasks.output import gather
 from raftos.errors import Conflict, NotFound, RaftosError
-from raftos.launcher.layout import JOBS_FOLDER
+from raftos.launcher.layout import escape as escape
+from raftos.launcher.layout import user_folder
 from raftos.rpc.access import WHOAMI, WhoAmI
 
 DAY_MS = 86_400_000
@@ -35,7 +35,7 @@ class JobStore:
         return self._user
 
     async def root(self) -> str:
-        return f"{JOBS_FOLDER}/{escape(await self.user())}"
+        return user_folder(await self.user())
 
     async def folder(self) -> str:
         return f"{await self.root()}/staged"
@@ -89,11 +89,6 @@ class JobStore:
                 await self._files.cp(path, path)
             return stored.sha256 == sha256
         return False
-
-
-def escape(user: str) -> str:
-    """A user's name as one path component, without a `{}` that a node would replace."""
-    return re.sub(r"[/{%]|^\.(?=\.?$)", lambda found: f"%{ord(found[0]):02X}", user)
 
 
 def _is_recent(time_ms: int) -> bool:

@@ -111,6 +111,7 @@ class AsyncTasks:
         stop_target: StopTarget | None = None,
         name: str | None = None,
         on_disconnect: OnDisconnect | None = None,
+        keep_logs: bool = False,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -128,6 +129,7 @@ class AsyncTasks:
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
         the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
+        `keep_logs` copies the output to the file store, so that it outlives the node; it needs level 8.
 
         In a script of `sh -c`, items with shell syntax are quoted, unless `quote` is `always` or `never`.
         `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
@@ -150,7 +152,8 @@ class AsyncTasks:
             argv = compile_command(
                 argv, items, **{name: given[name] for name in ("quote", "placeholders", "replace")}
             )
-        spec = finished(build_spec("task", Spec(tuple(argv), large_output=given["large_output"]), given))
+        base = Spec(tuple(argv), large_output=given["large_output"], keep_logs=given["keep_logs"])
+        spec = finished(build_spec("task", base, given))
         parts = _parts(count, items, together or 1)
         queueing = given["key"], given["priority"], given["parallel"]
         command = Submit(spec, *parts[0], len(parts) > 1, *queueing, together, tuple(given["after"]))
@@ -443,9 +446,13 @@ class AsyncTasks:
         """The cluster's defaults for task options."""
         return await self._core.query(GetDefaults(), TaskDefaults)
 
-    async def set_defaults(self, *, on_disconnect: OnDisconnect) -> TaskDefaults:
-        """Set the defaults for tasks submitted from now on; admins only. Raises NotEnabled below level 6."""
-        return await self._core.command(SetDefaults(on_disconnect), TaskDefaults)
+    async def set_defaults(
+        self, *, on_disconnect: OnDisconnect | None = None, keep_logs: bool | None = None
+    ) -> TaskDefaults:
+        """Set the given defaults for tasks submitted from now on; admins only. Raises NotEnabled."""
+        given: dict[str, Any] = {"on_disconnect": on_disconnect, "keep_logs": keep_logs}
+        command = SetDefaults(**{name: value for name, value in given.items() if value is not None})
+        return await self._core.command(command, TaskDefaults)
 
     async def output(
         self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False
@@ -453,7 +460,7 @@ class AsyncTasks:
         """Read a task's output in batches of pieces; with `follow`, until the attempt finishes.
 
         Output is stored on the node that ran the attempt, up to its output limit. `tail` starts with the last
-        N lines. Raises NotFound, Unavailable (the node is unreachable).
+        N lines. Raises NotFound, Unavailable (the node is unreachable, and there is no copy).
         """
         after, ended = 0, False
         while not ended:

@@ -157,7 +157,9 @@ class OutputReader:
         except NotFound as error:
             return MissingOutput(error.message)
         except Unavailable:
-            missing = MissingOutput(f"it is stored on {task.node}, which cannot be reached")
+            missing = MissingOutput(
+                f"it is stored on {task.node}, which cannot be reached; --keep-logs stores a copy"
+            )
             if task.state in ENDED:
                 self._outages[task.node] = self._core.open_pool().clock.wall_ms(), missing
             return missing

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from raftos.errors import Denied, NotFound
+from raftos.launcher import layout
 from raftos.rpc.base import Identity
 from raftos.state.domains import tasks
 from raftos.state.domains.access import Origin, principals
@@ -19,8 +20,10 @@ from raftos.state.domains.tasks.spec import NUMBER_BITS, check_id
 from raftos.state.limits import MAX_COLUMN, shown
 
 
-def check_submitter(who: Identity, _request: object) -> None:
+def check_submitter(who: Identity, request: object) -> None:
     who.grants.require("write", "tasks")
+    if isinstance(request, tasks.Submit) and request.spec.keep_logs:
+        who.grants.require("write", "files", f"{layout.user_folder(who.name)}/{layout.LOGS_FOLDER}")
 
 
 def check_owner(db: sqlite3.Connection, who: Identity, request: Any) -> None:

@@ -99,6 +99,16 @@ async def cluster(tmp_path, monkeypatch):
         yield Ann(api, monkeypatch)
 
 
+@pytest.mark.slow
+async def test_copy_of_output_expires_with_its_task(tmp_path, monkeypatch):
+    async with cluster(tmp_path, monkeypatch) as ann:
+        job = await ann.submit()
+        await ann.write(f"logs/{job}/{job}-1/{1:015}", "logs/notes/a")
+        assert await ann.left_after(9) == ann.paths
+        await ann.end(job)
+        assert await ann.left_after(3) == {"logs/notes/a"}
+
+
 @pytest.mark.parametrize("count", [None, 3])
 @pytest.mark.slow
 async def test_long_job_keeps_its_files_for_a_week_after_its_end(tmp_path, monkeypatch, count):

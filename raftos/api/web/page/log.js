@@ -27,9 +27,8 @@ const encoder = new TextEncoder();
 function bytesOf(piece) {
   if (piece.data_base64) return Uint8Array.from(atob(piece.data_base64), (letter) => letter.charCodeAt(0));
   const isGap = piece.stream === "gap";
-  return encoder.encode(
-    isGap ? `\n… ${number(piece.missing_bytes)} bytes were discarded …\n` : (piece.data ?? ""),
-  );
+  const amount = piece.missing_bytes ? number(piece.missing_bytes) : "any further";
+  return encoder.encode(isGap ? `\n… ${amount} bytes were discarded …\n` : (piece.data ?? ""));
 }
 
 /** Passes the lines that contain `text` to a terminal. A line may be split between pieces. */

@@ -20,7 +20,7 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.admission import Admission
-from raftos.state.domains.tasks.defaults import PAUSES
+from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES
 from raftos.state.domains.tasks.drivers import inherits_uid
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
@@ -144,6 +144,7 @@ def apply_submit(
         command.name or "",
         _pauses(spec, context),
         origin is not None and context.level >= DRIVER_UID_SINCE and inherits_uid(db, command, origin),
+        keeps_logs=spec.keep_logs or bool(context.counts.get(KEEPS_LOGS)),
     )
     blob = encode_compact(kept)
     counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)

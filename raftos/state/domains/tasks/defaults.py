@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable
+
+from msgspec import UNSET
 
 from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
@@ -10,13 +13,20 @@ from raftos.state.domains.tasks.types import GetDefaults, SetDefaults, TaskDefau
 
 PAUSES = "tasks.pauses"
 """The tally that is 1 while the default of `on_disconnect` is `pause`."""
+KEEPS_LOGS = "tasks.keeps_logs"
 
 
 def apply_set_defaults(_db: sqlite3.Connection, command: SetDefaults, context: Context) -> Result:
-    context.counts[PAUSES] = int(command.on_disconnect == "pause")
-    return Ok(TaskDefaults(command.on_disconnect))
+    if command.on_disconnect is not UNSET:
+        context.counts[PAUSES] = int(command.on_disconnect == "pause")
+    if command.keep_logs is not UNSET:
+        context.counts[KEEPS_LOGS] = int(command.keep_logs)
+    return Ok(_defaults(context.counts.get))
 
 
 def get_defaults(db: sqlite3.Connection, _query: GetDefaults) -> TaskDefaults:
-    pauses = db.execute("SELECT 1 FROM tallies WHERE name = ? AND value", (PAUSES,)).fetchone()
-    return TaskDefaults("pause" if pauses else "stop")
+    return _defaults(dict(db.execute("SELECT name, value FROM tallies")).get)
+
+
+def _defaults(tally: Callable[[str], int | None]) -> TaskDefaults:
+    return TaskDefaults("pause" if tally(PAUSES) else "stop", keep_logs=bool(tally(KEEPS_LOGS)))

@@ -5,7 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import ENDED_DEPENDENCIES_SINCE, PAUSE_SINCE, QUEUE_COUNTS_SINCE, TASKS_SINCE
+from raftos.levels import (
+    ENDED_DEPENDENCIES_SINCE,
+    KEEP_LOGS_SINCE,
+    PAUSE_SINCE,
+    QUEUE_COUNTS_SINCE,
+    TASKS_SINCE,
+)
 from raftos.state.domain import Domain
 from raftos.state.domains.tasks.apply import (
     apply_assign,
@@ -18,7 +24,7 @@ from raftos.state.domains.tasks.apply import (
     apply_submit,
 )
 from raftos.state.domains.tasks.assign_new import AssignNew, apply_assign_new
-from raftos.state.domains.tasks.defaults import PAUSES, apply_set_defaults, get_defaults
+from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, apply_set_defaults, get_defaults
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
@@ -229,7 +235,11 @@ DOMAIN = Domain(
         TasksReturned,
         TasksEnded,
     ),
-    tallies={KEPT: Tally(MAX_KEPT, TASKS_SINCE), PAUSES: Tally(since=PAUSE_SINCE)},
+    tallies={
+        KEPT: Tally(MAX_KEPT, TASKS_SINCE),
+        PAUSES: Tally(since=PAUSE_SINCE),
+        KEEPS_LOGS: Tally(since=KEEP_LOGS_SINCE),
+    },
     kept_bytes=kept_bytes,
     grows={Submit: lambda _: True, Extend: lambda _: True},
     due=due,

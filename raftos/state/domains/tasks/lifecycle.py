@@ -112,6 +112,8 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     """By its spec or by the cluster's default. Only the former excludes nodes that cannot pause."""
     inherits_uid: bool = False
     """It runs under its owner's own uid, although a task submitted it (`drivers.py`)."""
+    keeps_logs: bool = False
+    """By its spec or by the default. Only the former excludes older nodes."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -449,6 +449,7 @@ class Work(msgspec.Struct, frozen=True):
     files: dict[str, bytes] = {}
     """The contents of its secret files, which the leader fills in too."""
     inherits_uid: bool = False
+    keeps_logs: bool = False
 
     @property
     def account_origin(self) -> Origin | None:
@@ -486,6 +487,7 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
                 kept.service,
                 kept.session,
                 inherits_uid=kept.inherits_uid,
+                keeps_logs=kept.keeps_logs,
             )
     return found
 

@@ -20,6 +20,7 @@ from raftos.common.limits import MAX_RESULT_BYTES as MAX_RESULT_BYTES
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import (
     CONTAINERS_SINCE,
+    KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
     PAUSE_SINCE,
     PRINCIPALS_SINCE,
@@ -236,6 +237,9 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("Whether an attempt is stopped or frozen when its lease ends; see `tasks.defaults`."),
         since(PAUSE_SINCE),
     ] = None
+    keep_logs: Annotated[
+        bool, described("Copy its output to the file store, to outlive its node."), since(KEEP_LOGS_SINCE)
+    ] = False
 
     @property
     def has_launcher_token(self) -> bool:

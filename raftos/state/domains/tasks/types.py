@@ -21,10 +21,13 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import NAMES_SINCE, PAUSE_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
+from raftos.state.domains.tasks.default_types import GetDefaults as GetDefaults
+from raftos.state.domains.tasks.default_types import SetDefaults as SetDefaults
+from raftos.state.domains.tasks.default_types import TaskDefaults as TaskDefaults
 from raftos.state.domains.tasks.list_types import Kind as Kind
 from raftos.state.domains.tasks.list_types import List as List
 from raftos.state.domains.tasks.list_types import ListSubmissions as ListSubmissions
@@ -40,7 +43,6 @@ from raftos.state.domains.tasks.spec import (
     MAX_PRIORITY,
     MAX_TEXT_BYTES,
     Id,
-    OnDisconnect,
     Spec,
     check_id,
     check_items,
@@ -466,24 +468,6 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     commit: str | msgspec.UnsetType = msgspec.UNSET
     kind: Kind = "task"
     name: str = ""
-
-
-# The cluster's defaults
-
-
-class SetDefaults(Command, frozen=True, tag="tasks.set_defaults"):
-    """Set the defaults for the tasks that are submitted from now on."""
-
-    since: ClassVar[int] = PAUSE_SINCE
-    on_disconnect: Annotated[OnDisconnect, described("What happens to an attempt when its lease ends.")]
-
-
-class GetDefaults(Query, frozen=True, tag="tasks.defaults"):
-    """The cluster's defaults for task options."""
-
-
-class TaskDefaults(msgspec.Struct, frozen=True):
-    on_disconnect: str
 
 
 # Events. One event can cover many tasks. Watchers filter by an event's first field: the node name for

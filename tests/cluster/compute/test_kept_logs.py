@@ -1,0 +1,212 @@
+"""`--keep-logs`: the output of tasks on real agents that are then killed or removed."""
+
+import json
+import random
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from raftos.agent.teardown import stop_tasks
+from raftos.errors import Denied, NotFound
+from raftos.security import keys
+from tests.cluster.compute.test_agent_restarts import Node, kill
+from tests.cluster.harness.agents import client_of_token, needs_root, new_token
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.compat.releases import build
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("cluster"), 3) as made:
+        made.start()
+        made.wait_registered()
+        yield made
+
+
+class Spot(Node):
+    def __init__(self, cluster, folder, stack, **options):
+        super().__init__(cluster, folder, stack)
+        self.cluster, self.daemon = cluster, self.start(variables={}, **options)
+        wait_until("it has joined", lambda: self.name in [each.name for each in self.client.machines.list()])
+
+    def run(self, script, client=None, **options):
+        return (
+            (client or self.client)
+            .tasks.submit(["sh", "-c", script], where={"node": self.name}, **options)
+            .id
+        )
+
+    def kill(self):
+        kill(self.daemon)
+        stop_tasks(self.folder / "original/data")
+
+    def remove(self):
+        self.kill()
+        wait_until(
+            "it is removed", lambda: self.cluster.cli("node", "remove", self.name, "--yes").exit_code == 0
+        )
+
+    def stored(self, task, owner="admin"):
+        with suppress(NotFound):
+            return list(self.client.files.ls(f"/.jobs/{owner}/logs/{task}/{task}-1"))
+        return []
+
+
+@pytest.fixture
+def spot(cluster, tmp_path):
+    with ExitStack() as stack:
+        yield Spot(cluster, tmp_path, stack)
+
+
+def output(client, task, **options):
+    return b"".join(piece.data for piece in client.tasks.logs(task, **options))
+
+
+def test_output_outlives_a_removed_agent(cluster, spot, tmp_path):
+    ok, binary = ("--node", spot.name, "--keep-logs"), random.Random(1).randbytes(3_000_000)
+    code = "import random, sys; sys.stdout.buffer.write(random.Random(1).randbytes(3_000_000))"
+
+    def submit(script, *options):
+        return cluster.cli("task", "submit", *ok, *options, "--", "sh", "-c", script).stdout.strip()
+
+    small, silent, large = (
+        submit("seq 5; echo oops >&2"),
+        submit("true"),
+        submit(f"/usr/bin/python3 -c '{code}'"),
+    )
+    retried = submit("echo try $RAFTOS_TASK_ATTEMPT; [ $RAFTOS_TASK_ATTEMPT = 2 ]", "--retries", "1")
+    array, plain = (
+        submit("[ $RAFTOS_TASK_INDEX = 1 ] || echo $RAFTOS_TASK_INDEX", "--count", "70"),
+        spot.run("echo x"),
+    )
+    (tmp_path / "job.sh").write_text("echo from the job")
+    job = json.loads(cluster.cli("run", str(tmp_path / "job.sh"), *ok, "-d", "-o", "json").stdout)["id"]
+    tasks = (small, silent, large, retried, array, plain, job)
+    assert {spot.client.tasks.wait(each).state for each in tasks} == {"succeeded"}
+    spot.remove()
+
+    def logs(*arguments):
+        ran = cluster.cli(*arguments)
+        assert ran.exit_code == 0, ran.stderr
+        return ran.stdout
+
+    assert (logs("logs", small), cluster.cli("logs", small).stderr) == ("1\n2\n3\n4\n5\n", "oops\n")
+    assert logs("task", "logs", small, "-f") == "1\n2\n3\n4\n5\n"
+    assert logs("logs", silent) == ""
+    assert (logs("logs", retried), logs("logs", retried, "--previous")) == ("try 2\n", "try 1\n")
+    assert logs("logs", array).split() == ["0", *map(str, range(2, 70))]
+    assert logs("run", "--attach", job) == "from the job\n"
+    assert spot.client.files.cat(f"/.jobs/admin/runs/{job}/{job}/1/stdout") == b"from the job\n"
+    assert output(spot.client, large) == binary
+    assert b"".join(getattr(each, "data", b"") for each in spot.client.tasks.collect(large)) == binary
+    for lines in (0, 1, 3, 5_000, 10**6):
+        expected = binary[:-1].split(b"\n")[-lines:] if lines else None
+        assert output(spot.client, large, tail=lines) == (
+            b"\n".join(expected) + binary[-1:] if lines else b""
+        )
+    missing = cluster.cli("logs", plain)
+    assert (missing.exit_code, "--keep-logs" in missing.stderr) == (3, True)
+
+
+def test_output_of_a_running_task_outlives_a_killed_agent(cluster, spot):
+    script = "echo one; sleep 3; echo two; sleep 600"
+    task, plain = spot.run(script, keep_logs=True, losses=0, cpu=0.1), spot.run(script, losses=0, cpu=0.1)
+    wait_until("both lines are merged", lambda: [int(each.name) for each in spot.stored(task)] == [8])
+    spot.kill()
+    assert spot.client.tasks.wait(task).state == "failed"
+    for arguments in (("logs", task), ("logs", task, "-f")):
+        ran = cluster.cli(*arguments)
+        assert (ran.exit_code, ran.stdout, "may be incomplete" in ran.stderr) == (1, "one\ntwo\n", True), (
+            ran.stderr
+        )
+    missing = cluster.cli("logs", plain)
+    assert (missing.exit_code, "--keep-logs" in missing.stderr) == (5, True)
+
+
+def test_restarted_agent_continues_the_copy_and_drops_the_middle(spot):
+    task = spot.run(
+        "for n in 1 2; do head -c 12000000 /dev/zero; sleep 8; done; echo end",
+        keep_logs=True,
+        lost_after_s=60,
+    )
+    wait_until(
+        "the first half is stored", lambda: any(int(each.name) == 12_000_000 for each in spot.stored(task))
+    )
+    kill(spot.daemon)
+    spot.daemon = spot.start(variables={})
+    assert spot.client.tasks.wait(task).attempt == 1
+    spot.remove()
+    pieces = list(spot.client.tasks.logs(task))
+    assert sum(len(each.data) + each.missing_bytes for each in pieces) == 24_000_004
+    assert [each.stream for each in (pieces[0], pieces[-1])] == ["stdout", "stdout"]
+    assert 17 << 20 < sum(each.size_bytes for each in spot.stored(task)) < 20 << 20
+
+
+def test_default_is_private_and_needs_a_grant(cluster, spot):
+    grants = {"ann": ("--write", "files:/.jobs/{user}"), "bob": ("--read", "files:/")}
+    with ExitStack() as stack:
+        tokens = {name: new_token(cluster, name) for name in grants}
+        ann, bob = (stack.enter_context(client_of_token(cluster, each)) for each in tokens.values())
+        for name, grant in grants.items():
+            assert cluster.cli("policy", "set", name, "--write", "tasks", *grant).exit_code == 0
+            assert cluster.cli("policy", "attach", name, f"token:{keys.read(tokens[name]).id}").exit_code == 0
+        with pytest.raises(Denied):
+            spot.run("true", bob, keep_logs=True)
+        assert "keep-logs: yes" in cluster.cli("task", "defaults", "--keep-logs").stdout
+        assert spot.client.tasks.set_defaults(on_disconnect="stop").keep_logs
+        hers, his = spot.run("echo private", ann), spot.run("echo unkept", bob)
+        assert "keep-logs: no" in cluster.cli("task", "defaults", "--no-keep-logs").stdout
+        assert {spot.client.tasks.wait(each).state for each in (hers, his)} == {"succeeded"}
+        spot.remove()
+        assert output(ann, hers) == b"private\n"
+        with pytest.raises(NotFound):
+            output(bob, hers)
+        [part] = spot.stored(hers, "ann")
+        assert b"private" not in bob.files.cat(f"/.jobs/ann/logs/{hers}/{hers}-1/{part.name}")
+        assert spot.stored(his, "bob") == []
+        assert [each.missing_bytes for each in bob.tasks.logs(his)] == [7]
+
+
+def test_full_quota_fails_no_task_and_the_gap_is_reported(cluster, spot, tmp_path):
+    (tmp_path / "job.sh").write_text("head -c 2000000 /dev/zero")
+    spot.client.files.mkdir("/.jobs/carl")
+    spot.client.files.set("/.jobs/carl", quota_bytes=1_000_000)
+    with client_of_token(cluster, new_token(cluster, "carl")) as carl:
+        job = carl.jobs.submit(tmp_path / "job.sh", keep_logs=True, where={"node": spot.name}).id
+        assert carl.tasks.wait(job).state == "succeeded"
+        assert b"not stored" in output(carl, job, tail=1)
+    spot.remove()
+    ran = cluster.cli("logs", job)
+    assert (ran.exit_code, "is incomplete" in ran.stderr) == (1, True)
+    assert 0 < len(ran.stdout) < 1_000_000
+
+
+def test_lost_quorum_fails_no_task_and_the_copy_is_completed_later(cluster, spot):
+    task = spot.run("echo before; sleep 6; echo during", keep_logs=True, lost_after_s=120)
+    wait_until("the first line is stored", lambda: bool(spot.stored(task)))
+    cluster.kill(*cluster.members[1:])
+    log = spot.folder / "original.log"
+    wait_until("an upload fails", lambda: "cannot store task output" in log.read_text(), 60)
+    cluster.start(*cluster.members[1:])
+    assert (spot.client.tasks.wait(task).state, spot.client.tasks.show(task).attempt) == ("succeeded", 1)
+    wait_until(
+        "the copy is complete", lambda: any(each.name.endswith("last") for each in spot.stored(task)), 60
+    )
+    spot.remove()
+    assert output(spot.client, task) == b"before\nduring\n"
+
+
+def test_released_agent_runs_jobs_and_tasks_with_the_default(cluster, tmp_path):
+    (tmp_path / "job.sh").write_text("echo old")
+    with ExitStack() as stack:
+        spot = Spot(cluster, tmp_path, stack, release=build("b8464b4", tmp_path / "old"))
+        spot.client.tasks.set_defaults(keep_logs=True)
+        task = spot.run("echo old")
+        spot.client.tasks.set_defaults(keep_logs=False)
+        job = spot.client.jobs.submit(tmp_path / "job.sh", keep_logs=True, where={"node": spot.name}).id
+        for each in (task, job):
+            assert (spot.client.tasks.wait(each).state, output(spot.client, each)) == ("succeeded", b"old\n")
+        spot.remove()
+        assert f"/.jobs/admin/runs/{job}/{job}/1/stdout" in cluster.cli("logs", job).stderr
