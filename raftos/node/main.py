@@ -240,6 +240,11 @@ async def run(
     return stop.is_set()
 
 
+def _local_agent(member: Member, path: Path, access: Target, probe: LoadSampler, files: Files) -> LocalAgent:
+    config = copies.without_originals(member)
+    return LocalAgent(config, path, access, probe, member.agent_caller.run, files.task_output.read)
+
+
 def _open_files(member: Member, folder: Path, access: Target, key: bytes | None) -> Files:
     """Open the member's file store. Raises StartupError if the disk is full or failing."""
     try:
@@ -300,8 +305,7 @@ async def running(
         authority = certificates.authorities_pem if certificates else ""
         access = own_access((member.endpoint,), secrets[0], authority)
         files = _open_files(member, path / "files", access, key)
-        call, read_copy = member.agent_caller.run, files.task_output.read
-        own = LocalAgent(copies.without_originals(member), path, access, probe, call, read_copy)
+        own = _local_agent(member, path, access, probe, files)
         own.router.avoids = partial(copies.may_be_original, member, driver.takeover)
         gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)

@@ -168,6 +168,7 @@ ADD_ON_EXCEPTIONS = {
     },
     ("member/member.py", "secrets"): "handlers, policies and the scheduler share the member's cipher",
     ("member/policy/files.py", "mount"): "an inode is authorized by the rules for its file's path",
+    ("member/policy/tasks.py", "jobs"): "a task's output is copied to its owner's folder for jobs",
     ("member/policy/tasks.py", "sessions"): "a session is a task, and is listed by the same rule",
     ("scheduler/environment.py", "jobs"): "the launcher names the variable for a task's token",
     ("scheduler/environment.py", "secrets"): "secrets are decrypted only when an assignment is sent",

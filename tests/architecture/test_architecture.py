@@ -34,6 +34,7 @@ LONGEST_FILE_LINES = 600
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
     "blocks", "spec", "instance", "settings", "list_types", "attribute_types", "bucket_types", "chunk_types",
+    "default_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
     "chunk_sizes", "contents", "history", "charges", "retention", "purge", "metering", "admission",
@@ -307,6 +308,7 @@ def test_clients_load_only_type_definitions() -> None:
         "settings",
         "grants",
         "limit_types",
+        "default_types",
         "list_types",
         "policy_types",
         "user_types",

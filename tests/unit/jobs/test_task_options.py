@@ -36,6 +36,7 @@ def test_jobs_declare_the_options_that_they_pass_on():
 def test_every_spec_field_has_an_option():
     assert {option.field for option in OPTIONS} - {None} == {*Spec.__struct_fields__} - {
         "argv",
+        "keep_logs",  # Jobs, services, triggers and steps have it in their manifest.
         "large_output",
         "launcher_token",
     }

@@ -7,7 +7,6 @@ from typing import Annotated, ClassVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from raftos.errors import InvalidInput
 from raftos.levels import KEEP_LOGS_SINCE, PAUSE_SINCE
 from raftos.state import features
 from raftos.state.command import Command, Query, described
@@ -25,9 +24,8 @@ class SetDefaults(Command, frozen=True, tag="tasks.set_defaults"):
         bool | UnsetType, described("Copy output to the file store."), features.since(KEEP_LOGS_SINCE)
     ] = UNSET
 
-    def validate(self) -> None:
-        if self == SetDefaults():
-            raise InvalidInput("name a default to set")
+    def value_level(self) -> int:
+        return KEEP_LOGS_SINCE if self.on_disconnect is UNSET else PAUSE_SINCE
 
 
 class GetDefaults(Query, frozen=True, tag="tasks.defaults"):
