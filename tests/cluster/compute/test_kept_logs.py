@@ -159,6 +159,9 @@ def test_default_is_private_and_needs_a_grant(cluster, spot):
         hers, his = spot.run("echo private", ann), spot.run("echo unkept", bob)
         assert "keep-logs: no" in cluster.cli("task", "defaults", "--no-keep-logs").stdout
         assert {spot.client.tasks.wait(each).state for each in (hers, his)} == {"succeeded"}
+        other = {"Authorization": f"Bearer {new_token(cluster, 'other', 'agent')}"}
+        part = json.dumps({"id": hers, "attempt": 1, "start": 8, "pieces": []}).encode()
+        assert cluster.request(cluster.members[0], "/v1/tasks/store_output", part, other).status == 403
         spot.remove()
         assert output(ann, hers) == b"private\n"
         with pytest.raises(NotFound):

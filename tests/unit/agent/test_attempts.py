@@ -86,6 +86,19 @@ def test_queued_task_is_returned_after_a_second() -> None:
     assert ends == (Ended("2", 1, 0), Ended("4", 1, started=False))
 
 
+def test_withheld_end_frees_its_capacity_but_is_reported_later() -> None:
+    attempts, executor = make_attempts()
+    tasks = (assigned("1", cpu=2_000), assigned("2"))
+    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
+    attempts.on_ended("1-1", Ended("1", 1, 0))
+    attempts.withheld.add("1-1")
+    attempts.start_ready(10.5)
+    assert executor.done[-1][:2] == ("start", "2-1")
+    assert attempts.report() == ((Attempt("2", 1), Attempt("1", 1)), (), ())
+    attempts.withheld.clear()
+    assert attempts.report() == ((Attempt("2", 1),), (), (Ended("1", 1, 0),))
+
+
 def test_task_stopped_while_waiting_never_starts() -> None:
     """The end of a cancelled attempt is reported until the leader acknowledges it."""
     attempts, executor = make_attempts()
