@@ -109,12 +109,12 @@ def main() -> None:
             release.cli("dev", "start", "--detach", home=folder / "old")
             new.start()
             release.cli("kv", "put", "first", "1", home=folder / "old")
-            get = ("kv", "get", "first")
-            starts = [
-                timed(lambda: new.cli(*get)) / timed(lambda: release.cli(*get, home=folder / "old"))
-                for _ in range(ROUNDS)
-            ]
-            print(f"`raftos kv get`: {median(starts):.2f} x the time of {arguments.commit}")
+            for words in (("kv", "get", "first"), ("status",), ("task", "ls")):
+                now, before = partial(new.cli, *words), partial(release.cli, *words, home=folder / "old")
+                starts = [timed(now) / timed(before) for _ in range(4 * ROUNDS)]
+                print(
+                    f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {arguments.commit}"
+                )
             for what in arguments.only or MEASURES:
                 measure, ratios = MEASURES[what], []
                 for number in range(arguments.rounds):

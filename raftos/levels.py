@@ -44,6 +44,7 @@ never falls.
 |       |         | a retry waits for dependencies and restarts whole groups                          |
 |       |         | request ids from a wall clock                                                     |
 |       |         | `keep_logs` of tasks, and its cluster-wide default                                |
+|       |         | `files.remove` checks `expect_version` on a folder                                |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -337,6 +338,9 @@ WHOLE_RETRY_SINCE = 8
 
 KEEP_LOGS_SINCE = 8
 """Any task can have its output copied to the file store, also by default."""
+
+FOLDER_CONDITION_SINCE = 8
+"""`files.remove` rejects a folder if it expects a file's version."""
 
 
 def unknown(level: int) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,9 @@ def _config_file(data_dir: Path | None, config: Path | None) -> Path:
     return file
 
 
+file_option = partial(click.option, type=click.Path(readable=False), metavar="FILE")
+
+
 @encryption.command(
     "enable",
     examples="""
@@ -54,7 +58,7 @@ def _config_file(data_dir: Path | None, config: Path | None) -> Path:
         raftos encryption enable --new-data-key
     """,
 )
-@click.option("--key-file", metavar="FILE", help="A file with the key: 32 bytes as hex or base64.")
+@file_option("--key-file", help="A file with the key: 32 bytes as hex or base64.")
 @click.option("--key-command", metavar="COMMAND", help="A shell command that prints the key.")
 @click.option("--new-data-key", is_flag=True, help="Re-encrypt an encrypted node with a new data key.")
 @node_options
@@ -83,9 +87,9 @@ def enable(
 
 
 @encryption.command("rotate", examples="raftos encryption rotate --new-key-file /run/keys/raftos-2")
-@click.option("--new-key-file", metavar="FILE", help="A file with the new key.")
+@file_option("--new-key-file", help="A file with the new key.")
 @click.option("--new-key-command", metavar="COMMAND", help="A shell command that prints the new key.")
-@click.option("--key-file", metavar="FILE", help="A file with the current key, if it has moved.")
+@file_option("--key-file", help="A file with the current key, if it has moved.")
 @click.option("--key-command", metavar="COMMAND", help="A shell command that prints the current key.")
 @node_options
 @pass_invocation

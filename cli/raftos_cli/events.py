@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.follow import Revision, read_updates, timestamp
+from raftos_cli.common.follow import Revision, Time, read_since, timestamp
 from raftos_cli.common.output import one_line
 
 if TYPE_CHECKING:
@@ -23,15 +23,15 @@ DEFAULT_SINCE = -20
     examples="""
         raftos events
         raftos events -f --topic kv --prefix config/
-        raftos events --since 0 -o json
+        raftos events --since 1h -o json
     """,
 )
 @click.option(
     "--since",
     type=Revision(),
     default=DEFAULT_SINCE,
-    metavar="REV",
-    help="Start after this revision; -N: the last N revisions.  [default: -20]",
+    metavar="REV|TIME",
+    help="Start after this revision, or at this time; 0: all retained, -N: the last N.  [default: -20]",
 )
 @click.option("-f", "--follow", is_flag=True, help="Follow new events until Ctrl-C.")
 @click.option(
@@ -46,7 +46,7 @@ DEFAULT_SINCE = -20
     "--prefix", type=Text(), default="", metavar="P", help="Show only events whose subject starts with P."
 )
 @pass_invocation
-def events(run: Invocation, since: int, follow: bool, topics: tuple[str, ...], prefix: str) -> None:
+def events(run: Invocation, since: int | Time, follow: bool, topics: tuple[str, ...], prefix: str) -> None:
     """Print cluster events, one per line.
 
     Each line has the revision, time, type, subject and other fields; in JSON it is one object. With --follow
@@ -56,16 +56,16 @@ def events(run: Invocation, since: int, follow: bool, topics: tuple[str, ...], p
     from raftos.client.following import Bookmark
 
     give_up_s = None if follow else run.timeout_s
-    with (
-        run.client() as client,
-        client.events(topics, prefix=prefix, since=since, give_up_s=give_up_s) as stream,
-    ):
-        for updates in read_updates(run, stream):
-            for item in updates:
-                if not isinstance(item, Bookmark):
-                    _print(run, item)
-                elif not follow:
-                    return
+    with run.client() as client:
+        for item in read_since(
+            run,
+            lambda revision: client.events(topics, prefix=prefix, since=revision, give_up_s=give_up_s),
+            since or Time(0),
+        ):
+            if not isinstance(item, Bookmark):
+                _print(run, item)
+            elif not follow:
+                return
 
 
 def _print(run: Invocation, event: Event) -> None:

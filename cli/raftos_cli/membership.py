@@ -190,6 +190,7 @@ def join(
 
 @click.command(
     "leave",
+    waits=True,
     cls=Command,
     examples="""
         raftos leave
@@ -224,7 +225,7 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
     endpoints = [*access.endpoints, *(endpoint for each in known for endpoint in each.endpoints)]
     with Client(endpoints, token=access.token, timeout_s=run.chosen_timeout_s or LEAVE_TIMEOUT_S) as client:
-        remove_member(run, client, config.member_id, force=force)
+        remove_member(run, client, config.member_id, force=force, timeout_s=run.wait_timeout_s)
     deadline = time.monotonic() + LEAVE_TIMEOUT_S
     while home.is_in_use() and time.monotonic() < deadline:
         time.sleep(POLL_S)

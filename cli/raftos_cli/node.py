@@ -12,7 +12,6 @@ import click
 from raftos.errors import REJOIN_ADVICE, Denied, InvalidInput, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.common.deadline import wait_timeout_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.removal import remove_member
@@ -140,6 +139,7 @@ def promote(run: Invocation, name: str) -> None:
 
 @node.command(
     "remove",
+    waits=True,
     examples="""
         raftos node remove n4
         raftos node remove n4 --yes
@@ -151,11 +151,8 @@ def promote(run: Invocation, name: str) -> None:
     "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
 )
 @click.option("--cancel", is_flag=True, help="Keep a member whose removal was interrupted.")
-@wait_timeout_option
 @pass_invocation
-def remove(
-    run: Invocation, name: str, yes: bool, force: bool, cancel: bool, wait_timeout_s: float | None
-) -> None:
+def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> None:
     """Permanently remove the node NAME.
 
     A member's files are first replicated to other members, and a leader transfers leadership. Its daemon then
@@ -187,7 +184,7 @@ def remove(
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
             done = msgspec.to_builtins(
-                remove_member(run, client, name, force=force, timeout_s=wait_timeout_s)
+                remove_member(run, client, name, force=force, timeout_s=run.wait_timeout_s)
             )
             advice = f" Note that {REJOIN_ADVICE}."
         except NotFound as error:
@@ -286,9 +283,11 @@ def drain(run: Invocation, name: str, wait: bool) -> None:
         )
     with run.client() as client:
         drained = client.machines.drain(name)
-        while wait and (left := sum(1 for _ in _unfinished(client, name))):
-            run.output.remark(f"{left} tasks are left on {name}")
-            time.sleep(DRAIN_PAUSE_S)
+        if wait:
+            with run.limited_wait(f"the work on {name}", f"task ls --node {name}"):
+                while left := sum(1 for _ in _unfinished(client, name)):
+                    run.output.remark(f"{left} tasks are left on {name}")
+                    time.sleep(DRAIN_PAUSE_S)
     run.output.data(drained, lambda: f"{name} takes no new tasks.")
 
 

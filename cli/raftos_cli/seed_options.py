@@ -20,6 +20,7 @@ from raftos.config import API_PORT, Restore, Start, next_port, split_address, wi
 from raftos.config.env import ADDRESSES, read_overrides, variable_of
 from raftos.errors import InvalidInput, StartupError
 from raftos_cli.common.base import Text
+from raftos_cli.common.names import local_paths
 
 VARIABLES = {
     "seeds": "RAFTOS_SEEDS",
@@ -70,9 +71,10 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
     )(command)
     for name, (metavar, text) in reversed(_OPTIONS.items()):
         option = f"--{name.replace('_', '-')}"
-        command = click.option(option, type=Text(), metavar=metavar, envvar=VARIABLES[name], help=text)(
-            command
-        )
+        complete = local_paths if metavar == "FILE" else None
+        command = click.option(
+            option, type=Text(), metavar=metavar, envvar=VARIABLES[name], help=text, shell_complete=complete
+        )(command)
     return command
 
 

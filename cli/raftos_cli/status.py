@@ -14,6 +14,7 @@ import shutil
 import sys
 import textwrap
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -42,6 +43,8 @@ Draw = Callable[[Value, RaftosError | None], None]
 
 STATUS_TIMEOUT_S = 3.0
 """Default timeout in seconds. It is short so that an unhealthy cluster is reported quickly."""
+MAX_AGENTS = 10
+"""With more agents, the table lists only those that are not alive, and at most this many."""
 MISSING = {"down", "unreachable"}
 COLUMNS = (
     Column("NODE", wraps=True),
@@ -165,6 +168,12 @@ def status_lines(value: Value) -> list[str]:
     )
     above = [] if value["term"] is None else [one_line(title), ""]
     nodes = sorted(value["nodes"], key=node_order)
+    agents, below = [node for node in nodes if node["role"] == "agent"], []
+    if len(agents) > MAX_AGENTS:
+        states = Counter(node["state"] for node in agents)
+        counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
+        below = ["", f"{len(agents)} agents: {counts}. `raftos node ls` lists them all."]
+        nodes = nodes[: -len(agents)] + [node for node in agents if node["state"] != "alive"][:MAX_AGENTS]
     columns, rows = list(COLUMNS), [list(_row(node)) for node in nodes]
     for field, title, text_of in (
         ("encrypted", "ENCRYPTED", encryption_of),
@@ -173,7 +182,7 @@ def status_lines(value: Value) -> list[str]:
         if any(node.get(field) for node in nodes):
             columns.append(Column(title))
             rows = [[*row, text_of(node)] for row, node in zip(rows, nodes, strict=True)]
-    return [*above, *table_lines(columns, rows)]
+    return [*above, *table_lines(columns, rows), *below]
 
 
 def _tiers_of(node: Value) -> str | None:

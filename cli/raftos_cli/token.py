@@ -27,7 +27,7 @@ S3_REGION = "us-east-1"
 ROLES = ("viewer", "user", "operator", "admin", "member", "agent")
 
 personal_option = click.option(
-    "--personal", is_flag=True, help="A token that acts for you; this needs no admin."
+    "--personal", is_flag=True, help="One of your own tokens, which act for you. This needs no admin."
 )
 
 token = Group(

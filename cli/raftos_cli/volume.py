@@ -106,6 +106,7 @@ def _wait(run: Invocation, client: Client, started: Transfer) -> Transfer:
 
 @volume.command(
     "export",
+    waits=True,
     examples="""
         raftos volume export data /exports/data.tar --stop
         raftos volume export --home n2 /exports/home.tar
@@ -122,11 +123,13 @@ def export(run: Invocation, name: str, path: str, stop: bool, home: bool) -> Non
         raise click.UsageError("--stop does not apply to a home")
     with run.client() as client:
         volumes = client.volumes
-        _wait(run, client, volumes.export_home(name, path) if home else volumes.export(name, path, stop=stop))
+        started = volumes.export_home(name, path) if home else volumes.export(name, path, stop=stop)
+        with run.limited_wait("the export", "volume transfers"):
+            _wait(run, client, started)
     run.output.say(f"Exported to {path}.")
 
 
-@volume.command("import", examples="raftos volume import data /exports/data.tar --node n2")
+@volume.command("import", waits=True, examples="raftos volume import data /exports/data.tar --node n2")
 @click.argument("name", type=Text(), shell_complete=volume_names)
 @click.argument("path", type=Text())
 @click.option("--node", type=Text(), shell_complete=nodes, help="Where to put it; by default, where it is.")
@@ -137,7 +140,9 @@ def export(run: Invocation, name: str, path: str, stop: bool, home: bool) -> Non
 def import_(run: Invocation, name: str, path: str, node: str | None, replace: bool) -> None:
     """Create the volume NAME from the tar file PATH in the file store."""
     with run.client() as client:
-        done = _wait(run, client, client.volumes.import_(name, path, node=node or "", replace=replace))
+        started = client.volumes.import_(name, path, node=node or "", replace=replace)
+        with run.limited_wait("the import", "volume transfers"):
+            done = _wait(run, client, started)
     run.output.say(f"Imported {name} on {done.node}.")
 
 
@@ -159,17 +164,16 @@ def move(run: Invocation, name: str, node: str, wait: bool) -> None:
             run.output.data(started, lambda: None)
             run.output.say("The move has started; `raftos volume transfers` shows its progress.")
             return
-        _wait(run, client, started)
-        run.output.say(f"Moved {', '.join(each.name for each in started.volumes)} to {node}.")
-        if (service := started.volumes[0].service) and client.services.show(service).desired:
-            _wait_for_service(run, client, service)
+        with run.limited_wait("the move", "volume transfers"):
+            _wait(run, client, started)
+            run.output.say(f"Moved {', '.join(each.name for each in started.volumes)} to {node}.")
+            if (service := started.volumes[0].service) and client.services.show(service).desired:
+                _wait_for_service(run, client, service)
 
 
 def _wait_for_service(run: Invocation, client: Client, name: str) -> None:
     """A move is no rollout, so nothing else would end the wait for a service that keeps crashing."""
-    from raftos.client import services
-
-    deadline_s = time.monotonic() + services.WAIT_S
+    deadline_s = time.monotonic() + run.service_wait_s
     while time.monotonic() < deadline_s:
         with suppress(Unavailable):
             service = client.services.show(name)

@@ -16,10 +16,12 @@ import asyncio
 import functools
 import sys
 import threading
+import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from raftos.client import at_fork
@@ -39,9 +41,29 @@ Handle = TypeVar("Handle")
 Work = Coroutine[Any, Any, Value]
 
 
+_deadline_s: ContextVar[float | None] = ContextVar("deadline_s", default=None)
+
+
+class DeadlinePassed(Exception):
+    """Not a RaftosError or TimeoutError, so that no retry loop catches it."""
+
+
+@contextmanager
+def deadline(timeout_s: float | None) -> Iterator[None]:
+    """After `timeout_s`, one blocking call of this thread raises DeadlinePassed; later ones can clean up."""
+    token = _deadline_s.set(None if timeout_s is None else time.monotonic() + timeout_s)
+    try:
+        yield
+    finally:
+        _deadline_s.reset(token)
+
+
 def result_of(future: Future[Value]) -> Value:
     """Wait for the future's result. Poll: Ctrl-C interrupts no wait on Windows, or in another thread."""
     while not future.done():
+        if (until_s := _deadline_s.get()) is not None and time.monotonic() > until_s:
+            _deadline_s.set(None)
+            raise DeadlinePassed
         with suppress(TimeoutError):
             future.exception(INTERRUPT_S)
     return future.result()

@@ -15,6 +15,8 @@ import os
 import re
 import subprocess
 import sys
+import threading
+import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -22,9 +24,17 @@ from pathlib import Path
 from raftos.launcher import eviction, unsynced
 from raftos.launcher.api import JobError
 from raftos.launcher.files import StagedFiles
-from raftos.launcher.layout import UV_OPTIONS_FILE, UV_VARIABLE, VERSION_VARIABLES, FileTable, Project
+from raftos.launcher.layout import (
+    PROGRAM,
+    UV_OPTIONS_FILE,
+    UV_VARIABLE,
+    VERSION_VARIABLES,
+    FileTable,
+    Project,
+)
 
 INSTALL_S = 3_600
+FIRST_NOTICE_S, NOTICE_S = 3.0, 15.0
 SITE_VARIABLE = "RAFTOS_PROJECT_SITE"
 _SITE_HOOK = f"import os, site; path = os.environ.get({SITE_VARIABLE!r}); path and site.addsitedir(path)\n"
 _COMPARISONS = {
@@ -76,11 +86,30 @@ def _entry_of(table: FileTable) -> Path:
 
 
 @contextmanager
+def reporting_progress() -> Iterator[None]:
+    """Say on stderr that a slow installation, or the wait for another task's, is still in progress."""
+    done, began_s = threading.Event(), time.monotonic()
+
+    def report() -> None:
+        pause_s = FIRST_NOTICE_S
+        while not done.wait(pause_s):
+            sys.stderr.write(f"{PROGRAM}: installing libraries, {time.monotonic() - began_s:.0f} s so far\n")
+            pause_s = NOTICE_S
+
+    (thread := threading.Thread(target=report)).start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
+@contextmanager
 def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> Iterator[Path]:
     entry = _entry_of(table)
     unsynced.recover(cache_directory("unsynced"), lambda name: _discard(entry.with_name(name)), _caches)
     with eviction.in_use(entry):
-        with (entry / "installing").open("w") as installing:
+        with reporting_progress(), (entry / "installing").open("w") as installing:
             fcntl.flock(installing, fcntl.LOCK_EX)
             if not _is_ready(entry):
                 with suppress(OSError):  # Nodes do this too, but do not know a task's own XDG_CACHE_HOME.
@@ -128,6 +157,7 @@ def _discard(entry: Path) -> None:
     shutil.rmtree(entry / eviction.BUILDS, ignore_errors=True)
 
 
+@reporting_progress()
 def install_packages(venv: Path, project: Project, tree: Path) -> None:
     """Install a project's own packages for this task only, and make them visible in its environment."""
     site, built, versions = tree.with_name("site"), venv.with_name("built"), project.get("versions", {})

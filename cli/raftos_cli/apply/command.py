@@ -63,7 +63,10 @@ def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bo
                 items.append({"kind": each.kind, "result": result, **msgspec.structs.asdict(done)})
         finally:  # After a failure, this shows what was written.
             run.output.data({"items": items, "dry_run": dry_run}, lambda: _print(items, dry_run))
-        return _wait(run, client, items) if wait and not dry_run else 0
+        if not wait or dry_run:
+            return 0
+        with run.limited_wait("the rollout", "service ls"):
+            return _wait(run, client, items)
 
 
 def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
@@ -105,7 +108,8 @@ def _wait(run: Invocation, client: Client, items: list[dict[str, Any]]) -> int:
     for name, version in ((item["name"], item["version"]) for item in items if item["kind"] == "service"):
         run.output.remark(f"Waiting for {name}; `raftos service show {name}` has details.")
         try:
-            failure = "" if client.services.wait(name, version=version) else "it was removed"
+            settled = client.services.wait(name, version=version, timeout_s=run.service_wait_s)
+            failure = "" if settled else "it was removed"
         except RaftosError as error:
             failure = error.message
         if failure:

@@ -28,6 +28,7 @@ from raftos_cli.common.base import (
     Group,
     Invocation,
     Moment,
+    Parsed,
     Text,
     WholeNumber,
     duration_text,
@@ -35,7 +36,7 @@ from raftos_cli.common.base import (
     stale_option,
 )
 from raftos_cli.common.confirm import Retention, confirm
-from raftos_cli.common.follow import read_updates
+from raftos_cli.common.follow import Time, number_or_time, read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.show import add_show
@@ -66,6 +67,7 @@ def room_names(client: Client, _typed: str) -> list[str]:
     return [room.room for room in client.chat.rooms(stale=True)]
 
 
+since_option = partial(click.option, "--since", type=Parsed(number_or_time), metavar="N|TIME")
 room_argument = click.argument("room", type=Text(), shell_complete=room_names)
 sequence_argument = click.argument("sequence", type=WholeNumber(1))
 as_option = click.option(
@@ -363,7 +365,7 @@ def _content(text: str) -> str:
     """,
 )
 @room_argument
-@click.option("--since", type=WholeNumber(0), metavar="N", help="Only after message number N.")
+@since_option(help="Only after message number N, or from this time on.")
 @click.option(
     "--from", "since_ms", type=Moment(), metavar="TIME", help="Start at this date, or this long ago."
 )
@@ -374,7 +376,7 @@ def _content(text: str) -> str:
 def history(
     run: Invocation,
     room: str,
-    since: int | None,
+    since: int | Time | None,
     since_ms: int | None,
     last: int | None,
     limit: int | None,
@@ -384,6 +386,8 @@ def history(
 
     Exits 3 if there is no such room.
     """
+    if isinstance(since, Time):
+        since_ms, since = max(since.time_ms, since_ms or 0), None
     with run.client() as client:
         found = client.chat.history(
             room, since=since, since_ms=since_ms, last=last, limit=limit, stale=stale, on_gap=_warner(run)
@@ -403,12 +407,10 @@ def history(
     """,
 )
 @room_argument
-@click.option(
-    "--since", type=WholeNumber(0), metavar="N", help="Start after message number N.  [default: now]"
-)
+@since_option(help="Start after message number N, or at this time.  [default: now]")
 @click.option("--changes", is_flag=True, help="Print messages again when they are edited or redacted.")
 @pass_invocation
-def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None:
+def follow(run: Invocation, room: str, since: int | Time | None, changes: bool) -> None:
     """Print the messages of ROOM as they are sent.
 
     Runs until interrupted, and fails over to another member without losing, reordering or repeating messages.
@@ -416,14 +418,15 @@ def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None
     """
     from raftos.client.following import Bookmark
 
-    with (
-        run.client() as client,
-        client.chat.follow(room, since=since, changes=changes, on_gap=_warner(run)) as stream,
-    ):
-        for updates in read_updates(run, stream):
-            for item in updates:
-                if not isinstance(item, Bookmark):
-                    run.output.line(item, _formatter(item))
+    with run.client() as client:
+        if isinstance(since, Time):
+            page = client.chat.page(room, since_ms=since.time_ms, limit=1)
+            since = page.items[0].sequence - 1 if page.items else page.last
+        with client.chat.follow(room, since=since, changes=changes, on_gap=_warner(run)) as stream:
+            for updates in read_updates(run, stream):
+                for item in updates:
+                    if not isinstance(item, Bookmark):
+                        run.output.line(item, _formatter(item))
 
 
 @chat.command(

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import RaftosError
+from raftos.errors import RaftosError, Unavailable
 from raftos_cli.common.grammar import aliases_of, creating
 from raftos_cli.common.hints import hint_for, suggest_command
 from raftos_cli.common.output import FORMATS, Output, report_error
@@ -41,6 +41,10 @@ else:
 
 
 DEFAULT_TIMEOUT_S = 10.0
+
+
+class WaitTimeout(Unavailable):
+    """Exits 5, also in a command that otherwise passes on the exit code of its task."""
 
 
 class Invocation:
@@ -78,6 +82,17 @@ class Invocation:
         return self.chosen_timeout_s or DEFAULT_TIMEOUT_S
 
     @property
+    def wait_timeout_s(self) -> float | None:
+        return self.given.get("wait_timeout_s")
+
+    @property
+    def service_wait_s(self) -> float:
+        """The SDK's own limit on the wait for a service, moved beyond `--wait-timeout`."""
+        from raftos.client import services
+
+        return services.WAIT_S + (self.wait_timeout_s or 0)
+
+    @property
     def format(self) -> str:
         return str(self.given.get("format", "table"))
 
@@ -110,6 +125,19 @@ class Invocation:
             yield
         finally:
             logging.getLogger(WARNINGS).removeFilter(divert)
+
+    @contextmanager
+    def limited_wait(self, subject: str, show: str) -> Iterator[None]:
+        """End the block's SDK calls with WaitTimeout after `--wait-timeout`, and suggest `show`."""
+        from raftos.client.blocking import DeadlinePassed, deadline
+
+        try:
+            with deadline(self.wait_timeout_s):
+                yield
+        except DeadlinePassed:
+            raise WaitTimeout(
+                f"stopped waiting for {subject}, which continues; see `raftos {show}`"
+            ) from None
 
     @contextmanager
     def client(self, timeout_s: float | None = None) -> Iterator[Client]:
@@ -234,6 +262,16 @@ def _store_option(name: str) -> Callable[[click.Context, click.Parameter, Any], 
     return remember
 
 
+def _wait_timeout_option() -> click.Option:
+    return click.Option(
+        ["--wait-timeout"],
+        type=Duration(),
+        expose_value=False,
+        callback=_store_option("wait_timeout_s"),
+        help="Stop waiting after this long, and exit 5. Nothing is cancelled.",
+    )
+
+
 def common_options() -> list[click.Option]:
     return [
         click.Option(
@@ -288,7 +326,7 @@ def expand_options(params: Sequence[click.Parameter]) -> list[click.Parameter]:
 
 
 class Command(click.Command):
-    """A command with the common options and an Examples section."""
+    """A command with the common options and examples. `waits`, or a --wait flag, adds --wait-timeout."""
 
     @property
     def params(self) -> list[click.Parameter]:
@@ -299,16 +337,21 @@ class Command(click.Command):
     def params(self, params: list[click.Parameter]) -> None:
         self._params = params
 
-    def __init__(self, *args: Any, examples: str = "", **settings: Any) -> None:
+    def __init__(self, *args: Any, examples: str = "", waits: bool = False, **settings: Any) -> None:
         settings.setdefault("context_settings", {}).setdefault("help_option_names", ["-h", "--help"])
         self.common = common_options()
         self.examples = cleandoc(examples).splitlines()
-        settings["params"] = [*(settings.get("params") or []), *self.common]
+        own = settings.get("params") or []
+        if waits or any(each.name == "wait" and each.is_flag for each in own):
+            own = [*own, _wait_timeout_option()]
+        settings["params"] = [*own, *self.common]
         super().__init__(*args, **settings)
 
     def invoke(self, ctx: click.Context) -> Any:
         run = ctx.ensure_object(Invocation)
         run.command = ctx.command_path
+        if run.wait_timeout_s and (ctx.params.get("wait") is False or ctx.params.get("detach")):
+            raise click.UsageError("--wait-timeout does not apply without --wait, or with --detach.", ctx)
         with nullcontext() if isinstance(self, Group) else run.input_warnings():
             return super().invoke(ctx)
 

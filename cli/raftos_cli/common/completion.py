@@ -93,7 +93,7 @@ class Bash(BashComplete):
     COMPREPLY=()
     while IFS=',' read -r type value; do
         case $type in
-            plain) COMPREPLY+=("$value") ;;
+            plain) COMPREPLY+=("$value"); [[ $value != */ ]] || compopt -o nospace ;;
             file) compopt -o default ;;
             dir) compopt -o dirnames ;;
         esac

@@ -9,19 +9,30 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from itertools import chain
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 import click
 
-from raftos_cli.common.base import Invocation, ParamType
+from raftos.errors import Compacted
+from raftos_cli.common.base import Invocation, ParamType, parsers
 from raftos_cli.common.output import check_reader
 
 if TYPE_CHECKING:
+    from raftos.client.events import Event
     from raftos.client.following import Bookmark, Interruption
+    from raftos.client.kv import KeyChange
 
 Value_co = TypeVar("Value_co", covariant=True)
+Timed = TypeVar("Timed", "Event", "KeyChange")
+
+OLDEST = -(10**15)
+"""Counting back stops at the oldest retained revision."""
+ATTEMPTS = 5
+"""On a busy cluster, the oldest events can expire before they are sent."""
 
 
 class Follower(Protocol[Value_co]):
@@ -30,19 +41,68 @@ class Follower(Protocol[Value_co]):
     def news(self) -> Sequence[Value_co | Bookmark | Interruption]: ...
 
 
-class Revision(ParamType[int]):
-    """A revision; a negative number counts from the newest."""
+class Time(NamedTuple):
+    """A value of `--since` that is not a number."""
+
+    time_ms: int
+
+
+class Revision(ParamType[int | Time]):
+    """A revision or a time; a negative number counts from the newest revision."""
 
     name = "revision"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int | Time:
         text = str(value)
         digits = text.removeprefix("-")
-        if not (digits.isascii() and digits.isdigit() and len(digits) < 17):
-            self.fail(
-                f"{text!r} is not a revision; write a whole number, -20 for the last twenty", param, ctx
-            )
-        return int(text)
+        if digits.isascii() and digits.isdigit() and len(digits) < 17:
+            return int(text)
+        try:
+            return Time(parsers().parse_time_ms(text))
+        except ValueError:
+            forms = "a whole number, -20 for the last twenty, or a time like 1h or 2026-11-21T14:03"
+            self.fail(f"{text!r} is not a revision; write {forms}", param, ctx)
+
+
+def number_or_time(text: str) -> int | Time:
+    """Parse a message's number, or else a time. Raises ValueError."""
+    try:
+        return int(parsers().whole_number(0)(text))
+    except ValueError as error:
+        with suppress(ValueError):
+            return Time(parsers().parse_time_ms(text))
+        raise ValueError(f"{error}; a time is written like 1h or 2026-11-21T14:03") from None
+
+
+def read_since(
+    run: Invocation,
+    follow: Callable[[int | None], AbstractContextManager[Follower[Timed]]],
+    since: int | Time | None,
+) -> Iterator[Timed | Bookmark]:
+    """Yield the items of `follow(revision)` after a revision, or the retained ones from a time on."""
+    from raftos.client.following import Bookmark
+
+    if not isinstance(since, Time):
+        with follow(since) as stream:
+            yield from chain.from_iterable(read_updates(run, stream))
+        return
+    has_begun = False
+    for attempt in range(ATTEMPTS):
+        is_complete = not (attempt and since.time_ms)
+        try:
+            for item in read_since(run, follow, OLDEST if attempt else 0):
+                if not isinstance(item, Bookmark) and item.time_ms < since.time_ms:
+                    is_complete = True
+                    continue
+                if not (has_begun or is_complete):
+                    run.output.warn("older events were compacted, so some since that time may be missing")
+                has_begun = True
+                yield item
+        except Compacted:
+            if has_begun or attempt == ATTEMPTS - 1:
+                raise
+        else:
+            return
 
 
 def read_updates(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co | Bookmark]]:

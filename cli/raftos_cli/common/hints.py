@@ -15,6 +15,7 @@ from raftos.errors import RaftosError
 # Commands that accept --stale and can therefore run without a leader.
 STALE_READERS = (
     *("raftos kv get", "raftos kv ls"),
+    *("raftos fs ls", "raftos fs tree", "raftos fs cat", "raftos fs get"),
     *("raftos chat rooms", "raftos chat history", "raftos chat search"),
 )
 # Error code -> command, group or `raftos` for all -> hint. {command} expands to the failed command.
@@ -79,7 +80,10 @@ HINTS: dict[str, dict[str, str]] = {
         "raftos kv": "`raftos quota ls` shows usage and limits",
         "raftos chat create": "`raftos quota ls` shows the room limit",
     },
-    "compacted": {"raftos": "`raftos events` shows the newest retained events"},
+    "compacted": {
+        "raftos": "`raftos events --since 0` shows the retained events",
+        "raftos kv watch": "`{command} KEY --initial`, without --since, starts with the current value",
+    },
     "startup": {"raftos dev": "`raftos dev logs N` shows the log of member N"},
 }
 

@@ -6,8 +6,9 @@ completions.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,8 +16,11 @@ from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation
 
 if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
     from raftos.client import Client
 
+TASK_ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
 TIMEOUT_S = 0.25
 MAX_COMPLETIONS = 100
 
@@ -34,6 +38,12 @@ def from_cluster(fetch: Callable[[Client, str], Iterable[str]]) -> Complete:
             return []
 
     return complete
+
+
+def local_paths(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[CompletionItem[Any]]:
+    from click.shell_completion import CompletionItem
+
+    return [CompletionItem(incomplete, type="file")]
 
 
 @from_cluster

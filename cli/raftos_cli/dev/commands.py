@@ -365,6 +365,9 @@ def show(run: Invocation, cluster: DevCluster) -> None:
     from raftos.dev.startup import leader_of, learners_of
 
     nodes = [node_value(cluster, member) for member in cluster.machines]
+    if cluster.record.etcd:
+        etcd = dict(zip([each.name for each in cluster.active], cluster.etcd_endpoints, strict=True))
+        nodes = [{**node, "etcd_endpoint": etcd.get(node["name"])} for node in nodes]
     agents = {agent.name for agent in cluster.record.agents}
     leader = leader_of(cluster)
 
@@ -376,6 +379,7 @@ def show(run: Invocation, cluster: DevCluster) -> None:
             Column("ROLE"),
             Column("PID", number=True),
             Column("ENDPOINT"),
+            *[Column("ETCD")] * cluster.record.etcd,
         ]
         rows = [
             [
@@ -384,6 +388,7 @@ def show(run: Invocation, cluster: DevCluster) -> None:
                 "agent" if node["name"] in agents else _role(node, leader, learners),
                 node["pid"],
                 node["endpoint"],
+                *[node.get("etcd_endpoint")] * cluster.record.etcd,
             ]
             for node in nodes
         ]

@@ -25,7 +25,7 @@ from raftos_cli.common.confirm import Retention, confirm
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import Size, counted, readable_size
-from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths
+from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths, report_age, warn_if_local
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -74,18 +74,19 @@ several_argument = click.argument(
 def ls(run: Invocation, path: str, stale: bool) -> None:
     """List the entries of a folder, by name."""
     with run.client() as client:
-        paths = matching(client, (path,))
-        if paths == [remote(path)] and is_folder(client, paths[0]):
+        paths = matching(client, (path,), stale=stale)
+        if paths == [remote(path)] and is_folder(client, paths[0], stale=stale):
             entries = list(client.files.ls(paths[0], stale=stale))
         else:
-            entries = [_entry_of(client, each) for each in paths]
+            entries = [_entry_of(client, each, stale) for each in paths]
+        report_age(run, client, paths if stale else ())
     run.output.data(entries, lambda: _print_entries(entries))
 
 
-def _entry_of(client: Client, path: str) -> Entry:
+def _entry_of(client: Client, path: str, stale: bool) -> Entry:
     from raftos.state.domains.files import Entry
 
-    known = client.files.status(path)
+    known = client.files.status(path, stale=stale)
     return Entry(name_of(path), known.kind, known.size_bytes, known.version, known.modified_ms)
 
 
@@ -112,11 +113,13 @@ def _print_entries(entries: Sequence[Entry]) -> None:
     """,
 )
 @path_argument
+@stale_option
 @pass_invocation
-def tree(run: Invocation, path: str) -> None:
+def tree(run: Invocation, path: str, *, stale: bool = False) -> None:
     """List a folder recursively."""
     with run.client() as client:
-        found = list(client.files.tree(remote(path)))
+        found = list(client.files.tree(remote(path), stale=stale))
+        report_age(run, client, [remote(path)] * stale)
     depth = remote(path).rstrip("/").count("/") + 1
 
     def lines() -> str:
@@ -176,7 +179,7 @@ def rm(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
 def mv(run: Invocation, path: tuple[str, ...], force: bool) -> None:
     """Move or rename files and folders."""
     with run.client() as client:
-        moved = [client.files.mv(source, to, replace=force) for source, to in _targets(client, path)]
+        moved = [client.files.mv(source, to, replace=force) for source, to in _targets(run, client, path)]
     run.output.data(moved[0] if len(moved) == 1 else {"items": moved}, lambda: None)
 
 
@@ -193,7 +196,7 @@ def mv(run: Invocation, path: tuple[str, ...], force: bool) -> None:
 def cp(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
     """Copy files within the cluster without transferring data."""
     with run.client() as client:
-        pairs = _targets(client, path)
+        pairs = _targets(run, client, path)
         for source, to in pairs:
             if recursive and is_folder(client, source):
                 client.files.cp_tree(source, to)
@@ -202,10 +205,12 @@ def cp(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
     run.output.data({"items": [{"path": to} for _, to in pairs]}, lambda: None)
 
 
-def _targets(client: Client, paths: tuple[str, ...]) -> list[tuple[str, str]]:
+def _targets(run: Invocation, client: Client, paths: tuple[str, ...]) -> list[tuple[str, str]]:
     """Expand the source patterns and return (source, destination) pairs. The last path is the target."""
     if len(paths) < 2:
         raise click.UsageError("specify a source and a destination")
+    for text in paths:
+        warn_if_local(run, client, text)
     *sources, last = paths
     target, found = remote(last), matching(client, tuple(sources))
     if len(found) > 1 or last.endswith("/") or is_folder(client, target):

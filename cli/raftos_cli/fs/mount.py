@@ -35,7 +35,7 @@ from raftos_cli.fs.paths import remote, remote_paths
 @click.option("--cache-size", type=Size(), default="1GiB", show_default=True, help="Limit the disk cache.")
 @click.option("--cache-missing", is_flag=True, help="Cache missing names. Others' new files appear later.")
 @click.option("--local-locks", is_flag=True, help="Lock files only against programs on this mount.")
-@click.option("--cache", is_flag=True, help="Exit 1 if any write failed. Appends and edits work without it.")
+@click.option("--cache", is_flag=True, help="On unmount, exit 1 if any write was not stored.")
 @pass_invocation
 def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options: Any) -> None:
     """Mount a folder on an empty local directory.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -12,11 +13,11 @@ import click
 
 from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput, RaftosError
-from raftos_cli.common.base import Command, Invocation, WholeNumber, pass_invocation
+from raftos_cli.common.base import Command, Invocation, WholeNumber, pass_invocation, stale_option
 from raftos_cli.common.confirm import warn_before_deleting
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import Progress, counted, progress_bar, readable_size
-from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths
+from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths, report_age, transfer_paths
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -47,7 +48,7 @@ MAX_PATTERNS_BYTES = 1 << 20
         tar c project | raftos fs put - /backup/project.tar
     """,
 )
-@click.argument("local", nargs=-1, required=True, metavar="LOCAL... REMOTE")
+@click.argument("local", nargs=-1, required=True, metavar="LOCAL... REMOTE", shell_complete=transfer_paths)
 @click.option(
     "-r", "--recursive", is_flag=True, help="Include folders, and keep modes and modification times."
 )
@@ -181,16 +182,25 @@ def _upload_summary(stored: Uploaded) -> str:
         raftos fs get -r /photos .
     """,
 )
-@click.argument("remote_", nargs=-1, required=True, metavar="REMOTE... [LOCAL]", shell_complete=remote_paths)
+@click.argument(
+    "remote_", nargs=-1, required=True, metavar="REMOTE... [LOCAL]", shell_complete=transfer_paths
+)
 @click.option(
     "-r", "--recursive", is_flag=True, help="Include folders, and keep modes and modification times."
 )
 @version_option
 @links_option
+@stale_option
 @pass_invocation
 @unwind_on_termination()
 def get(
-    run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int | None, *, links: bool = False
+    run: Invocation,
+    remote_: tuple[str, ...],
+    recursive: bool,
+    version: int | None,
+    *,
+    links: bool = False,
+    stale: bool = False,
 ) -> None:
     """Download REMOTE files to LOCAL, or into the directory LOCAL.
 
@@ -200,24 +210,27 @@ def get(
         raise click.UsageError("--links needs -r")
     *sources, target = remote_ if len(remote_) > 1 else (*remote_, ".")
     if target == STDIO:
-        _print(run, tuple(sources), version)
+        _print(run, tuple(sources), version, stale)
         return
     place = Path(target)
     with run.client() as client, progress_bar() as progress:
-        paths = matching(client, tuple(sources), with_deleted=version is not None)
+        paths = matching(client, tuple(sources), with_deleted=version is not None, stale=stale)
         into = place.is_dir() or target.endswith("/") or len(paths) > 1
-        files, folders, skipped = _destinations(client, paths, place, into, recursive)
+        files, folders, skipped = _destinations(client, paths, place, into, recursive, stale)
         single = None
         if len(files) == len(paths) == 1 and not recursive:
             [(path, file)] = files
             file.parent.mkdir(parents=True, exist_ok=True)
-            single = client.files.get(path, file, version=version, progress=progress)
+            single = client.files.get(path, file, version=version, progress=progress, stale=stale)
         else:
-            outcomes = client.files.get_many(files, version=version, progress=progress, preserve=recursive)
+            outcomes = client.files.get_many(
+                files, version=version, progress=progress, preserve=recursive, stale=stale
+            )
             for path, directory in folders:
                 outcomes += client.files.get_tree(
-                    path, directory, version=version, progress=progress, links=links
+                    path, directory, version=version, progress=progress, links=links, stale=stale
                 )
+        report_age(run, client, paths if stale else ())
     if single is None:
         _report(run, [*outcomes, *skipped], _downloads_summary)
     else:
@@ -225,7 +238,7 @@ def get(
 
 
 def _destinations(
-    client: Client, paths: list[str], place: Path, into: bool, recursive: bool
+    client: Client, paths: list[str], place: Path, into: bool, recursive: bool, stale: bool
 ) -> tuple[list[tuple[str, Path]], list[tuple[str, Path]], list[RaftosError]]:
     """Return (remote, local) pairs of files and of folders, and errors for names that are invalid locally."""
     from raftos.client.files.local_names import LocalNames
@@ -238,16 +251,18 @@ def _destinations(
         if problem := names.reserve(name):
             skipped.append(_skip_error(path, problem))
         else:
-            (folders if is_folder(client, path) else files).append((path, place / name))
+            (folders if is_folder(client, path, stale=stale) else files).append((path, place / name))
     if folders and not recursive:
         raise InvalidInput(f"{folders[0][0]} is a folder; add -r to download it recursively")
     if len(paths) > 1:  # Folders of the same name are merged.
-        inner = [
-            local / each.path.removeprefix(path).lstrip("/")
-            for path, local in folders
-            for each in client.files.tree(path)
-            if each.entry.kind == "file"
-        ]
+        inner: list[Path] = []
+        for path, local in folders:
+            with suppress(InvalidInput):  # The download reports the paths that are too long.
+                inner.extend(
+                    local / each.path.removeprefix(path).lstrip("/")
+                    for each in client.files.tree(path, stale=stale)
+                    if each.entry.kind == "file"
+                )
         _require_distinct([*map(str, [local for _, local in files] + inner)])
     return files, folders, skipped
 
@@ -263,17 +278,20 @@ def _destinations(
 )
 @click.argument("path", nargs=-1, required=True, shell_complete=remote_paths)
 @version_option
+@stale_option
 @pass_invocation
-def cat(run: Invocation, path: tuple[str, ...], version: int | None) -> None:
+def cat(run: Invocation, path: tuple[str, ...], version: int | None, *, stale: bool = False) -> None:
     """Print the raw contents of files to stdout."""
-    _print(run, path, version)
+    _print(run, path, version, stale)
 
 
-def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None:
+def _print(run: Invocation, paths: tuple[str, ...], version: int | None, stale: bool) -> None:
     with run.client() as client:
-        for each in matching(client, paths, with_deleted=version is not None):
-            client.files.get(each, sys.stdout.buffer, version=version)
+        found = matching(client, paths, with_deleted=version is not None, stale=stale)
+        for each in found:
+            client.files.get(each, sys.stdout.buffer, version=version, stale=stale)
             sys.stdout.buffer.flush()
+        report_age(run, client, found if stale else ())
 
 
 @click.command(
@@ -285,8 +303,8 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None
         raftos fs sync --down /photos photos
     """,
 )
-@click.argument("source", type=click.Path(readable=False))
-@click.argument("destination", shell_complete=remote_paths)
+@click.argument("source", type=click.Path(readable=False), shell_complete=transfer_paths)
+@click.argument("destination", shell_complete=transfer_paths)
 @click.option("--down", is_flag=True, help="Download: SOURCE is in the cluster, and DESTINATION is local.")
 @click.option("--delete", is_flag=True, help="Delete files and folders that are only in DESTINATION.")
 @click.option(

@@ -210,7 +210,8 @@ def _start(
             return 0
         try:
             run.output.say(f"Started run {started.id}.")
-            _follow(run, client.flows, started.id)
+            with run.limited_wait(f"run {started.id}", f"flow resume {started.id}"):
+                _follow(run, client.flows, started.id)
         except KeyboardInterrupt:
             run.output.warn(
                 f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import InvalidInput, NotFound, RaftosError
-from raftos_cli.common.base import Invocation, pass_invocation
+from raftos_cli.common.base import Invocation, WaitTimeout, pass_invocation
 from raftos_cli.common.output import Column, print_table, to_json
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.sizes import progress_bar
@@ -16,7 +16,7 @@ from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import JOB_OPTIONS, fan_out_of, fan_out_options, job_options, output_dir_option
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import submit_arguments, task_options
-from raftos_cli.task.submit import wait_for_task, warn_of_unknown_node
+from raftos_cli.task.submit import task_id, wait_for_task, warn_of_unknown_node
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -32,6 +32,7 @@ class ScriptCommand(Wrapping):
 @click.command(
     "run",
     cls=ScriptCommand,
+    waits=True,
     examples="""
         raftos run train.py --input data --output-dir out -- --epochs 3
         raftos run --project . -m pytest -- -q tests
@@ -44,7 +45,7 @@ class ScriptCommand(Wrapping):
 @job_options
 @output_dir_option
 @click.option("-d", "--detach", is_flag=True, help="Print the job's id and return at once.")
-@click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
+@click.option("--attach", metavar="NAME|ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
 @fan_out_options
 @task_options(
@@ -59,7 +60,8 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
 
     SCRIPT is a file or a bundled job. A Python script gets the dependencies in its PEP 723 block. Inputs
     appear under their relative paths; with --each, an input that an item names goes only to that task. Exits
-    as the script did, 1 if part of an array failed, 2 for bad input, or 125 if raftos failed.
+    as the script did, 1 if part of an array failed, 2 for bad input, 5 after --wait-timeout, or 125 if
+    raftos failed.
     """
     from raftos.client.jobs.outputs import check_directory
 
@@ -80,6 +82,7 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
     try:
         with invocation.client() as client:
             if id:
+                id = task_id(client, id)
                 return _follow(invocation, client, id, rule, output_dir, may_retry=True)
             job = _submit(invocation, client, script[0] or None, words, arguments)
             id = job.id
@@ -95,7 +98,8 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
         raise
     except RaftosError as error:
         # A plain RaftosError says that the tasks gave no answer, which is not a failure of raftos.
-        if options["detach"] or isinstance(error, InvalidInput) or (rule and type(error) is RaftosError):
+        has_no_answer = rule and type(error) is RaftosError
+        if options["detach"] or isinstance(error, InvalidInput | WaitTimeout) or has_no_answer:
             raise
         invocation.report(error)
         return FAILED
@@ -106,6 +110,7 @@ def _submit(
 ) -> Submitted:
     if project := arguments["project"]:
         invocation.output.say(f"Sending {project} without .git, environments, caches and git-ignored files.")
+    arguments["after"] = [task_id(client, each, is_change=True) for each in arguments.get("after") or ()]
     with progress_bar("Uploading") as progress:
         return client.jobs.submit(script, words, progress=progress, **arguments)
 
@@ -131,7 +136,8 @@ def _follow(
 ) -> int:
     output, code, only = invocation.output, 0, None
     if rule:
-        gathered = client.jobs.gather(job, need=rule.need, agree=rule.agree, merge=rule.merge)
+        with invocation.limited_wait(f"job {job}", f"run --attach {job}"):
+            gathered = client.jobs.gather(job, need=rule.need, agree=rule.agree, merge=rule.merge)
         for failure in gathered.failures:
             output.warn(f"{job}.{failure.index + 1} ({failure.name}): {failure.error}")
         output.record(gathered, job, lambda: to_json(gathered.value))

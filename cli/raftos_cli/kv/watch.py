@@ -10,25 +10,28 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
+import tempfile
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import InvalidInput
+from raftos.errors import Compacted, InvalidInput, Unavailable
 from raftos_cli.common.base import Invocation, Text, pass_invocation
-from raftos_cli.common.follow import Revision, read_updates
+from raftos_cli.common.follow import Revision, Time, read_since
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import one_line
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.kv.values import preview, text_or_base64
 
 if TYPE_CHECKING:
-    from raftos.client.kv import KeyChange
+    from raftos.client.kv import BlockingKv, KeyChange
+
+RETRY_S = 1.0
 
 
 @click.command(
@@ -38,36 +41,112 @@ if TYPE_CHECKING:
         raftos kv watch greeting
         raftos kv watch config/ --prefix
         raftos kv watch jobs/ --prefix --since 0 -o json
-        raftos kv watch app.yaml -- sh -c 'cat > app.yaml; systemctl reload app'
+        raftos kv watch app --initial -- sh -c 'cat >new && [ -s new ] && mv new app'
     """,
 )
 @click.argument("key", type=Text(), shell_complete=keys)
 @click.option("--prefix", is_flag=True, help="Watch every key that starts with KEY.")
-@click.option("--since", type=Revision(), metavar="REV", help="Start after this revision.  [default: now]")
+@click.option(
+    "--since",
+    type=Revision(),
+    metavar="REV|TIME",
+    help="Start after this revision, or at this time.  [default: now]",
+)
+@click.option(
+    "--initial", is_flag=True, help="Start with the current values, and catch up after a compaction."
+)
 @pass_invocation
 @click.pass_context
-def watch(ctx: click.Context, run: Invocation, key: str, prefix: bool, since: int | None) -> None:
+def watch(
+    ctx: click.Context,
+    run: Invocation,
+    key: str,
+    prefix: bool,
+    since: int | Time | None,
+    *,
+    initial: bool = False,
+) -> None:
     """Print the changes of KEY as they happen, or run CMD for each.
 
     Runs until interrupted, and fails over to another member automatically. Each line is PUT KEY with version,
     revision and value, or DELETE KEY or EXPIRE KEY. The value is omitted if the key has changed again. In
     JSON each line is one object, with the whole value.
 
-    CMD receives the value on stdin, and RAFTOS_KEY, RAFTOS_CHANGE (put, delete or expire) and RAFTOS_REVISION
-    in its environment. If CMD fails, the failure is reported and the watch continues.
+    CMD receives the value on stdin, which is empty for a deleted key, and RAFTOS_KEY, RAFTOS_CHANGE (put,
+    delete or expire) and RAFTOS_REVISION in its environment. If CMD fails, that is reported and the watch
+    continues.
     """
-    from raftos.client.following import Bookmark
-
+    if initial and since is not None:
+        raise click.UsageError("Give either --initial or --since.")
     words = words_of(ctx)
-    with run.client() as client, client.kv.watch(key, prefix=prefix, since=since, values=True) as stream:
-        for updates in read_updates(run, stream):
-            for change in updates:
-                if isinstance(change, Bookmark):
-                    continue
-                if words:
-                    _run(run, words, change)
-                else:
-                    _print(run, change)
+    with run.client() as client:
+        source = _Changes(run, client.kv, key, is_prefix=prefix)
+        for change in source.from_current() if initial else source.since(since):
+            if words:
+                _run(run, words, change)
+            else:
+                _print(run, change)
+
+
+class _Changes:
+    """The changes of one key, or of the keys under a prefix."""
+
+    def __init__(self, run: Invocation, kv: BlockingKv, key: str, *, is_prefix: bool) -> None:
+        self._run, self._kv, self._key, self._is_prefix = run, kv, key, is_prefix
+        self._delivered: dict[str, int] = {}
+        """The revision of each key whose last delivered change is a put."""
+        self._listed_at: int | None = None
+
+    def since(self, start: int | Time | None) -> Iterator[KeyChange]:
+        from raftos.client.following import Bookmark
+
+        items = read_since(
+            self._run,
+            lambda revision: self._kv.watch(self._key, prefix=self._is_prefix, since=revision, values=True),
+            start,
+        )
+        return (item for item in items if not isinstance(item, Bookmark))
+
+    def from_current(self) -> Iterator[KeyChange]:
+        """Yield the current values, then their changes. After a compaction, yield what differs."""
+        while True:
+            try:
+                yield from self._differences()
+                for change in self.since(self._listed_at):
+                    # A later page of the listing may already have had this change.
+                    if change.revision > self._delivered.get(change.key, 0):
+                        self._delivered.pop(change.key, None)
+                        if change.kind == "put":
+                            self._delivered[change.key] = change.revision
+                        yield change
+            except Compacted:
+                self._run.output.remark("the missed changes were compacted; reading the current values")
+            except Unavailable:
+                if self._listed_at is None:
+                    raise
+                time.sleep(RETRY_S)
+            else:
+                return
+
+    def _differences(self) -> Iterator[KeyChange]:
+        from raftos.client.kv import KeyChange
+
+        self._kv.watch(self._key, prefix=self._is_prefix)  # Validates the key, and does not connect.
+        # A key sorts before all others that start with it.
+        page = self._kv.page(self._key) if self._is_prefix else self._kv.page(self._key, limit=1)
+        self._listed_at, gone, now_ms = page.revision, set(self._delivered), int(time.time() * 1000)
+        while True:
+            for item in (each for each in page.items if self._is_prefix or each.key == self._key):
+                gone.discard(item.key)
+                if self._delivered.get(item.key) != item.revision:
+                    self._delivered[item.key] = item.revision
+                    yield KeyChange("put", item.key, item.version, item.revision, now_ms, item.value)
+            if page.cursor is None or not self._is_prefix:
+                break
+            page = self._kv.page(self._key, cursor=page.cursor)
+        for key in sorted(gone):
+            del self._delivered[key]
+            yield KeyChange("delete", key, None, self._listed_at, now_ms)
 
 
 def _print(run: Invocation, change: KeyChange) -> None:
@@ -98,16 +177,23 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
         "RAFTOS_REVISION": str(change.revision),
     }
     try:
-        with _unwinding_on_sigterm():
-            done = run_command(
-                words, data=change.value or b"", stdin=subprocess.PIPE, env=os.environ | variables
-            )
+        with _unwinding_on_sigterm(), _unnamed_file() as stdin:
+            # With a pipe, the command would read half a value if this process were killed.
+            stdin.write(change.value or b"")
+            stdin.seek(0)
+            done = run_command(words, stdin=stdin, env=os.environ | variables)
     except OSError as error:
         raise InvalidInput(f"{words[0]!r} cannot be run: {error.strerror or error}") from error
     if done.returncode != 0:
         run.output.say(
             f"{words[0]} exited with {done.returncode} for revision {change.revision} of {change.key}"
         )
+
+
+def _unnamed_file() -> IO[bytes]:
+    if hasattr(os, "memfd_create"):  # It needs no writable directory.
+        return os.fdopen(os.memfd_create("value"), "w+b")
+    return tempfile.TemporaryFile()
 
 
 @contextmanager

@@ -19,7 +19,12 @@ unit_option = click.option(
     "--unit", default="credits", metavar="UNIT", help="What amounts count.  [default: credits]"
 )
 id_option = click.option("--id", type=Text(), metavar="ID", help="Repeating it with this id changes nothing.")
-wallet_option = click.option("--wallet", metavar="FILE", help="The wallet that signs the account's debits.")
+wallet_option = click.option(
+    "--wallet",
+    type=click.Path(readable=False),
+    metavar="FILE",
+    help="The wallet that signs the account's debits.",
+)
 
 
 def load_wallet(path: str | None) -> Wallet | None:

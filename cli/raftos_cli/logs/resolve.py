@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
 from raftos.client import Client
+from raftos.client.tasks.output import ENDED
 from raftos.errors import Denied, InvalidInput, NotEnabled, NotFound
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Kind
+from raftos_cli.common.names import TASK_ID
 
-TASK_ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
 SUBMISSION_KINDS: tuple[Kind, ...] = ("job", "task", "step", "session")
 KINDS = ("service", "trigger", "flow", *SUBMISSION_KINDS)
 MAX_RUNS = 100
@@ -50,8 +50,23 @@ def resolve(client: Client, text: str) -> Work:
         raise missing
     if len(found) > 1:
         matches = "".join(f"\n  {each}" for each in found)
-        raise InvalidInput(f"{text!r} is ambiguous; give `raftos logs` one of these names or ids:{matches}")
+        raise InvalidInput(f"{text!r} is ambiguous; give one of these names or ids:{matches}")
     return found[0]
+
+
+def resolve_task(client: Client, text: str, *, is_change: bool, only_unfinished: bool) -> str:
+    """Return the id of a name's latest run. For a change, raises InvalidInput if several can be meant."""
+    work = resolve(client, text)
+    if work.kind not in SUBMISSION_KINDS and (is_change or work.kind != "trigger"):
+        raise InvalidInput(f"{text!r} is a {work.kind}; give the id of a task from `raftos task ls`")
+    if not (runs := work.runs):
+        raise NotFound(f"{text} has not run yet")
+    if only_unfinished and len(runs) < MAX_RUNS:  # Otherwise an older run may be unfinished too.
+        runs = [each.id for each in client.tasks.show_many(runs) if each.state not in ENDED] or runs[:1]
+    if is_change and len(runs) > 1:
+        ids = " ".join(runs[:10]) + " ..." * (len(runs) > 10)
+        raise InvalidInput(f"{text!r} matches several tasks, so nothing was changed; give an id: {ids}")
+    return runs[0]
 
 
 def _named(client: Client, kind: str, name: str) -> Iterator[Work]:

@@ -53,7 +53,8 @@ def _change(
         if wait:
             run.output.remark(f"Waiting for {change.name}; `raftos service show {change.name}` has details.")
             try:
-                client.services.wait(change.name, version=change.version)
+                with run.limited_wait(change.name, f"service show {change.name}"):
+                    client.services.wait(change.name, version=change.version, timeout_s=run.service_wait_s)
             except RaftosError:
                 with suppress(RaftosError):
                     for line in display.last_lines(client, client.services.show(change.name)):

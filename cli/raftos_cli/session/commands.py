@@ -46,7 +46,7 @@ id_argument = click.argument("session_id", metavar="ID", type=Text(), shell_comp
 browser_option = click.option("--no-browser", is_flag=True, help="Only print the URL of an app.")
 
 
-@session.command("open", examples="raftos session open --app jupyter --gpu 1 --idle 30m")
+@session.command("open", waits=True, examples="raftos session open --app jupyter --gpu 1 --idle 30m")
 @task_options("session", access="The role of a token in RAFTOS_TOKEN.  [default: none]")
 @click.option(
     "--for",
@@ -88,7 +88,7 @@ def open_session(run: Invocation, /, **options: Any) -> None:
             _attach(run, client, opened.id)
 
 
-@session.command("attach", examples="raftos session attach 812")
+@session.command("attach", waits=True, examples="raftos session attach 812")
 @id_argument
 @pass_invocation
 def attach(run: Invocation, session_id: str) -> None:
@@ -99,7 +99,7 @@ def attach(run: Invocation, session_id: str) -> None:
         _attach(run, client, session_id)
 
 
-@session.command("forward", examples="raftos session forward 812 web --local-port 8080")
+@session.command("forward", waits=True, examples="raftos session forward 812 web --local-port 8080")
 @id_argument
 @click.argument("port", metavar="[PORT_NAME]", type=Text(), default="app")
 @click.option(
@@ -255,11 +255,12 @@ def _is_dev_without_limits(run: Invocation, client: Client) -> bool:
 
 
 def _wait(run: Invocation, client: Client, session_id: str) -> SessionDetail:
-    with suppress(TimeoutError):
-        return client.sessions.wait_running(session_id, timeout_s=NOTICE_S)
-    reason = client.sessions.show(session_id).reason or "free capacity"
-    run.output.warn(f"session {session_id} waits for {reason}; Ctrl-C leaves it queued")
-    return client.sessions.wait_running(session_id)
+    with run.limited_wait(f"session {session_id}", f"session show {session_id}"):
+        with suppress(TimeoutError):
+            return client.sessions.wait_running(session_id, timeout_s=NOTICE_S)
+        reason = client.sessions.show(session_id).reason or "free capacity"
+        run.output.warn(f"session {session_id} waits for {reason}; Ctrl-C leaves it queued")
+        return client.sessions.wait_running(session_id)
 
 
 def _attach(run: Invocation, client: Client, session_id: str) -> None:

@@ -85,7 +85,7 @@ class ShellCompleter(Completer):
         for item in offers(root, Invocation(self._run), typed):
             if item.type == "plain":
                 # Append a space, as bash does, so that the user can type the next word.
-                word = f"{shlex.quote(str(item.value))} "
+                word = shlex.quote(str(item.value)) + " " * (not item.value.endswith("/"))
                 yield Completion(word, start, item.value, display_meta=item.help)
             else:
                 yield from _paths(typed.word, complete_event, only_directories=item.type == "dir")

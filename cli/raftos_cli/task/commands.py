@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -10,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from raftos.errors import Denied, NotFound
-from raftos_cli.common.base import Group, Invocation, ParamType, Text, WholeNumber, pass_invocation
+from raftos.errors import Denied, NotFound, RaftosError
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.task.display import description, print_tasks, state_text
-from raftos_cli.task.submit import submit
+from raftos_cli.task.submit import submit, task_id
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.state.domains.tasks.types import Cancelled
 
-_ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
 STATES = ("pending", "assigned", "running", "succeeded", "failed", "cancelled")
 KINDS = ("task", "job", "step", "service", "trigger", "session")
 
@@ -41,36 +40,28 @@ def task_ids(client: Client, _typed: str) -> list[str]:
     return [each.id for each in client.tasks.list(limit=100, stale=True)]
 
 
-class TaskId(ParamType[str]):
-    """The id of a submission, or of one task of an array."""
-
-    name = "id"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        text = str(value)
-        if not _ID.fullmatch(text):
-            self.fail(
-                f"{text!r} is not the id of a task; write it like 812, or 812.17 of an array", param, ctx
-            )
-        return text
-
-
-task_argument = click.argument("id", metavar="ID", type=TaskId(), shell_complete=task_ids)
+tasks_argument = click.argument(
+    "ids", metavar="NAME|ID...", type=Text(), nargs=-1, required=True, shell_complete=task_ids
+)
+task_argument = click.argument("id", metavar="NAME|ID", type=Text(), shell_complete=task_ids)
 
 
 @task.command(
     "wait",
+    waits=True,
     examples="""
-        raftos task wait 812
+        raftos task wait 812 --wait-timeout 1h
         raftos task wait 812 813 && echo both succeeded
     """,
 )
-@click.argument("ids", metavar="ID...", type=TaskId(), nargs=-1, required=True, shell_complete=task_ids)
+@tasks_argument
 @pass_invocation
 def wait(run: Invocation, ids: Sequence[str]) -> int:
     """Wait until the tasks have finished. Exits 0 if all succeeded, else 1."""
     with run.client() as client:
-        ended = [client.tasks.wait(each) for each in ids]
+        ids = [task_id(client, each) for each in ids]
+        with run.limited_wait("the work", f"task show {ids[0]}" if len(ids) == 1 else "task ls"):
+            ended = [client.tasks.wait(each) for each in ids]
     run.output.data(
         {"items": [each.id for each in ended] if run.format == "name" else ended},
         lambda: "\n".join(f"{each.id}: {state_text(each)}" for each in ended),
@@ -87,7 +78,7 @@ def wait(run: Invocation, ids: Sequence[str]) -> int:
         raftos task ls --node n2 --limit 1000 -o json
     """,
 )
-@click.argument("id", metavar="[ID]", type=TaskId(), required=False, shell_complete=task_ids)
+@click.argument("id", metavar="[NAME|ID]", type=Text(), required=False, shell_complete=task_ids)
 @click.option("--state", type=click.Choice(STATES), help="Only tasks in this state.")
 @click.option("--node", type=Text(), shell_complete=nodes, metavar="NODE", help="Only tasks on this node.")
 @click.option("--kind", type=click.Choice(KINDS), help="Only work of this kind.")
@@ -106,6 +97,7 @@ def ls(
     """
     with run.client() as client:
         chosen: Any = state
+        id = None if id is None else task_id(client, id)
         found = list(client.tasks.list(state=chosen, node=node, submission=id, limit=limit + 1, **filters))
         tasks = found[:limit]
         in_arrays = [each.id for each in tasks if "." in each.id and run.format != "name"]
@@ -129,7 +121,7 @@ def ls(
 def show(run: Invocation, id: str) -> None:
     """Show a task's attempts and result, or why it is waiting."""
     with run.client() as client:
-        found, is_node_down = client.tasks.show(id), False
+        found, is_node_down = client.tasks.show(task_id(client, id)), False
         if found.state == "running" and found.node:
             with suppress(NotFound, Denied):
                 is_node_down = client.machines.show(found.node).state == "down"
@@ -157,6 +149,7 @@ def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int 
 
     printer = TextPrinter(run)
     with run.client() as client:
+        id = task_id(client, id)
         if "." in id or attempt is not None or not client.tasks.show(id).states:
             for piece in client.tasks.logs(id, attempt=attempt, tail=tail, follow=follow):
                 printer.write(id, piece)
@@ -174,18 +167,32 @@ def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int 
         raftos task cancel 812.17
     """,
 )
-@task_argument
+@tasks_argument
 @pass_invocation
-def cancel(run: Invocation, id: str) -> None:
-    """Cancel a task or the rest of an array. Exits 4 if it has already finished."""
+def cancel(run: Invocation, ids: Sequence[str]) -> None:
+    """Cancel tasks or the rest of arrays. Exits 4 if one has already finished.
+
+    A name must match only one unfinished task.
+    """
+    done, errors = {}, []
     with run.client() as client:
-        done = client.tasks.cancel(id)
+        for each in dict.fromkeys([task_id(client, text, is_cancel=True) for text in ids]):
+            try:
+                done[each] = client.tasks.cancel(each)
+            except RaftosError as error:
+                errors.append(error)
+    if done:
+        value = {"items": [*done.values()]} if len(ids) > 1 else next(iter(done.values()))
+        run.output.data(value, lambda: "\n".join(_cancelled_line(*each) for each in done.items()))
+    for later in errors[1:]:
+        run.report(later)
+    if errors:
+        raise errors[0]
 
-    def told() -> str:
-        stopping = f", {done.stopping} told to stop" if done.stopping else ""
-        return f"{id}: {done.cancelled} cancelled{stopping}" + (" and more to follow" if done.more else "")
 
-    run.output.data(done, told)
+def _cancelled_line(id: str, done: Cancelled) -> str:
+    stopping = f", {done.stopping} told to stop" if done.stopping else ""
+    return f"{id}: {done.cancelled} cancelled{stopping}" + (" and more to follow" if done.more else "")
 
 
 @task.command("retry", examples="raftos task retry 812")
@@ -194,6 +201,7 @@ def cancel(run: Invocation, id: str) -> None:
 def retry(run: Invocation, id: str) -> None:
     """Retry failed or cancelled tasks. Exits 4 if there are none."""
     with run.client() as client:
+        id = task_id(client, id, is_change=True)
         done = client.tasks.retry(id)
     run.output.data(done, lambda: f"{id}: {done.count} to run again")
 

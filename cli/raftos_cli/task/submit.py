@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import RaftosError
-from raftos_cli.common.base import Invocation, pass_invocation
+from raftos_cli.common.base import Invocation, WaitTimeout, pass_invocation
+from raftos_cli.common.names import TASK_ID
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED
@@ -56,6 +57,9 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
             run.output.warn(warning)
     try:
         with run.client() as client:
+            arguments["after"] = [
+                task_id(client, each, is_change=True) for each in arguments.get("after") or ()
+            ]
             submitted = client.tasks.submit(
                 words, **arguments, large_output=wait, keep_logs=options["keep_logs"]
             )
@@ -72,10 +76,19 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
             run.output.data(submitted, lambda: submitted.id)
             return 0
     except RaftosError as error:
-        if not wait:
+        if not wait or isinstance(error, WaitTimeout):
             raise
         run.report(error)
         return FAILED
+
+
+def task_id(client: Client, text: str, *, is_change: bool = False, is_cancel: bool = False) -> str:
+    """An id as it is, even if no task has it; for a name, see `resolve_task`."""
+    if TASK_ID.fullmatch(text):
+        return text
+    from raftos_cli.logs.resolve import resolve_task
+
+    return resolve_task(client, text, is_change=is_change or is_cancel, only_unfinished=is_cancel)
 
 
 def warn_of_unknown_node(run: Invocation, client: Client, node: str | None) -> None:
@@ -117,7 +130,8 @@ def wait_for_task(run: Invocation, client: Client, id: str, *, may_retry: bool) 
     from raftos_cli.task.waiter import wait_and_print
 
     warned = _warn_of_input(run)
-    code = wait_and_print(run, client, id, may_retry=may_retry)
+    with run.limited_wait(f"task {id}", f"task show {id}"):
+        code = wait_and_print(run, client, id, may_retry=may_retry)
     if not warned:
         _warn_of_input(run)  # A slow producer may have written only now.
     return code

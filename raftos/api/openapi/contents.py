@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftos.api.openapi.operations import TIMEOUT, ok_response, operation
+from raftos.api.openapi.operations import CONSISTENCY, TIMEOUT, ok_response, operation
 from raftos.api.openapi.schemas import Schema
 from raftos.api.routes.bytes import CHUNK, STORE
 from raftos.api.routes.content import OCTETS, ROUTE
@@ -32,7 +32,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
     sent = {"path": "string", "version": "integer", "size_bytes": "integer", "sha256": "string"}
     written = _object({**sent, "sent_bytes": "integer"})
     removed = _object({"path": "string", "files": "integer", "size_bytes": "integer"})
-    reading: dict[str, Any] = {"parameters": [path, version, content, span, TIMEOUT]}
+    reading: dict[str, Any] = {"parameters": [path, version, content, span, CONSISTENCY, TIMEOUT]}
     downloads = {
         "206": {**ok_response(_BYTES, media=OCTETS), "description": "The requested range."},
         "304": {"description": "The file has the ETag that `If-None-Match` names."},

@@ -35,6 +35,7 @@ from raftos.files.groups import checked
 from raftos.files.manager import Files
 from raftos.files.upload import UploadRequest
 from raftos.member.member import Member
+from raftos.member.reads import Consistency
 from raftos.state.command import Query
 from raftos.state.domains import files, inodes
 
@@ -60,6 +61,7 @@ class Chosen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     version: int | None = None
     content: int | None = None
+    consistency: Consistency = "linearizable"
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -88,7 +90,8 @@ class ContentRoutes:
     # Downloads
 
     async def read(self, request: Request) -> Response:
-        opened = await self._open(request)
+        params = _parameters(request)
+        opened = await self._open(request, params)
         etag = opened.etag
         _check_if_match(request, etag)
         headers = (
@@ -96,6 +99,8 @@ class ContentRoutes:
             f"Raftos-Sha256: {opened.sha256}\r\n"
             f"Last-Modified: {formatdate(opened.modified_ms // 1000, usegmt=True)}\r\n"
         )
+        if params.consistency == "stale":
+            headers += f"Raftos-Age-Ms: {self._member.reads.age_ms()}\r\n"
         kind = _TYPES.guess_type(opened.path)[0] or OCTETS
         if _matches_etag(request.header(b"if-none-match"), etag):
             return Response(304, b"", kind, headers)
@@ -110,15 +115,16 @@ class ContentRoutes:
             return Response(status, content[start:stop], kind, headers)
         return with_body(response, await self._files.downloads.begin(opened, start, stop), opened.path)
 
-    async def _open(self, request: Request) -> files.Opened:
-        params = codec.typed(codec.parameters(request.query), Chosen, from_text=True)
+    async def _open(self, request: Request, params: Chosen) -> files.Opened:
+        if params.consistency == "stale" and request.method not in {"GET", "HEAD"}:
+            raise InvalidInput("`consistency=stale` is only for downloads")
         query: Query = checked(files.Open(path_in(request), params.version))
         if params.content is not None:
             if request.method not in {"GET", "HEAD"} or params.version is not None:
                 raise InvalidInput("`content` is only for downloads without `version`")
             query = checked(inodes.OpenContent(path_in(request), params.content))
         until = deadline(request, self._member.config.request_timeout_ms)
-        found = await self._member.query_one(request.who, query, until)
+        found = await self._member.query_one(request.who, query, until, params.consistency)
         assert isinstance(found, files.Opened)
         return found
 
@@ -163,7 +169,7 @@ class ContentRoutes:
         if request.header(b"if-none-match") is None and request.header(b"if-match") is None:
             return None
         try:
-            opened = await self._open(request)
+            opened = await self._open(request, _parameters(request))
         except NotFound:
             if request.header(b"if-match") is not None:
                 raise PreconditionFailed("If-Match was given, but the file does not exist") from None
@@ -172,6 +178,10 @@ class ContentRoutes:
         if _matches_etag(request.header(b"if-none-match"), opened.etag):
             raise PreconditionFailed(f"the file exists already, with version {opened.version}")
         return opened.version
+
+
+def _parameters(request: Request) -> Chosen:
+    return codec.typed(codec.parameters(request.query), Chosen, from_text=True)
 
 
 def _matches_etag(condition: str | None, etag: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
@@ -22,7 +22,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.files.attributes import attributes_of
 from raftos.client.files.dir_sync import Synced, synchronize
-from raftos.client.files.download import Download, Downloaded
+from raftos.client.files.download import Download, Downloaded, stale_age_ms
 from raftos.client.files.excludes import Excludes
 from raftos.client.files.handles import AsyncReading, AsyncWriting
 from raftos.client.files.modes import TextMode, WriteMode, only_reads
@@ -31,7 +31,7 @@ from raftos.client.files.remote import Found as Found
 from raftos.client.files.salvage import drop_lost
 from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
-from raftos.client.files.small_downloads import download_small
+from raftos.client.files.small_downloads import download_small, summing
 from raftos.client.files.staging import Staging
 from raftos.client.files.staging import placed as placed
 from raftos.client.files.tree_copy import TreeDownload, TreeUpload
@@ -163,7 +163,7 @@ class AsyncFiles:
             async with next(semaphore for max_bytes, semaphore in limits if size_bytes <= max_bytes):
                 return await self.put(path, content, preserve=preserve)
 
-        return await _transfer_all(items, put, _summing(progress))
+        return await _transfer_all(items, put, summing(progress))
 
     async def get(
         self,
@@ -173,23 +173,24 @@ class AsyncFiles:
         version: int | None = None,
         progress: Progress | None = None,
         preserve: bool = False,
+        stale: bool = False,
     ) -> Downloaded:
         """Download a file to a local path, which is replaced atomically and durably, or to a file object.
 
-        `preserve` gives a local path the stored mode and modification time, if any.
+        `preserve` gives a local path the stored mode and modification time, if any. `stale` needs no quorum.
         Raises NotFound, Conflict (a folder), OSError, and subclasses of Unavailable.
         """
         if isinstance(to, str | Path):
             attributes = None
             if preserve:
-                opened = await self._core.query(Open(path, version), Opened)
+                opened = await self._core.query(Open(path, version), Opened, stale=stale)
                 version, attributes = opened.version, Attributes.from_headers(opened.headers)
             with closing(Staging()) as staging:
                 with staging.open(Path(to), attributes) as file:
-                    done = await Download(self._core, path, version, file.write, progress).run()
+                    done = await Download(self._core, path, version, file.write, progress, stale=stale).run()
                 await asyncio.to_thread(staging.commit)
             return done
-        return await Download(self._core, path, version, to.write, progress).run()
+        return await Download(self._core, path, version, to.write, progress, stale=stale).run()
 
     async def get_many(
         self,
@@ -198,6 +199,7 @@ class AsyncFiles:
         version: int | None = None,
         progress: Progress | None = None,
         preserve: bool = False,
+        stale: bool = False,
     ) -> list[Downloaded | RaftosError]:
         """Download many files to local paths. Returns a result or an error for each.
 
@@ -208,10 +210,10 @@ class AsyncFiles:
         async def get(path: str, to: Path) -> Downloaded:
             async with semaphore:
                 to.parent.mkdir(parents=True, exist_ok=True)
-                return await self.get(path, to, version=version, preserve=preserve)
+                return await self.get(path, to, version=version, preserve=preserve, stale=stale)
 
-        pairs, report = [(path, to) for path, to in items], _summing(progress)
-        is_batched = version is None and len(pairs) > 1
+        pairs, report = [(path, to) for path, to in items], summing(progress)
+        is_batched = version is None and len(pairs) > 1 and not stale
         small = await download_small(self._core, pairs, report, preserve=preserve) if is_batched else {}
         rest = iter(await _transfer_all([each for each in pairs if each not in small], get, report))
         return [small.get(each) or next(rest) for each in pairs]
@@ -234,6 +236,7 @@ class AsyncFiles:
         version: int | None = None,
         progress: Progress | None = None,
         links: bool = False,
+        stale: bool = False,
     ) -> list[Downloaded | RaftosError]:
         """Download a folder with its modes and times. Returns a result or an error for each file.
 
@@ -241,14 +244,18 @@ class AsyncFiles:
         store gives an error. Raises NotFound, Conflict (a file).
         """
         download = TreeDownload(self, self._core, self._sender, Path(to), path, progress, links=links)
-        download.version = version
+        download.version, download.stale = version, stale
         return await download.copy_all()
 
-    async def cat(self, path: str, *, version: int | None = None) -> bytes:
+    async def cat(self, path: str, *, version: int | None = None, stale: bool = False) -> bytes:
         """Read a whole file into memory. Raises NotFound, Conflict (a folder)."""
         content = bytearray()
-        await Download(self._core, path, version, content.extend).run()
+        await Download(self._core, path, version, content.extend, stale=stale).run()
         return bytes(content)
+
+    async def age_ms(self, path: str = "/") -> int:
+        """After a stale read of `path`: how far the member that served it may be behind. Raises NotFound."""
+        return await stale_age_ms(self._core, path)
 
     @overload
     def open(self, path: str, mode: Literal["rb"] = "rb") -> AsyncReading: ...
@@ -292,16 +299,22 @@ class AsyncFiles:
                 yield found
 
     async def tree_pages(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Sequence[Found]]:
-        """List a folder recursively, in pages."""
+        """List a folder recursively, in pages. Raises InvalidInput at the end if a path is too long."""
+        unlisted = None
         async for page in self.pages(path, stale=stale):
             for entry in page:
                 inner = f"{path.rstrip('/')}/{entry.name}"
                 yield [Found(inner, entry)]
                 if entry.kind == "folder":
-                    # Skip a folder that was deleted or replaced by a file during the listing.
-                    with suppress(NotFound, Conflict):
+                    try:
                         async for deeper in self.tree_pages(inner, stale=stale):
                             yield deeper
+                    except (NotFound, Conflict):  # It was deleted or replaced during the listing.
+                        pass
+                    except InvalidInput as error:
+                        unlisted = error
+        if unlisted:
+            raise unlisted
 
     async def mkdir(self, path: str) -> Status:
         """Create a folder and missing parents. Raises Conflict if one of them is a file."""
@@ -371,11 +384,12 @@ class AsyncFiles:
         """Like `stat`, without querying members for replicas. Raises NotFound."""
         return await self._core.query(Stat(path), Status, stale=stale)
 
-    async def log(self, path: str) -> list[Kept]:
+    async def log(self, path: str, *, stale: bool = False) -> list[Kept]:
         """List the retained versions of a file, even a deleted one, newest first. Raises NotFound."""
         versions: list[Kept] = []
         before: int | None = None
-        while before != 1 and (page := (await self._core.query(Log(path, before), Versions)).items):
+        ask = partial(self._core.query, stale=stale)
+        while before != 1 and (page := (await ask(Log(path, before), Versions)).items):
             versions += page
             before = page[-1].version
         return versions
@@ -498,6 +512,7 @@ class BlockingFiles(Blocking):
     put_tree = blocking(AsyncFiles.put_tree)
     get_tree = blocking(AsyncFiles.get_tree)
     cat = blocking(AsyncFiles.cat)
+    age_ms = blocking(AsyncFiles.age_ms)
     ls = blocking_pages(AsyncFiles.pages)
     tree = blocking_pages(AsyncFiles.tree_pages)
     mkdir = blocking(AsyncFiles.mkdir)
@@ -539,17 +554,6 @@ class BlockingFiles(Blocking):
         return open_object(
             self._background, partial(self._verbs.open, path, expect_version=expect_version), mode, **text
         )
-
-
-def _summing(progress: Progress | None) -> Callable[[int], None]:
-    done_bytes = 0
-
-    def report(size_bytes: int) -> None:
-        nonlocal done_bytes
-        if progress:
-            progress(done_bytes := done_bytes + size_bytes, 0)
-
-    return report
 
 
 async def _transfer_all(

@@ -125,6 +125,11 @@ class _Plan:
         ]
         skipped = [Skipped(copy.source_path(name), why) for name, why in source.skipped.items()]
         skipped += [
+            Skipped(copy.remote_path(name), why)
+            for name, why in target.skipped.items()
+            if delete and isinstance(copy, TreeUpload)
+        ]
+        skipped += [
             Skipped(str(copy.local_path(name)), target.skipped[name])
             for name in sorted(target.unreadable - source.skipped.keys())
             if delete

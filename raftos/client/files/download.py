@@ -16,7 +16,7 @@ from raftos.client.core import Core, Exchange
 from raftos.client.files.upload import INLINE_BYTES
 from raftos.client.http.bulk import Reply
 from raftos.client.http.connection import Broken
-from raftos.errors import RaftosError
+from raftos.errors import RaftosError, Unavailable
 from raftos.rpc.chunks import LOST
 from raftos.state.domains.files import CHUNK_BYTES, Opened, check_path
 
@@ -43,12 +43,20 @@ class Download:
     """One download of a file, which passes its bytes to `write` in order and resumes after failures."""
 
     def __init__(
-        self, core: Core, path: str, version: int | None, write: Write, progress: Progress | None = None
+        self,
+        core: Core,
+        path: str,
+        version: int | None,
+        write: Write,
+        progress: Progress | None = None,
+        *,
+        stale: bool = False,
     ) -> None:
         check_path(path)
         self._core = core
         self._path = path
         self._version = version
+        self._stale = stale
         self._write = write
         self._progress = progress or (lambda _done, _whole: None)
         self._sha256 = sha256()
@@ -58,16 +66,21 @@ class Download:
 
     async def run(self) -> Downloaded:
         """Download the whole file. Raises NotFound, Conflict (a folder), and subclasses of Unavailable."""
-        await self._core.transfer(self._attempt, progress=lambda: self._done_bytes, is_final=_is_lost)
+        await self._core.transfer(self._attempt, progress=lambda: self._done_bytes, is_final=self._is_final)
         return self._verify()
+
+    def _is_final(self, error: RaftosError, failures: int) -> bool:
+        # A stale read waits for no recovery: the member has asked all that it can reach for the chunk.
+        lacks_chunk = self._stale and type(error) is Unavailable and failures >= LOST_RETRIES
+        return lacks_chunk or _is_lost(error, failures)
 
     async def _attempt(self, exchange: Exchange) -> None:
         async with exchange("GET", self._url(), headers=self._range()) as reply:
             await self._receive(self._begin(reply), reply)
 
     def _url(self) -> str:
-        query = f"?version={self._version}" if self._version else ""
-        return f"/v1/files/content{quote(self._path)}{query}"
+        query = [f"version={self._version}"] * bool(self._version) + ["consistency=stale"] * self._stale
+        return f"/v1/files/content{quote(self._path)}?{'&'.join(query)}".removesuffix("?")
 
     def _range(self) -> str:
         return f"Range: bytes={self._done_bytes}-\r\nIf-Match: {self._etag}\r\n" if self._done_bytes else ""
@@ -131,6 +144,15 @@ class Download:
 
 def _is_lost(error: RaftosError, failures: int) -> bool:
     return error.message.startswith(LOST) and failures >= LOST_RETRIES
+
+
+async def stale_age_ms(core: Core, path: str) -> int:
+    async def attempt(exchange: Exchange) -> int:
+        async with exchange("GET", f"/v1/files/stat?path={quote(path)}&consistency=stale") as reply:
+            return int(reply.headers["raftos-age-ms"])
+
+    check_path(path)
+    return await core.transfer(attempt)
 
 
 async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) -> bytes:

@@ -40,7 +40,7 @@ async def put_link(
     return await upload(core, sender, path, source, expect_version=expect_version)
 
 
-async def read_link(core: Core, path: str, version: int) -> bytes:
+async def read_link(core: Core, path: str, version: int, *, stale: bool = False) -> bytes:
     """Raises InvalidInput if the contents are no valid target, and as a download."""
     target = bytearray()
 
@@ -49,7 +49,7 @@ async def read_link(core: Core, path: str, version: int) -> bytes:
         if len(target) > MAX_TARGET_BYTES or b"\0" in target:
             raise InvalidInput(f"{path!r} is not a valid symbolic link")
 
-    await Download(core, path, version, add).run()
+    await Download(core, path, version, add, stale=stale).run()
     return bytes(target)
 
 

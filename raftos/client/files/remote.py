@@ -23,7 +23,7 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class RemoteFiles(Protocol):
-    async def status(self, path: str) -> Status: ...
+    async def status(self, path: str, *, stale: bool = False) -> Status: ...
 
     async def log(self, path: str) -> list[Kept]: ...
 
@@ -42,6 +42,7 @@ class RemoteFiles(Protocol):
         version: int | None,
         progress: Progress | None,
         preserve: bool,
+        stale: bool,
     ) -> list[Downloaded | RaftosError]: ...
 
     async def fsck(self) -> Checked: ...

@@ -9,7 +9,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from raftos.client.core import Core
-from raftos.client.files.download import Downloaded
+from raftos.client.files.download import Downloaded, Progress
 from raftos.client.files.staging import Staging
 from raftos.errors import RaftosError
 from raftos.rpc.chunks import GET_MANY, MAX_READ_FILES, GetMany, ReadFile
@@ -19,6 +19,18 @@ BATCHES_IN_FLIGHT = 3
 FILES_PER_SYNC = 240
 
 Item = tuple[str, Path]
+
+
+def summing(progress: Progress | None) -> Callable[[int], None]:
+    """Return a `report` that passes the total so far to `progress`."""
+    done_bytes = 0
+
+    def report(size_bytes: int) -> None:
+        nonlocal done_bytes
+        if progress:
+            progress(done_bytes := done_bytes + size_bytes, 0)
+
+    return report
 
 
 async def download_small(

@@ -35,6 +35,9 @@ Result = TypeVar("Result", bound=Uploaded | Downloaded)
 class TreeCopy(ABC, Generic[Result]):
     """One copy from `source` to `target`. Failures are collected in `errors`; other entries continue."""
 
+    stale = False
+    """Whether to read one member's local state."""
+
     def __init__(
         self,
         files: RemoteFiles,
@@ -112,9 +115,9 @@ class TreeCopy(ABC, Generic[Result]):
 
     async def _scan_remote(self, excludes: Excludes) -> Tree:
         """Raises NotFound, Conflict."""
-        if (await self._files.status(self.remote_path(""))).kind != "folder":
+        if (await self._files.status(self.remote_path(""), stale=self.stale)).kind != "folder":
             raise Conflict(f"{self._remote!r} is a file; specify a folder")
-        tree = await scan_remote(self.core, self._remote, excludes, links=self._links)
+        tree = await scan_remote(self.core, self._remote, excludes, links=self._links, stale=self.stale)
         if not tree.nodes:
             raise NotFound(f"there is no folder {self._remote!r}")
         return tree
@@ -313,7 +316,7 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     async def _transfer_link(self, name: str) -> Downloaded:
         node, path = self.source.nodes[name], self.remote_path(name)
-        target = await read_link(self.core, path, node.version)
+        target = await read_link(self.core, path, node.version, stale=self.stale)
         await asyncio.to_thread(create_link, self.local_path(name), target, node.attributes.mtime_ns)
         return Downloaded(path, node.version, node.size_bytes, node.sha256)
 
@@ -344,7 +347,9 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     async def _transfer(self, names: Sequence[str]) -> list[Downloaded | RaftosError]:
         items = [(self.remote_path(name), self.local_path(name)) for name in names]
-        return await self._files.get_many(items, version=self.version, progress=self._report, preserve=True)
+        return await self._files.get_many(
+            items, version=self.version, progress=self._report, preserve=True, stale=self.stale
+        )
 
     async def delete(self, names: Sequence[str]) -> None:
         def delete(name: str) -> None:

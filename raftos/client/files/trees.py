@@ -162,7 +162,18 @@ def _reason(entry: Path) -> str:
     return "a broken symbolic link" if entry.is_symlink() and not entry.exists() else "not a regular file"
 
 
-async def scan_remote(core: Core, root: str, excludes: Excludes, *, links: bool = False) -> Tree:
+def _path_problem(path: str) -> str | None:
+    """Moving a folder can make the paths below it too long or too deep."""
+    try:
+        check_path(path)
+    except InvalidInput as error:
+        return f"{error.message}; move a folder above it to a shorter path"
+    return None
+
+
+async def scan_remote(
+    core: Core, root: str, excludes: Excludes, *, links: bool = False, stale: bool = False
+) -> Tree:
     """`root` has no trailing slash. The tree is empty if there is no such folder."""
     tree, pending = Tree(), [""]
 
@@ -170,15 +181,19 @@ async def scan_remote(core: Core, root: str, excludes: Excludes, *, links: bool 
         after, more = "", True
         while more:
             try:
-                page = await core.query(Walk(root + parent or "/", after=after, deep=False), FoundFiles)
+                page = await core.query(
+                    Walk(root + parent or "/", after=after, deep=False), FoundFiles, stale=stale
+                )
             except NotFound:
                 return
             tree.nodes[parent], more = Node(True, page.attributes or Attributes()), page.more
             for each in page.items:
                 after, name = each.name, f"{parent}/{each.name.removesuffix('/')}"
-                check_path(name)
+                check_path(name.removeprefix(parent))
                 if excludes.match(name, is_folder=not each.version):
                     tree.protect(name)
+                elif problem := _path_problem(root + name):
+                    tree.skip(name, problem)
                 elif each.version:
                     tree.nodes[name] = Node(
                         False,

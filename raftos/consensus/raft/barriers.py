@@ -259,8 +259,5 @@ class Barriers:
             return reads
         for read in reads:
             if read.deadline <= now and read.token is not None:
-                self._core.finish(
-                    read.token,
-                    NoQuorum("no leader could be confirmed in time; a stale read still works"),
-                )
+                self._core.finish(read.token, NoQuorum("no leader could be confirmed in time"))
         return [read for read in reads if read.deadline > now]

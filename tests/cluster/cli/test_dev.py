@@ -547,3 +547,10 @@ def wait_until(condition: Any, limit_s: float = 30.0) -> None:
     while not condition():
         assert time.monotonic() < deadline, "it did not happen in time"
         time.sleep(0.02)
+
+
+def test_status_lists_the_etcd_endpoints(terminal: Terminal) -> None:
+    terminal.ok("dev", "start", "--nodes", "1", "--etcd", "--detach")
+    [node] = terminal.nodes()
+    assert node["etcd_endpoint"] in terminal.ok("dev", "status").decode()
+    socket.create_connection(("127.0.0.1", int(node["etcd_endpoint"].rpartition(":")[2]))).close()

@@ -185,3 +185,27 @@ def test_member_numbers_of_a_stopped_dev_cluster_are_completed(home: Path) -> No
     DevCluster.create(home / "dev" / "data", 3)
     (home / "dev" / "current").write_text(str(home / "dev" / "data"))
     assert complete("raftos dev kill ") == ["plain,1", "plain,2", "plain,3"]
+
+
+@shells
+def test_transfers_complete_local_and_remote_paths(file_cluster, environment, tmp_path, shell) -> None:
+    (tmp_path / "photograph.jpg").touch()
+    with Client() as client:
+        client.files.put("/zebra/stripe", b"")
+    completions = {
+        "raftos fs put photo": "raftos fs put photograph.jpg",
+        "raftos fs put a photo": "raftos fs put a photograph.jpg",
+        "raftos fs put a /zebra/s": "raftos fs put a /zebra/stripe",
+        "raftos fs get zebra/s": "raftos fs get zebra/stripe",
+        "raftos fs get /a photo": "raftos fs get /a photograph.jpg",
+        "raftos fs sync --down /zebra/s": "raftos fs sync --down /zebra/stripe",
+        "raftos fs sync --down /a photo": "raftos fs sync --down /a photograph.jpg",
+    }
+    if shell == "bash":  # It continues into a folder, because no space follows it.
+        completions["raftos fs cat /ze"] = "raftos fs cat /zebra/stripe"
+    with completing(shell, environment, tmp_path) as terminal:
+        for typed, completed in completions.items():
+            terminal.type(typed)
+            terminal.press_until_end(TAB, completed)
+            terminal.type(CTRL_U)
+            terminal.wait_until(lambda seen, word=completed: not seen.endswith(word), "empty line")

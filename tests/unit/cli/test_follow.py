@@ -8,8 +8,11 @@ import sys
 
 import pytest
 
+from raftos import Client
+from raftos.state import events
+from raftos.state.domains.kv import Put
 from raftos_cli.common.follow import timestamp
-from raftos_cli.common.output import one_line
+from raftos_cli.common.output import Output, one_line
 from tests.unit.cli.conftest import Raftos
 
 COMMANDS = [["events"], ["events", "-f"], ["kv", "watch", "a"]]
@@ -59,3 +62,55 @@ def test_closed_stdout_exits_0_silently() -> None:
     talking.stdout = None
     assert talking.communicate(timeout=20)[1] == ""
     assert talking.returncode == 0
+
+
+@pytest.mark.slow
+def test_initial_watch_delivers_the_differences_after_a_compaction(raftos, cluster, monkeypatch) -> None:
+    monkeypatch.setattr(events, "KEEP_REVISIONS", 10)
+    lines = []
+
+    def line(_output, value, _text):
+        lines.append((value["kind"], value["key"], value.get("value")))
+        if lines[-1] == ("put", "k/same", "1"):  # The listing has ended, and the watch has not begun.
+            client.kv.delete("k/gone")
+            client.kv.put("k/changed", "2")
+            for _ in range(2 * events.SWEEP_INDEXES):
+                client.kv.put("other", "")
+        elif value["kind"] == "delete":
+            client.kv.put("k/last", "3")
+        elif value["key"] == "k/last":
+            raise KeyboardInterrupt
+
+    with Client() as client, monkeypatch.context() as patch:
+        for key in ("k/changed", "k/gone", "k/same"):
+            client.kv.put(key, "1")
+        patch.setattr(Output, "line", line)
+        assert raftos("kv", "watch", "k/", "--prefix", "--initial").exit_code == 130
+    assert lines[3:] == [("put", "k/changed", "2"), ("delete", "k/gone", None), ("put", "k/last", "3")]
+    assert raftos("kv", "watch", "k/", "--initial", "--since", "1").exit_code == 2
+    compacted = raftos("kv", "watch", "k/same", "--since", "0")
+    assert (compacted.exit_code, "--initial" in compacted.stderr) == (1, True)
+    everything, recent = (raftos("events", "--since", since) for since in ("0", "1h"))
+    assert (everything.exit_code, everything.stderr, "k/last" in everything.stdout) == (0, "", True)
+    assert (recent.stdout, "may be missing" in recent.stderr) == (everything.stdout, True)
+
+
+@pytest.mark.slow
+def test_initial_watch_lists_every_page_and_no_neighbour_of_a_key(raftos, cluster, monkeypatch) -> None:
+    def line(_output, value, _text):
+        keys.append(value["key"])
+        if value["key"] == "k/0":  # The second page has this write, and so does the watch.
+            client.kv.put("k/999", "2")
+            client.kv.put("k/", "last")
+        elif value["key"] == "k/":
+            raise KeyboardInterrupt
+
+    keys = []
+    monkeypatch.setattr(Output, "line", line)
+    with Client() as client:
+        client.batch([Put(f"k/{number}", b"1") for number in range(1100)])
+        raftos("kv", "watch", "k/", "--prefix", "--initial")
+        assert len(keys) == len(set(keys)) == 1101
+        keys.clear()
+        raftos("kv", "watch", "k/", "--initial")
+        assert keys == ["k/"]

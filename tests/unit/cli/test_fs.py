@@ -214,3 +214,37 @@ def test_sdk_rejects_an_empty_path_in_a_download(raftos, folder, paths):
     with Client() as client, pytest.raises(InvalidInput):
         client.files.sync(*paths, down=True, delete=True)
     assert Path("site/index.html").exists()
+
+
+@pytest.mark.parametrize("verb", ["cp", "mv"])
+def test_cp_and_mv_warn_about_names_that_look_local(raftos: Raftos, folder: Path, verb: str) -> None:
+    for source, target, local in (
+        ("/docs/a.md", "here.md", "here.md"),
+        ("docs/a.md", "/copy.md", "docs/a.md"),
+        ("/docs/a.md", f"{folder}/new.md", f"{folder}/new.md"),
+        ("/docs/a.md", "/docs/b.md", None),
+    ):
+        raftos("fs", "put", "a.md", "/docs/a.md")
+        done = raftos("fs", verb, source, target)
+        assert (done.exit_code, raftos("fs", "cat", target).stdout) == (0, "a.md")
+        assert done.stderr.startswith(f"Warning: {local!r} means /") if local else not done.stderr
+
+
+@pytest.mark.slow
+def test_paths_that_a_move_made_too_long_are_reported_and_the_rest_is_copied(
+    raftos: Raftos, folder: Path
+) -> None:
+    deep = "/".join(["d" * 200] * 4)
+    with Client() as client:
+        for name in (f"{deep}/{'f' * 200}", f"{deep}/{'g' * 200}/inner", "zz"):
+            client.files.put(f"/top/a/{name}", b"x")
+        client.files.mkdir("/other")
+        client.files.mv("/top/a", f"/top/{(moved := 'm' * 200)}")
+    for number, words in enumerate(
+        (["get", "-r", "/top"], ["get", "-r", "/top", "/other"], ["sync", "--down", "/top"])
+    ):
+        done = raftos("fs", *words, f"copy{number}")
+        assert (done.exit_code, done.stderr.count("to a shorter path")) == (1, 2), done.stderr
+        assert len(list(folder.glob(f"copy{number}/**/{moved}/zz"))) == 1
+    assert raftos("fs", "tree", "/top").exit_code == 2
+    assert raftos("fs", "sync", "site", "/top", "--delete").exit_code == 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import json
 import re
 
@@ -12,6 +13,7 @@ from raftos.errors import BY_CODE, InvalidInput, NotFound, Unauthorized, error_f
 from raftos_cli.common.hints import HINTS, STALE_READERS, hint_for
 from raftos_cli.main import root
 from tests.unit.cli.conftest import Raftos
+from tools.markdown import ROOT
 
 UNEXPECTED = {"failed", "fault"}
 """The only error codes without a hint: local OS errors and bugs."""
@@ -71,7 +73,7 @@ def test_message_that_names_a_command_gets_no_hint() -> None:
 
 
 def test_only_commands_with_stale_reads_suggest_them() -> None:
-    alone = error_for("no_quorum", "no leader could be confirmed in time; a stale read still works")
+    alone = error_for("no_quorum", "no leader could be confirmed in time")
     for name in STALE_READERS:
         assert f"`{name} --stale`" in str(hint_for(alone, name))
         command: click.Command = root
@@ -133,3 +135,55 @@ def test_rejected_token_suggests_listing_contexts(raftos: Raftos, cluster: list[
     refused = raftos("kv", "ls")
     assert refused.exit_code == 6
     assert "`raftos context ls`" in refused.stderr.splitlines()[-1]
+
+
+COMMANDS = {}
+
+
+def add_commands(path, command):
+    COMMANDS[path] = command
+    for name in command.list_commands(click.Context(command)) if isinstance(command, click.Group) else ():
+        add_commands(f"{path} {name}", command.get_command(click.Context(command), name))
+
+
+def options_of(path):
+    if not COMMANDS:
+        add_commands("raftos", root)
+    return {
+        "--help",
+        *(flag for each in COMMANDS[path].params for flag in (*each.opts, *each.secondary_opts)),
+    }
+
+
+def unknown_options(text, failed=None):
+    """The options in `raftos ...` that it lacks, and those outside backticks that `failed` lacks."""
+    parts = [(failed, re.sub("`[^`]*`", "", text))] if failed else []
+    options_of("raftos")
+    for quoted in re.findall("`(raftos [^`]*)`", text):
+        path = max((each for each in COMMANDS if f"{quoted} ".startswith(f"{each} ")), key=len)
+        if not (isinstance(COMMANDS[path], click.Group) and "{" in quoted):  # The verb is computed.
+            parts.append((path, quoted.partition(" -- ")[0]))
+    flags = [(path, flag) for path, part in parts for flag in re.findall(r"(?<= )--?[a-z][a-z0-9-]*", part)]
+    return [f"{path} {flag}" for path, flag in flags if flag not in options_of(path)]
+
+
+@pytest.mark.slow
+def test_every_hint_of_every_command_names_options_that_exist() -> None:
+    options_of("raftos")
+    for path in (each for each, command in COMMANDS.items() if not isinstance(command, click.Group)):
+        for code in BY_CODE:
+            assert not unknown_options(hint_for(error_for(code, "it failed"), path) or "", path), code
+        assert ("--stale" in options_of(path)) == (path in (*STALE_READERS, *OWN_STALE_ADVICE)), path
+        assert "--wait-timeout" in options_of(path) or "--wait" not in options_of(path) or "lock" in path
+
+
+OWN_STALE_ADVICE = ("raftos backup create", "raftos snapshot save")
+
+
+@pytest.mark.slow
+def test_every_message_that_quotes_a_command_names_options_that_exist() -> None:
+    for file in (*ROOT.glob("cli/**/*.py"), *ROOT.glob("raftos/**/*.py")):
+        if "`raftos " in (source := file.read_text()):
+            for node in ast.walk(ast.parse(source)):
+                if isinstance(node, ast.JoinedStr | ast.Constant):
+                    assert not unknown_options(ast.unparse(node).replace("\\n", " ")), file

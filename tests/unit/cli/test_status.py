@@ -11,7 +11,7 @@ from raftos.client.cluster_status import blockers_of_older
 from raftos.rpc.cluster import Node, Status
 from raftos_cli.doctor.cluster import _members
 from raftos_cli.doctor.command import summary
-from raftos_cli.status import members_verdict, remarks, skew, status_lines, verdict
+from raftos_cli.status import members_verdict, node_order, remarks, skew, status_lines, verdict
 
 NODE = {"name": "n1", "version": "0.2", "level": 2}
 
@@ -120,8 +120,10 @@ def fleet(voters: int) -> Status:
 
 def test_many_nodes_are_in_numeric_order_and_summarised() -> None:
     value = msgspec.to_builtins(fleet(12))
-    names = [line.split()[0] for line in status_lines(value) if "alive" in line]
-    assert names == [*(f"x{n}" for n in range(12)), *(f"a{n}" for n in range(100))]
+    names = [line.split()[0] for line in status_lines(value)[:-1] if "alive" in line]
+    assert names == [f"x{n}" for n in range(12)]
+    ordered = [node["name"] for node in sorted(value["nodes"], key=node_order)]
+    assert ordered == [*names, *(f"a{n}" for n in range(100))]
     assert "0.5 on a0, a1, a2, a3, a4, a5, a6 and 93 more;" in skew(value)[0]
 
 
@@ -138,3 +140,13 @@ def test_doctor_summarises_many_nodes_that_are_down() -> None:
     text = summary(list(_members(cluster, 0)))
     assert text.count("raftos node remove") == 1
     assert "node a7 and 92 more: the same" in text
+
+
+@pytest.mark.parametrize(("count", "down", "rows"), [(10, 0, 10), (100, 0, 0), (100, 2, 2), (100, 100, 10)])
+def test_many_agents_are_summarized(count: int, down: int, rows: int) -> None:
+    node = {"endpoint": "", "applied_index": None, "state": "alive", "role": "leader"}
+    agents = [{**node, "role": "agent", "state": "down" if at < down else "alive"} for at in range(count)]
+    lines = status_lines({**status(*agents, node), "cluster": "c", "commit_index": 1})
+    assert [line.split()[1] for line in lines if line.startswith("n")] == ["leader", *["agent"] * rows]
+    assert lines[-1].startswith("100 agents: ") == (count == 100)
+    assert not down or f"{down} down" in lines[-1]

@@ -2,11 +2,13 @@
 
 import fcntl
 import threading
+import time
 
 import pytest
 
 from raftos.agent.supervisor.procfs import boot_id
 from raftos.client.jobs.resolver import resolve_once
+from raftos.launcher import environment
 from raftos.launcher.environment import virtual_environment
 
 UV = """#!/bin/sh
@@ -89,3 +91,18 @@ def test_damaged_lock_is_resolved_again(tmp_path, monkeypatch, left):
     [cached] = (tmp_path / "job-locks").iterdir()
     cached.write_bytes(left)
     assert [resolve_once(("key",), lambda _, new=new: new) for new in (b"new", b"unused")] == [b"new"] * 2
+
+
+@pytest.mark.real_time
+def test_only_a_slow_installation_reports_progress(monkeypatch, capsys):
+    with environment.reporting_progress():
+        pass
+    assert capsys.readouterr() == ("", "")
+    monkeypatch.setattr(environment, "FIRST_NOTICE_S", 0)
+    monkeypatch.setattr(environment, "NOTICE_S", 0.001)
+    printed = ""
+    with environment.reporting_progress():
+        while printed.count("installing libraries") < 2:
+            time.sleep(0.001)
+            printed += capsys.readouterr().err
+    assert capsys.readouterr().out == ""

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftos.levels import FOLDER_CONDITION_SINCE
 from raftos.state.domains import files
 from raftos.state.domains.files.losses import versions_with
 from tests.unit.enabling import enabled
@@ -89,3 +90,14 @@ def test_drop_spares_another_file_at_the_path(cluster):
     cluster.ok(files.Move("/f", "/g"))
     put(cluster, "/f", "b")
     assert cluster.do(drop)[0].code == "conflict"
+
+
+@pytest.mark.parametrize(
+    ("level", "version", "left"),
+    [(FOLDER_CONDITION_SINCE, 7, 1), (FOLDER_CONDITION_SINCE, 0, 0), (FOLDER_CONDITION_SINCE - 1, 7, 0)],
+)
+def test_folder_is_not_deleted_if_a_version_is_expected(feeder, level, version, left):
+    enabled(feeder.machine, level)
+    feeder.ok(files.Mkdir("/d/inner"))
+    feeder.do(files.Remove("/d", recursive=True, expect_version=version))
+    assert len(feeder.ask(files.List()).items) == left

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import FILE_HISTORY_SINCE, INODES_SINCE
+from raftos.levels import FILE_HISTORY_SINCE, FOLDER_CONDITION_SINCE, INODES_SINCE
 from raftos.state.command import Event, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -476,6 +476,8 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
         if rejected := check_target(db, spot, command.expect_version, 0):
             return rejected
         files, size_bytes = 1, trash_file(db, spot, command.author, context)
+    elif command.expect_version and context.level >= FOLDER_CONDITION_SINCE:  # A folder's version is 0.
+        return Rejected("conflict", f"{shown(command.path)} is a folder, which has no version")
     else:
         folder = spot.folder
         empty = is_empty(db, folder.number)
