@@ -43,7 +43,7 @@ never falls.
 |       |         | departed agents expire, the lifetime of a token, an index of folder quotas        |
 |       |         | a retry waits for dependencies and restarts whole groups                          |
 |       |         | request ids from a wall clock                                                     |
-|       |         | `keep_logs` of tasks, and its cluster-wide default                                |
+|       |         | `keep_logs` and `preemptible` of tasks, and their cluster-wide defaults           |
 |       |         | `files.remove` checks `expect_version` on a folder                                |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
@@ -332,6 +332,9 @@ NOTICES_SINCE = 8
 
 WALL_CLOCK_IDS_SINCE = 8
 """A request id may come from a wall clock, however far cluster time lags."""
+
+PREEMPTION_SINCE = 8
+"""Tasks can be preemptible, and agents stop them as at a shutdown."""
 
 WHOLE_RETRY_SINCE = 8
 """A retried task waits for its unfinished dependencies, and its whole group restarts."""

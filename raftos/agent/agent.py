@@ -92,6 +92,7 @@ class Agent:
         """Background asyncio tasks, which are cancelled when the agent stops."""
         self._to_clean: list[Ended] = []
         self._uploader = OutputUploader(cluster, self._read_output, self._jobs, self._release_end)
+        self._interruptions: dict[str, str] = {}
         self._certificates = InstanceCertificates(
             settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request)
         )
@@ -151,8 +152,9 @@ class Agent:
         """Stop an attempt with its stop signal and timeout, for a cause that is not the task's. Idempotent.
 
         A job stores its checkpoint. The attempt is reported as lost whatever its exit code, so the task is
-        queued again. `reason` is reported if its command has not started yet.
+        queued again. `reason` is logged, and reported if its command has not started yet.
         """
+        self._interruptions.setdefault(run, reason)
         self._preparations.abandon(run, reason)
         self.supervisor.stop(run, self._attempts.grace_of(run), "lost")
 
@@ -272,8 +274,9 @@ class Agent:
             if allocation.service and allocation.service.tls:
                 self._certificates.watch(event, allocation.service.tls)
             return
+        interruption = self._interruptions.pop(event.run, "")
         if event.end.reason in {"lease", "lost"}:
-            _log.warning("an attempt was lost", run=event.run, reason=ended_of(event).reason)
+            _log.warning("an attempt was lost", run=event.run, reason=interruption or ended_of(event).reason)
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
         self._caches.forget(event.run)

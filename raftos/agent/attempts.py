@@ -90,6 +90,8 @@ class Executor(Protocol):
 
     def stop(self, run: str, grace_s: float) -> None: ...
 
+    def interrupt(self, run: str, reason: str) -> None: ...
+
     def forget(self, run: str) -> None: ...
 
 
@@ -254,7 +256,7 @@ class Attempts:
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
             self._renew_leases(covered - revoked, sent_s, response.lease_ms / 1000)
         for stop in response.stop:  # After the renewal, which lets a frozen attempt handle its stop signal.
-            self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled)
+            self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled, reason=stop.reason)
         for noted in response.noted:
             run = run_of(noted.task, noted.attempt)
             if (held := self._held.get(run)) is not None and held.state == "ended":
@@ -285,7 +287,7 @@ class Attempts:
                 attempt, "waiting", allocation, assigned, granted=assigned.granted, since_s=now_s
             )
 
-    def _stop(self, attempt: Attempt, *, cancelled: bool) -> None:
+    def _stop(self, attempt: Attempt, *, cancelled: bool, reason: str) -> None:
         run = run_of(attempt.task, attempt.attempt)
         held = self._held.get(run)
         if held is None or held.state == "waiting":
@@ -293,6 +295,8 @@ class Attempts:
             if cancelled:  # The leader waits for an end report of a cancelled attempt, even an unstarted one.
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it started")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
+        elif held.state == "running" and reason:
+            self._executor.interrupt(run, reason)
         elif held.state == "running":
             self._executor.stop(run, held.taken.grace_for(cancelled=cancelled))
             if not cancelled:

@@ -65,6 +65,7 @@ class TriggerOptions(TaskOptions, total=False):
     priority: int
     retries: int
     losses: int
+    preemptible: bool
 
 
 def _definition(

@@ -225,11 +225,13 @@ class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
 
     If `cancelled`, the agent stops it as its spec says, and reports the exit, even for an unknown attempt.
     Otherwise the node no longer owns it: the agent sends no report, and kills it unless it has a volume.
+    A `reason` says what has preempted it. The agent then reports no exit code, unless it had already exited.
     """
 
     task: str
     attempt: int
     cancelled: bool = False
+    reason: str = ""
 
 
 class Errand(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -23,7 +23,7 @@ from raftos.common.histogram import Histogram
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room
 from raftos.scheduler.fleet import Fleet
 from raftos.scheduler.index import ReadyIndex
-from raftos.scheduler.nodes import FirstSlots, Hold, Node, Ranked, Reservation, TaskLocation
+from raftos.scheduler.nodes import Claim, FirstSlots, Hold, Node, Ranked, Reservation, TaskLocation
 from raftos.scheduler.queues import Queue
 from raftos.scheduler.search import Search
 from raftos.scheduler.shares import Owner, Shares, add_needs
@@ -32,6 +32,7 @@ from raftos.state.domains.tasks import (
     ASSIGNED,
     NUMBER_BITS,
     PENDING,
+    PREEMPTED,
     RUNNING,
     STOPPING,
     Assignment,
@@ -62,6 +63,21 @@ class TaskStats:
         self.ended: Counter[str] = Counter()
         """Tasks that ended under this leader, by state."""
         self.waits = Histogram(WAIT_BUCKETS_S)
+
+
+class PreemptionState:
+    """The tasks that can be preempted, those that are, and whom their room is kept for."""
+
+    def __init__(self) -> None:
+        self.candidates: dict[int, int] = {}
+        """When each assigned task that can be preempted was assigned."""
+        self.borrowers: set[int] = set()
+        """Those that were placed on capacity that is reserved for a task that is not preemptible."""
+        self.victims: dict[int, str] = {}
+        """Those that are being stopped, each with the reason."""
+        self.displacers: set[int] = set()
+        """The submissions for which tasks were preempted, and that may lack their claims."""
+        self.claims: list[Claim] = []
 
 
 class SchedulerCache:
@@ -106,6 +122,7 @@ class SchedulerCache:
         """The services that have changed, or whose tasks have, since their controller read them."""
         self.holds: dict[str, dict[int, Hold]] = {}
         """By node, and by the instance to replace. The service planner releases those that are not needed."""
+        self.preemption = PreemptionState()
         self.avoid: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.resting: list[tuple[int, int]] = []
@@ -134,9 +151,7 @@ class SchedulerCache:
         self.has_ended = False
         """Set when a submission ends or its cancellation begins. The scheduler clears it."""
         self.cancelled: set[int] = set()
-        """The ids of submissions with cancelled tasks. The scheduler stops placing a submission that is
-        cancelled as a whole.
-        """
+        """The submissions with cancelled tasks. One that is cancelled as a whole is no longer placed."""
 
     # Filling the cache from the replicated state
 
@@ -159,6 +174,7 @@ class SchedulerCache:
                 self._wait(task.id, task.not_before_ms, now_ms)
             else:
                 self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state), task.since_ms)
+            self._note_preempted(task.id, task.reason or "")
         for agent in agents:
             self.update_agent(agent)
         self._rank_used()
@@ -271,11 +287,20 @@ class SchedulerCache:
 
     def _stopping(self, event: dict[str, Any], _now_ms: int) -> None:
         for task in map(task_of, event["tasks"]):
+            if "reason" in event:
+                self._note_preempted(task, event["reason"])
+                continue
             self.places[task].state = STOPPING
             self.ahead.pop(task, None)
             self._note_service(self.queues[task >> NUMBER_BITS])
             self.cancelled.add(task >> NUMBER_BITS)
         self._updates.setdefault(event["node"], [])
+
+    def _note_preempted(self, task: int, reason: str) -> None:
+        if reason.startswith(PREEMPTED) and task in self.places:
+            self.preemption.victims[task] = reason
+        if (number := reason.removeprefix(f"{PREEMPTED}task ")) != reason and number.isdecimal():
+            self.preemption.displacers.add(int(number))
 
     def _returned(self, event: dict[str, Any], now_ms: int) -> None:
         number, why = int(event["id"]), event["why"]
@@ -287,13 +312,13 @@ class SchedulerCache:
         for task in map(task_of, event["tasks"]):
             place = self._unplace(task)
             if place is not None:
-                if why != "recalled" or place.node_fault:
+                if why not in {"recalled", "preempted"} or place.node_fault:
                     self.avoid[task] = place.node
                 self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
             # One log entry can requeue a task and then cancel it, because a task that must run together with
             # it failed. The `ended` event is delivered first, so do not queue such a task again.
             if task not in self._ended_now and (queue := self.queues.get(number)):
-                if queue.demand.together:
+                if queue.demand.together or why == "preempted":
                     queue.requeued[task] = None
                 self._wait(task, event["not_before_ms"], now_ms)
 
@@ -408,6 +433,8 @@ class SchedulerCache:
             self.ahead[task] = None
         node = self._node(place.node)
         node.tasks.add(task)
+        if queue.demand.preemptible:
+            self.preemption.candidates[task] = since_ms
         self._occupy(node, queue, 1)
         if place.state == RUNNING or queue.demand.ports:  # Otherwise it is queued behind other tasks.
             self._set_end(task, place, since_ms + queue.limit_ms)
@@ -415,6 +442,8 @@ class SchedulerCache:
             self.release_hold(place.node, ended)
 
     def _set_end(self, task: int, place: TaskLocation, end_ms: float) -> None:
+        if task in self.preemption.borrowers:  # The reservation can end it at any time.
+            end_ms = 0
         if end_ms == place.end_ms:
             return
         ends, number = self.nodes[place.node].ends, task >> NUMBER_BITS
@@ -438,8 +467,10 @@ class SchedulerCache:
     def _unplace(self, task: int) -> TaskLocation | None:
         """Remove a task from its node, and return its former location, if any."""
         place = self.places.pop(task, None)
+        self.preemption.borrowers.discard(task)
         if place is not None:
-            self.ahead.pop(task, None)
+            for tasks in (self.ahead, self.preemption.candidates, self.preemption.victims):
+                tasks.pop(task, None)
             queue, node = self.queues[task >> NUMBER_BITS], self._node(place.node)
             queue.under_way -= 1
             self.shares[queue.principal].hold(queue.demand, -1, self._now_ms)

@@ -12,7 +12,7 @@ import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.fit import Room
@@ -44,6 +44,7 @@ class Draft:
         """The nodes with a new task that must pick its ports, or get its room, before it may start."""
         self.with_short: set[str] = set()
         """The nodes with a new short task."""
+        self.borrowers: set[int] = set()
         self.count = self.visits = 0
         """How many tasks were placed, and how many nodes were considered for them."""
         self._ranking = cache.ranking.copy()
@@ -90,7 +91,11 @@ class Draft:
 
     def waiting(self, queue: Queue) -> Iterator[int]:
         taken = self.taken(queue)
-        return (task for task in queue.waiting if task not in taken)
+        first = (task for task in queue.requeued if task in queue.waiting)
+        rest = (task for task in queue.waiting if task not in queue.requeued)
+        return (
+            task for task in (chain(first, rest) if queue.requeued else queue.waiting) if task not in taken
+        )
 
     @cached_property
     def pending(self) -> int:
@@ -217,10 +222,14 @@ class Draft:
             add_needs(self.held[queue.principal], queue.demand, size)
         return names
 
-    def keep_room(self, name: str, queue: Queue, task: int) -> None:
-        """Account for a task that cannot start yet as if it had, so that no other takes what it needs."""
+    def keep_room(self, name: str, queue: Queue, pinned: list[int]) -> None:
+        """Account for a task that cannot start yet as if it had, so that no other takes what it needs.
+
+        It may still be placed elsewhere, unless it is `pinned`.
+        """
         self.use(name, queue.demand, 1)
-        self._take(name, queue, [task])
+        self._take(name, queue, pinned)
+        add_needs(self.held[queue.principal], queue.demand, 1 - len(pinned))
         self.starting.add(name)
 
     def use(self, name: str, demand: Demand, times: int) -> None:
@@ -243,6 +252,8 @@ class Draft:
     def _record(self, name: str, queue: Queue, tasks: list[int]) -> None:
         self._placed[name, not queue.demand.ports] += tasks
         self.count += len(tasks)
+        if self.reserved.is_borrowed(name, queue):
+            self.borrowers.update(tasks)
         self._take(name, queue, tasks)
 
     def _take(self, name: str, queue: Queue, tasks: list[int]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from raftos.levels import PREEMPTION_SINCE
 from raftos.scheduler.queues import Queue
 from raftos.state.domains.tasks import Demand
 
@@ -24,7 +25,7 @@ class Room(msgspec.Struct, frozen=True, gc=False):
     level: int = 0
     slots: int = 0
     limit_ms: float = math.inf
-    """On a reserved node, a task that can run for longer than this must fit into `spare` too."""
+    """On a reserved node, a task that can run for longer must fit into `spare` too, or be preemptible."""
     spare: dict[str, int] | None = None
 
     def count(self, queue: Queue) -> int:
@@ -33,7 +34,7 @@ class Room(msgspec.Struct, frozen=True, gc=False):
         count = min(self.slots, count_fitting(self.free, demand))
         if count <= 0 or self.level < demand.level or not demand.where.items() <= self.labels.items():
             return 0
-        if queue.limit_ms <= self.limit_ms:
+        if queue.limit_ms <= self.limit_ms or (demand.preemptible and self.level >= PREEMPTION_SINCE):
             return count
         return 0 if self.spare is None else min(count, count_fitting(self.spare, demand))
 

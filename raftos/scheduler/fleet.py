@@ -38,6 +38,11 @@ class Fleet:
             total.update(node.capacity if node.alive else {})
         return total
 
+    def share(self, amounts: Mapping[str, int]) -> float:
+        """The largest fraction of any resource of the cluster."""
+        total = self.capacity
+        return max((amount / total[name] for name, amount in amounts.items() if total[name]), default=0)
+
     @cached_property
     def possible(self) -> Search:
         """Rules out the submissions that cannot start, however many tasks end."""

@@ -396,14 +396,17 @@ class HeartbeatTracker:
 
         `held` and `ended` are the attempts that the agent reported as still on its node and as finished.
         """
-        places, own = self.cache.places, self._own(node)
+        places, preempted, own = self.cache.places, self.cache.preemption.victims, self._own(node)
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
-        for key in sorted(
-            [Key(*key) for key in own - ended if key not in held or places[key[0]].state == STOPPING]
-        ):
-            if places[key.task].state == STOPPING:
-                stop.append(Stop(name_of(key.task), key.attempt, cancelled=True))
+        changed = [
+            key
+            for key in own - ended
+            if key not in held or places[key[0]].state == STOPPING or key[0] in preempted
+        ]
+        for key in map(Key._make, sorted(changed)):
+            if places[key.task].state == STOPPING or key.task in preempted:
+                stop.append(Stop(name_of(key.task), key.attempt, True, preempted.get(key.task, "")))
             elif key not in held and self._can_send(node, key.task):
                 self._withheld.pop(key, None)
                 new.append(key)

@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from raftos.levels import PREEMPTION_SINCE
 from raftos.scheduler.bitmaps import Column
 from raftos.scheduler.fit import Room
 from raftos.scheduler.queues import Queue
@@ -55,14 +56,14 @@ class Page:
         self.unpinned: defaultdict[tuple[str, ...], dict[str, int]] = defaultdict(dict)
         """What its ready tasks need unless they are pinned to a node, by the limits that can apply."""
         self.order, self.since_ms, self.shape = Column(), Column(), Column()
-        self.companions = Column()
-        """The size of the group, less one."""
+        self.priority_gap, self.companions = Column(), Column()
+        """`companions` is the size of the group, less one."""
         self._level, self._limit_ms, self._trait_count = Column(), Column(), Column()
         self._needs: defaultdict[str, Column] = defaultdict(Column)
         self._group_needs: defaultdict[str, Column] = defaultdict(Column)
         self._traits: dict[object, int] = {}
         """The rows that need a node with each resource, or each pair of label and value."""
-        self._timed = self._written = 0
+        self._timed = self._preemptible = self._written = 0
         self._first = (0, 0)
 
     @property
@@ -80,6 +81,8 @@ class Page:
         for search in self.added:
             self.added[search] |= row
         self.order.set(row, queue.order)
+        self.priority_gap.set(row, queue.priority_gap)
+        self._preemptible |= row if demand.preemptible else 0
         self.since_ms.set(row, queue.since_ms)
         self.shape.set(row, entry.shape)
         self.companions.set(row, size - 1)
@@ -117,11 +120,18 @@ class Page:
         """Clear the rows of removed submissions, so that they can be used again."""
         rows = self._written = self.rows
         self._timed &= rows
+        self._preemptible &= rows
         fixed = self.order, self.since_ms, self.shape, self.companions, self._level, self._limit_ms
         self._traits = {trait: kept for trait, each in self._traits.items() if (kept := each & rows)}
         for name in self._needs.keys() - self._traits.keys():
             del self._needs[name]
-        for column in (*fixed, self._trait_count, *self._needs.values(), *self._group_needs.values()):
+        for column in (
+            *fixed,
+            self.priority_gap,
+            self._trait_count,
+            *self._needs.values(),
+            *self._group_needs.values(),
+        ):
             column.keep(rows)
 
     def first(self, rows: int) -> Entry | None:
@@ -145,6 +155,7 @@ class Page:
         if room.limit_ms == math.inf:
             return rows
         in_time = self._limit_ms.at_most(rows & self._timed, int(room.limit_ms))
+        in_time |= rows & self._preemptible if room.level >= PREEMPTION_SINCE else 0
         return in_time if room.spare is None else in_time | self._within(rows, room.spare, count)
 
     def allowed(self, rows: int, limits: Mapping[str, int]) -> int:

@@ -38,7 +38,7 @@ from raftos.member.health.reports import Machines
 from raftos.member.member import Member
 from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
-from raftos.scheduler import add_ons, loading, metrics, placement, shares, stealing, waiting
+from raftos.scheduler import add_ons, loading, metrics, placement, preemption, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.commits import HeartbeatCommits
 from raftos.scheduler.environment import with_environment
@@ -68,6 +68,7 @@ LIVENESS_S = 0.05
 """The minimum interval between checks for unresponsive nodes, because each check visits every node."""
 PERIOD_S = 1.0
 """How often tasks are placed without a change, because ageing and backoffs depend on time."""
+PREEMPT_S = 1.0
 EXPLAIN_STEPS_PER_S = 4_000
 """A longer pass of explanations is followed by a longer pause."""
 REASONS_PER_ENTRY = 100
@@ -108,7 +109,7 @@ class SchedulerTerm:
         self._jobs = Jobs()
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
-        self._periodic_s = self._ticked_s = self._explain_at_s = self._expire_at_s = 0.0
+        self._periodic_s = self._ticked_s = self._explain_at_s = self._expire_at_s = self._preempt_at_s = 0.0
         self._is_placement_due = True
         self._explained: object = None
         """What the last explanation depended on, if it was final."""
@@ -251,9 +252,13 @@ class SchedulerTerm:
             self._periodic_s, self._is_placement_due = now_s, True
             commands += self._forget_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        is_done = all(gate.update(cache) for gate in self._gates) and (
-            cache.ready.refresh() if is_paused else self._place(now_ms)
-        )
+        is_done = all(gate.update(cache) for gate in self._gates)
+        if is_done and not is_paused and self.may_place and now_s >= self._preempt_at_s:
+            self._preempt_at_s = now_s + PREEMPT_S
+            commands += preemption.plan(
+                cache, self._term, now_ms, chain.from_iterable(cache.placing.values())
+            )
+        is_done = is_done and (cache.ready.refresh() if is_paused else self._place(now_ms))
         if recalled := stealing.plan(cache, now_ms):
             commands.append(tasks.Recall(self._term, tuple(recalled)))
         if commands:

@@ -52,6 +52,13 @@ class Reservation(NamedTuple):
         return SHORT_MS if self.may_start_early else self.start_ms - now_ms
 
 
+class Claim(NamedTuple):
+    """The room that preempted tasks leave to one task or group, as the node of each task."""
+
+    submission: int
+    nodes: tuple[str, ...]
+
+
 class Slot(NamedTuple):
     """The room for a node's `number`-th task of a group."""
 

@@ -10,20 +10,22 @@ So after a few seconds, nodes are reserved for it, and take only tasks that can 
 Shares change while those nodes empty, so the submission keeps its turn in `cache.reserving`.
 
 **Service instances.** When an instance ends, its resources are held for its successor, which is placed first.
-Replacements on other nodes come next, and keep what becomes free there until they fit.
+Replacements on other nodes come next, and keep what becomes free there until they fit. So do the tasks for
+which others were preempted (`preemption.py`).
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
-from itertools import chain
+from itertools import chain, islice
 
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.draft import Draft
 from raftos.scheduler.index import Entry, Page
+from raftos.scheduler.nodes import Claim
 from raftos.scheduler.prefetch import prefetch
 from raftos.scheduler.search import Budget, OutOfBudget, Search
 from raftos.scheduler.shares import add_needs
@@ -63,6 +65,9 @@ def plan(
     if cache.holds:
         _place_successors(draft, most)
     _place_replacements(draft, most)
+    cache.preemption.claims = [
+        claim for claim in cache.preemption.claims if not _place_claim(draft, claim, most)
+    ]
     draft.rooms |= {
         name: old for name, old in searched.items() if name in draft.rooms and draft.rooms[name].covers(old)
     }
@@ -71,6 +76,7 @@ def plan(
         if _Round(draft, most, budget).run():
             cache.reservations, cache.withheld = dict(draft.reserved), draft.withheld
             prefetch(draft, most, budget)
+    cache.preemption.borrowers |= draft.borrowers
     cache.searched_rooms = rooms if budget.is_spent and not draft.count else {}
     if searched:  # Another round must look at what has changed meanwhile.
         budget.limit = budget.steps
@@ -133,7 +139,29 @@ def _place_replacements(draft: Draft, most: int) -> None:
         elif draft.rooms[name].count(queue):
             draft.assign(name, queue, [task])
         else:
-            draft.keep_room(name, queue, task)
+            draft.keep_room(name, queue, [task])
+
+
+def _place_claim(draft: Draft, claim: Claim, most: int) -> bool:
+    """Place a task or group in the room that its victims leave, or keep that room. True if it is settled."""
+    queue, slots = draft.cache.queues.get(claim.submission), Counter(claim.nodes)
+    if queue is None or not slots.keys() <= draft.rooms.keys():
+        return True
+    tasks = (
+        queue.next_group(draft.taken(queue))
+        if queue.demand.together
+        else list(islice(draft.waiting(queue), 1))
+    )
+    if len(tasks) != len(claim.nodes):
+        return True
+    may_start = min(draft.placeable(queue), most - draft.count) >= len(tasks)
+    if may_start and all(draft.rooms[name].count(queue) >= count for name, count in slots.items()):
+        for name, task in zip(claim.nodes, tasks, strict=True):
+            draft.assign(name, queue, [task])
+        return True
+    for name in claim.nodes:
+        draft.keep_room(name, queue, [])
+    return False
 
 
 class _Round:

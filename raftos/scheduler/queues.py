@@ -33,7 +33,7 @@ class Queue(msgspec.Struct, gc=False):
     service: str = ""
     waiting: dict[int, None] = {}
     requeued: dict[int, None] = {}
-    """The tasks of groups that have returned to the queue. They go first, as the rest may be running."""
+    """Preempted tasks, and those of groups that have returned to the queue. They go first."""
     counted: int = 0
     """Its part of the cache's `waiting_tasks`."""
     under_way: int = 0
@@ -46,7 +46,11 @@ class Queue(msgspec.Struct, gc=False):
     @property
     def order(self) -> int:
         """Lower for a more urgent submission, and then for an older one. It does not change with time."""
-        return self.since_ms + (MAX_PRIORITY - self.demand.priority) * AGEING_MS << ID_BITS | self.number
+        return self.since_ms + self.priority_gap * AGEING_MS << ID_BITS | self.number
+
+    @property
+    def priority_gap(self) -> int:
+        return MAX_PRIORITY - self.demand.priority
 
     @property
     def shape(self) -> int:

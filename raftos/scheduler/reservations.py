@@ -2,6 +2,7 @@
 
 The time limits of the running tasks give the earliest time at which it is sure to fit. Another task may start
 on its nodes if it ends by then, or uses only what will be left over. So that time never moves back.
+A preemptible task may always start, and counts as ending immediately.
 
 A task without a limit may end at any moment. So the nodes that are closest to fitting are reserved too, and
 lend what it needs only to short tasks. Once the tasks without a limit are gone, the start is at most
@@ -18,6 +19,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
+from raftos.levels import PREEMPTION_SINCE
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.fit import Room, count_fitting
 from raftos.scheduler.nodes import SHORT_MS, Node, Reservation, Slot
@@ -33,8 +35,18 @@ class Reservations(dict[str, Reservation]):
         self._cache, self._now_ms, self._free = cache, now_ms, free
         self._ends: defaultdict[str, Counter[tuple[float, int]]] = defaultdict(Counter)
 
+    def is_borrowed(self, node: str, queue: Queue) -> bool:
+        """Whether the task for which the node is reserved may stop such a task there, whatever its turn."""
+        if not (
+            queue.demand.preemptible and node in self and self._cache.nodes[node].level >= PREEMPTION_SINCE
+        ):
+            return False
+        return not self._cache.queues[self[node].submission].demand.preemptible
+
     def note_assigned(self, node: str, queue: Queue, count: int) -> None:
-        if queue.limit_ms < math.inf:
+        if self.is_borrowed(node, queue):
+            self._ends[node][0, queue.number] += count
+        elif queue.limit_ms < math.inf:
             self._ends[node][self._now_ms + queue.limit_ms, queue.number] += count
 
     def limit(self, node: str, room: Room) -> Room:

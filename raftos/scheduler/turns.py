@@ -101,10 +101,6 @@ class Turns:
         return None
 
     def _rank(self, principal: str) -> tuple[float, float, int, str]:
-        """The running share is the largest fraction that it holds of any resource of the cluster."""
-        total = self._cache.fleet.capacity
-        share = max(
-            (held / total[name] for name, held in self._held[principal].items() if total[name]), default=0
-        )
+        share = self._cache.fleet.share(self._held[principal])
         usage = self._cache.shares[principal].recent_usage(self._now_ms)
         return share, usage, self._heads[principal][0][0], principal

@@ -40,7 +40,7 @@ DOMAIN_FILES = (
     "chunk_sizes", "contents", "history", "charges", "retention", "purge", "metering", "admission",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
-    "apply_multipart", "retry",
+    "apply_multipart", "retry", "preemption",
     "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 

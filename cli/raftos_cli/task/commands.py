@@ -211,11 +211,14 @@ def retry(run: Invocation, id: str) -> None:
     "--on-disconnect", type=click.Choice(("stop", "pause")), help="Stop or freeze a task when its lease ends."
 )
 @click.option("--keep-logs/--no-keep-logs", default=None, help="Copy output to the file store.")
+@click.option("--preemptible/--no-preemptible", default=None, help="Allow preemption.")
 @pass_invocation
 def defaults(run: Invocation, /, **given: Any) -> None:
     """Show or set the cluster's defaults for new tasks. Only admins may set them."""
     with run.client() as client:
         is_change = any(value is not None for value in given.values())
         current = client.tasks.set_defaults(**given) if is_change else client.tasks.defaults()
-    lines = [f"on-disconnect: {current.on_disconnect}", f"keep-logs: {'yes' if current.keep_logs else 'no'}"]
+    flags = {"keep-logs": current.keep_logs, "preemptible": current.preemptible}
+    lines = [f"on-disconnect: {current.on_disconnect}"]
+    lines += [f"{name}: {'yes' if is_set else 'no'}" for name, is_set in flags.items()]
     run.output.data(current, lambda: "\n".join(lines))

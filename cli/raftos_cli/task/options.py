@@ -55,6 +55,8 @@ def _parse_entry(parse: Callable[[str], Any], text: str) -> tuple[str, Any]:
 
 
 def _flag(option: Option) -> click.Parameter:
+    if option.parse is bool:
+        return click.Option([f"--{option.name}/--no-{option.name}"], default=None, help=option.help)
     value_type: click.ParamType[Any]
     if not callable(option.parse):
         value_type = click.Choice(option.parse)

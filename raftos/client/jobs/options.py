@@ -48,6 +48,7 @@ class JobOptions(TypedDict, total=False):
     stop_target: StopTarget | None
     name: str | None
     on_disconnect: OnDisconnect | None
+    preemptible: bool | None
 
 
 class RunOptions(JobOptions, total=False):

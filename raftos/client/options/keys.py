@@ -71,6 +71,8 @@ def parse_value(option: Option, key: str, value: Any) -> Any:
             raise ValueError(f"{text!r} is not one of {', '.join(option.parse)}")
         return text
 
+    if option.parse is bool:
+        return flag_of(key, value)
     try:
         if option.shape == "pairs" and isinstance(value, dict):
             return [(name, parse(text)) for name, text in pairs_of(key, value)]

@@ -32,7 +32,7 @@ class Option(NamedTuple):
     name: str
     """The flag without its dashes, and the key in a file."""
     parse: Callable[[str], Any] | tuple[str, ...]
-    """The parser of one value, or the permitted values."""
+    """The parser of one value, or the permitted values. `bool` makes it a switch."""
     argument: str
     """The keyword argument in the SDK. `needs.cpu` is the entry `cpu` of the argument `needs`."""
     field: str | None
@@ -95,6 +95,8 @@ OPTIONS = (
            "DURATION", "How long the task may run while its node is disconnected."),
     Option("on-disconnect", ("stop", "pause"), "on_disconnect", "on_disconnect", _COMMANDS,
            None, "Stop or freeze it when its lease ends.  [default: see `task defaults`]"),
+    Option("preemptible", bool, "preemptible", "preemptible", _FINITE,
+           None, "Use any idle capacity, but yield to work that goes first.  [default: see `task defaults`]"),
 )  # fmt: skip
 
 

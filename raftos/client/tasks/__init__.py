@@ -112,6 +112,7 @@ class AsyncTasks:
         name: str | None = None,
         on_disconnect: OnDisconnect | None = None,
         keep_logs: bool = False,
+        preemptible: bool | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -124,6 +125,7 @@ class AsyncTasks:
         Each of `secret_files`, `NAME=PATH`, writes one to a file. A task is stopped with `stop_signal`, sent
         to `all` its processes or the `main` one (`stop_target`), and with SIGKILL after `stop_timeout_s`.
         `on_disconnect="pause"` freezes an attempt whose lease ends, so that it can continue after an outage.
+        A `preemptible` task may use any idle capacity, and is queued again when other work goes first.
         `name` replaces the program's name in lists; it needs feature level 5.
         With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 
@@ -447,10 +449,18 @@ class AsyncTasks:
         return await self._core.query(GetDefaults(), TaskDefaults)
 
     async def set_defaults(
-        self, *, on_disconnect: OnDisconnect | None = None, keep_logs: bool | None = None
+        self,
+        *,
+        on_disconnect: OnDisconnect | None = None,
+        keep_logs: bool | None = None,
+        preemptible: bool | None = None,
     ) -> TaskDefaults:
         """Set the given defaults for tasks submitted from now on; admins only. Raises NotEnabled."""
-        given: dict[str, Any] = {"on_disconnect": on_disconnect, "keep_logs": keep_logs}
+        given: dict[str, Any] = {
+            "on_disconnect": on_disconnect,
+            "keep_logs": keep_logs,
+            "preemptible": preemptible,
+        }
         command = SetDefaults(**{name: value for name, value in given.items() if value is not None})
         return await self._core.command(command, TaskDefaults)
 

@@ -196,6 +196,55 @@ class PausingTasks(Tasks):
         self._accepted = [(await client.tasks.submit(("work", "25", "0"), **options)).id]
 
 
+class PreemptibleTasks(Tasks):
+    """Tasks, groups and dependencies of three priorities compete for too few cores."""
+
+    clients = 2
+
+    async def prepare(self, client):
+        options = {"count": 12, "cpu": 0.6, "priority": 0, "stop_timeout_s": 0.5}
+        filler = await client.tasks.submit(("work", "12", "0"), preemptible=True, **options)
+        self._accepted, self._after = [filler.id], {}
+
+    async def submit(self, client, count):
+        choice = self.random.choice
+        argv = ("work", choice(("0.05", "1", "4", "9")), choice("000001"))
+        options = {"priority": choice((10, 50, 90)), "preemptible": choice((True, True, False))}
+        options |= {
+            "cpu": choice((0.6, 0.6, 0.7) if count else (0.7, 1.4)),
+            "retries": choice((0, 1)),
+            "ports": choice(((), (), ("web",))),
+        }
+        after = [choice(self._accepted)] if self._accepted and self.random.random() < 0.3 else []
+        together = count and choice((None, count))
+        task = await client.tasks.submit(
+            argv, count=count, together=together, after=after, losses=9, stop_timeout_s=0.5, **options
+        )
+        self._accepted.append(task.id)
+        self._after[task.id] = after
+
+    async def verify(self, client):
+        await super().verify(client)
+        is_open, waits, preempted = {}, {}, 0
+        for event in self.events:
+            number = event.fields.get("id")
+            if event.type == "tasks.ended":
+                is_open[number] = event.fields["open"] > 0
+            elif event.type == "tasks.submitted" or event.fields.get("demand"):  # The latter is a retry.
+                is_open[number], waits[number] = (
+                    True,
+                    [each for each in self._after.get(number, ()) if is_open[each]],
+                )
+            for submission, names in waits.items():
+                waits[submission] = [each for each in names if is_open[each]]
+            for name in event.fields["tasks"] if event.type == "tasks.assigned" else ():
+                self.require(
+                    not waits.get(name.partition(".")[0]), f"task {name} started before its dependency"
+                )
+            preempted += event.fields.get("why") == "preempted"
+        self.require(preempted, "no task was preempted")
+
+
 async def events_so_far(client):
     last, events = (await client.kv.put("last event", "")).revision, []
     async with client.events(["tasks", "kv"], since=0) as stream:

@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from raftos.scheduler import loading, placement, shares, waiting
+from raftos.scheduler import loading, placement, preemption, shares, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.domains import access, agents, tasks
@@ -80,6 +80,13 @@ class Cluster(Feeder):
         if assignments:
             self.ok(tasks.Assign(1, tuple(assignments)))
         return {each.node: [name_of(task) for task in each.tasks] for each in assignments if each.start}
+
+    def preempt(self):
+        """Run one pass of preemption, and return the tasks that it stops."""
+        self.cache.ready.refresh()
+        self.read(partial(self.cache.shares.read_policies, changes=self.machine.tallies[access.CHANGES]))
+        commands = preemption.plan(self.cache, 1, self.now_ms)
+        return sorted(name_of(task) for command in commands for task in self.ok(command)["tasks"])
 
     def end(self, node: str, name: str, attempt: int = 1, **ending: Any) -> None:
         self.ok(tasks.Finish((Ending(node, task_of(name), attempt, **ending),)))

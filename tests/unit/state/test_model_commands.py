@@ -43,6 +43,7 @@ MODELS = [
             "Extend Settle RestartGroup": "the model has no arrays, groups or dependencies",
             "AssignNew SetDefaults": "they affect only new tasks, and the model's exist from the start",
             "CancelRevoked": "the model's tasks have no owner to revoke",
+            "Preempt": "the model's tasks are not preemptible; the system simulation draws such tasks",
             "Trim": "it deletes the tasks whose attempts the model checks",
         },
     ),

@@ -119,8 +119,9 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
         check_number("if_revision", self.if_revision or 0, 0)
         if self.settings.mode == "external":
             raise InvalidInput("an external service is created by `services.register`")
-        if spec.retries or (spec.lost_after_ms and self.settings.mode != "singleton"):
-            raise InvalidInput("a service takes no `retries`, and only a singleton takes `lost_after_ms`")
+        if spec.retries or spec.preemptible or (spec.lost_after_ms and self.settings.mode != "singleton"):
+            option = "preemptible" if spec.preemptible else "retries"
+            raise InvalidInput(f"a service takes no `{option}`, and only a singleton takes `lost_after_ms`")
         if spec.on_disconnect and self.settings.mode != "singleton":
             raise InvalidInput(
                 "--on-disconnect needs --singleton; other services keep running while disconnected"

@@ -20,7 +20,7 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.admission import Admission
-from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES
+from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
 from raftos.state.domains.tasks.drivers import inherits_uid
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
@@ -145,6 +145,7 @@ def apply_submit(
         _pauses(spec, context),
         origin is not None and context.level >= DRIVER_UID_SINCE and inherits_uid(db, command, origin),
         keeps_logs=spec.keep_logs or bool(context.counts.get(KEEPS_LOGS)),
+        preemptible=not (service or session) and _is_preemptible(spec, context),
     )
     blob = encode_compact(kept)
     counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)
@@ -174,6 +175,10 @@ def _pauses(spec: Spec, context: Context) -> bool:
         return spec.on_disconnect == "pause"
     # The leases of sessions, and of services other than singletons, do not end.
     return bool(context.counts.get(PAUSES)) and spec.lost_after_ms != MAX_TIME_MS
+
+
+def _is_preemptible(spec: Spec, context: Context) -> bool:
+    return bool(context.counts.get(PREEMPTIBLE)) if spec.preemptible is None else spec.preemptible
 
 
 def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> Result:
@@ -308,7 +313,8 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
 # Recording how each attempt to run a task ended: success, failure, or the loss of its node
 
 _SUCCEED = f"""
-UPDATE tasks SET state = ifnull(noted(id), {SUCCEEDED}), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3
+UPDATE tasks SET state = ifnull(noted(id), {SUCCEEDED}), since_ms = ?1, exit_code = 0, usage = ?2,
+    result = ?3, reason = NULL
 WHERE id = ?4 AND attempt = ?5 AND node = ?6 AND state = {RUNNING}
 """
 _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"

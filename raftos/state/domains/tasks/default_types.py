@@ -7,7 +7,7 @@ from typing import Annotated, ClassVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from raftos.levels import KEEP_LOGS_SINCE, PAUSE_SINCE
+from raftos.levels import KEEP_LOGS_SINCE, PAUSE_SINCE, PREEMPTION_SINCE
 from raftos.state import features
 from raftos.state.command import Command, Query, described
 from raftos.state.domains.tasks.spec import OnDisconnect
@@ -23,6 +23,9 @@ class SetDefaults(Command, frozen=True, tag="tasks.set_defaults"):
     keep_logs: Annotated[
         bool | UnsetType, described("Copy output to the file store."), features.since(KEEP_LOGS_SINCE)
     ] = UNSET
+    preemptible: Annotated[
+        bool | UnsetType, described("Allow preemption."), features.since(PREEMPTION_SINCE)
+    ] = UNSET
 
     def value_level(self) -> int:
         return KEEP_LOGS_SINCE if self.on_disconnect is UNSET else PAUSE_SINCE
@@ -35,3 +38,4 @@ class GetDefaults(Query, frozen=True, tag="tasks.defaults"):
 class TaskDefaults(msgspec.Struct, frozen=True, omit_defaults=True):
     on_disconnect: str
     keep_logs: bool = False
+    preemptible: bool = False

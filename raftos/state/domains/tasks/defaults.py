@@ -14,6 +14,7 @@ from raftos.state.domains.tasks.types import GetDefaults, SetDefaults, TaskDefau
 PAUSES = "tasks.pauses"
 """The tally that is 1 while the default of `on_disconnect` is `pause`."""
 KEEPS_LOGS = "tasks.keeps_logs"
+PREEMPTIBLE = "tasks.preemptible"
 
 
 def apply_set_defaults(_db: sqlite3.Connection, command: SetDefaults, context: Context) -> Result:
@@ -21,6 +22,8 @@ def apply_set_defaults(_db: sqlite3.Connection, command: SetDefaults, context: C
         context.counts[PAUSES] = int(command.on_disconnect == "pause")
     if command.keep_logs is not UNSET:
         context.counts[KEEPS_LOGS] = int(command.keep_logs)
+    if command.preemptible is not UNSET:
+        context.counts[PREEMPTIBLE] = int(command.preemptible)
     return Ok(_defaults(context.counts.get))
 
 
@@ -29,4 +32,5 @@ def get_defaults(db: sqlite3.Connection, _query: GetDefaults) -> TaskDefaults:
 
 
 def _defaults(tally: Callable[[str], int | None]) -> TaskDefaults:
-    return TaskDefaults("pause" if tally(PAUSES) else "stop", keep_logs=bool(tally(KEEPS_LOGS)))
+    on_disconnect = "pause" if tally(PAUSES) else "stop"
+    return TaskDefaults(on_disconnect, bool(tally(KEEPS_LOGS)), bool(tally(PREEMPTIBLE)))

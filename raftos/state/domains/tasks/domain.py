@@ -9,6 +9,7 @@ from raftos.levels import (
     ENDED_DEPENDENCIES_SINCE,
     KEEP_LOGS_SINCE,
     PAUSE_SINCE,
+    PREEMPTION_SINCE,
     QUEUE_COUNTS_SINCE,
     TASKS_SINCE,
 )
@@ -24,10 +25,17 @@ from raftos.state.domains.tasks.apply import (
     apply_submit,
 )
 from raftos.state.domains.tasks.assign_new import AssignNew, apply_assign_new
-from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, apply_set_defaults, get_defaults
+from raftos.state.domains.tasks.defaults import (
+    KEEPS_LOGS,
+    PAUSES,
+    PREEMPTIBLE,
+    apply_set_defaults,
+    get_defaults,
+)
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
+from raftos.state.domains.tasks.preemption import Preempt, apply_preempt
 from raftos.state.domains.tasks.queries import due, list_tasks, show
 from raftos.state.domains.tasks.retry import apply_retry
 from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, RUNNING, SUCCEEDED
@@ -206,6 +214,7 @@ DOMAIN = Domain(
         Assign: apply_assign,
         AssignNew: apply_assign_new,
         Recall: apply_recall,
+        Preempt: apply_preempt,
         Start: apply_start,
         Finish: apply_finish,
         Lose: apply_lose,
@@ -225,7 +234,11 @@ DOMAIN = Domain(
         GetDefinition: get_definition,
         GetDefaults: get_defaults,
     },
-    answers={**ANSWERS, **SUMMARY_ANSWERS, CancelRevoked: Done, RestartGroup: Done, AssignNew: Done},
+    answers={
+        **ANSWERS,
+        **SUMMARY_ANSWERS,
+        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt), Done),
+    },
     events=(
         TasksSubmitted,
         TasksReleased,
@@ -239,6 +252,7 @@ DOMAIN = Domain(
         KEPT: Tally(MAX_KEPT, TASKS_SINCE),
         PAUSES: Tally(since=PAUSE_SINCE),
         KEEPS_LOGS: Tally(since=KEEP_LOGS_SINCE),
+        PREEMPTIBLE: Tally(since=PREEMPTION_SINCE),
     },
     kept_bytes=kept_bytes,
     grows={Submit: lambda _: True, Extend: lambda _: True},

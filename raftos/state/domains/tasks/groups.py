@@ -1,4 +1,4 @@
-"""Restarts a failed group (`together`) that has retries left, or that a user retries.
+"""Restarts a failed group (`together`) that has retries left or that a user retries, or a preempted one.
 
 The rank that failed is parked: pending, but not to be placed. The other ranks are stopped and parked too, and
 once none runs, all are released together, including those that had succeeded. The submission stays open
@@ -8,7 +8,7 @@ throughout, so its dependants and waiting clients see no failure.
 from __future__ import annotations
 
 import sqlite3
-from typing import Annotated, ClassVar, NamedTuple
+from typing import Annotated, ClassVar, Literal, NamedTuple
 
 from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Command, Ok, Result, described
@@ -20,6 +20,7 @@ from raftos.state.domains.tasks.spec import (
     CANCELLED,
     NUMBER_BITS,
     PENDING,
+    PREEMPTED,
     RUNNING,
     STOPPING,
     SUCCEEDED,
@@ -35,7 +36,9 @@ SELECT first FROM task_group_restarts
 WHERE NOT EXISTS (SELECT 1 FROM tasks WHERE id BETWEEN first AND last AND state = {STOPPING}) ORDER BY \
 first LIMIT ?
 """
-_RANKS = "SELECT id, state, node, failures, ifnull(length(result), 0) FROM tasks WHERE id BETWEEN ? AND ?"
+_RANKS = (
+    "SELECT id, state, node, failures, ifnull(length(result), 0), reason FROM tasks WHERE id BETWEEN ? AND ?"
+)
 _SET = "UPDATE tasks SET state = ?, since_ms = ?, not_before_ms = ? WHERE id = ?"
 _RELEASE = f"""
 UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = ?, result = NULL
@@ -62,6 +65,7 @@ class _Rank(NamedTuple):
     node: str
     failures: int
     result_bytes: int
+    reason: str | None
 
 
 def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: Context) -> Result:
@@ -86,18 +90,20 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
                 context.emit(TasksReturned(str(submission), [name_of(task)], PARKED_MS, "recalled"))
     else:
         failures = max(rank.failures for rank in ranks)
-        is_requested = failures == RETRY_REQUESTED
-        not_before_ms = 0 if is_requested else now_ms + pause_ms(first, failures)
+        why: Literal["failed", "retried", "preempted"] = "failed"
+        if failures == RETRY_REQUESTED:
+            why = "retried"
+        elif any((rank.reason or "").startswith(PREEMPTED) for rank in ranks):
+            why = "preempted"
+        not_before_ms = now_ms + pause_ms(first, failures) if why == "failed" else 0
         db.execute(_FORGET, (first,))
-        db.execute(_RELEASE, (now_ms, not_before_ms, failures + 1, first, last))
+        db.execute(_RELEASE, (now_ms, not_before_ms, failures + (why != "preempted"), first, last))
         db.execute(
             "UPDATE submissions SET open = open + ? WHERE id = ?", (states.count(SUCCEEDED), submission)
         )
         context.counts[STATE_BYTES] -= sum(rank.result_bytes for rank in ranks)
         names = [name_of(rank.task) for rank in ranks]
-        context.emit(
-            TasksReturned(str(submission), names, not_before_ms, "retried" if is_requested else "failed")
-        )
+        context.emit(TasksReturned(str(submission), names, not_before_ms, why))
     return Ok(Done([]))
 
 

@@ -11,12 +11,13 @@ work remains.
 | unobserved, or its node could not start it    | pending immediately, `losses` times; then failed        |
 | with the loss of its node, before it started  | pending immediately, without limit                      |
 | unstarted with no reason: the node was full   | pending immediately, without limit                      |
+| in any way but success, after its preemption  | pending immediately, without limit                      |
 | in any way, after the task was cancelled      | cancelled                                               |
 | unsuccessfully, in a group (`together`)       | failed, and the rest of its group is cancelled          |
 
 A group cannot continue without one of its tasks, because the others wait for it at an address that may be
 gone. So it fails as a whole, as with `mpirun` and `torchrun`, and `groups.py` restarts it as a whole: while
-it has `retries` left, and after `tasks.retry`.
+it has `retries` left, after a preemption, and after `tasks.retry`.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_BULK,
     NUMBER_BITS,
     PENDING,
+    PREEMPTED,
     RUNNING,
     STOPPING,
     SUCCEEDED,
@@ -114,6 +116,8 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     """It runs under its owner's own uid, although a task submitted it (`drivers.py`)."""
     keeps_logs: bool = False
     """By its spec or by the default. Only the former excludes older nodes."""
+    preemptible: bool = False
+    """By its spec or by the cluster's default. Only the former excludes nodes that cannot be preempted."""
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -139,6 +143,7 @@ def demand_of(kept: Kept) -> Demand:
         secrets=bool(spec.secrets or spec.secret_files),
         session=kept.session is not None,
         pauses=kept.pauses,
+        preemptible=kept.preemptible,
     )
 
 
@@ -193,7 +198,7 @@ UPDATE submissions SET open = open - ?1, failed = failed + ?2,
     ended_ms = CASE WHEN open = ?1 AND NOT growing THEN ?4 END WHERE id = ?5
 """
 _ATTEMPT = f"""
-SELECT tasks.state, tasks.failures, tasks.losses, submissions.retries, submissions.losses, submissions.ending
+SELECT state, reason, failures, tasks.losses, retries, submissions.losses, ending
 FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE tasks.id = ? AND attempt = ? AND node = ? AND state IN ({ASSIGNED}, {RUNNING}, {STOPPING})
 """
@@ -216,7 +221,7 @@ _ENDS: dict[int, Literal["succeeded", "failed", "cancelled"]] = {
     FAILED: "failed",
     CANCELLED: "cancelled",
 }
-Why = Literal["lost", "failed", "not_started", "recalled"]
+Why = Literal["lost", "failed", "not_started", "recalled", "preempted"]
 
 
 class Ended:
@@ -247,31 +252,31 @@ class Ended:
         Returns False, and changes nothing, if `item` does not match the task's current attempt and state.
         """
         row = self._db.execute(_ATTEMPT, (item.task, item.attempt, item.node)).fetchone()
-        state, failures, losses, retries, max_losses, ending = row or (0, 0, 0, 0, 0, 0)
+        state, mark, failures, losses, retries, max_losses, ending = row or (0, None, 0, 0, 0, 0, 0)
         if row is None or (state == ASSIGNED and item.exit_code == 0):
             return False
+        if is_preempted := (mark or "").startswith(PREEMPTED):
+            item = msgspec.structs.replace(item, exit_code=None, reason=mark, started=True)
         is_lost = item.exit_code is None or not item.started
-        may_restart = retries or failures == RETRY_REQUESTED
-        if may_restart and not ending and self._restarts_group(item, may_retry=failures < retries):
+        may_retry = is_preempted or failures < retries
+        may_restart = may_retry or retries or failures == RETRY_REQUESTED
+        if may_restart and not ending and self._restarts_group(item, may_retry=may_retry):
             self._store_attempt(item, lost=is_lost)
-            self._requeue(item, PARKED_MS, "failed", failed=0, lost=0)
+            self._requeue(item, PARKED_MS, "preempted" if is_preempted else "failed", failed=0, lost=0)
         elif state == STOPPING or ending:
             self._close(item, CANCELLED, lost=False)
         elif item.started and (group := self._group(item.task)) is not None:
             self._close(item, FAILED, lost=is_lost)
             self._end_group(item.task, *group)
+        elif is_preempted:
+            self._store_attempt(item, lost=True)
+            self._requeue(item, 0, "preempted", failed=0, lost=0)
         elif is_lost and state == ASSIGNED and item.started:
             self._requeue(item, 0, "lost", failed=0, lost=0)
         elif not item.started and not item.reason:
             self._requeue(item, 0, "recalled", failed=0, lost=0)
         elif is_lost:
-            self._store_attempt(item, lost=True)
-            if losses < max_losses:
-                self._requeue(item, 0, "lost" if item.started else "not_started", failed=0, lost=1)
-            else:
-                self._close(item, FAILED, lost=True)
-                if self._ends_groups and (group := self._group(item.task)) is not None:
-                    self._end_group(item.task, *group)
+            self._lose(item, may_rerun=losses < max_losses)
         elif failures < retries:
             self._store_attempt(item, lost=False)
             pause = pause_ms(item.task, failures)
@@ -279,6 +284,15 @@ class Ended:
         else:
             self._close(item, FAILED, lost=False)
         return True
+
+    def _lose(self, item: Ending, *, may_rerun: bool) -> None:
+        self._store_attempt(item, lost=True)
+        if may_rerun:
+            self._requeue(item, 0, "lost" if item.started else "not_started", failed=0, lost=1)
+        else:
+            self._close(item, FAILED, lost=True)
+            if self._ends_groups and (group := self._group(item.task)) is not None:
+                self._end_group(item.task, *group)
 
     def _restarts_group(self, item: Ending, *, may_retry: bool) -> bool:
         """Return whether the failed task's gang (tasks scheduled together) is being restarted.

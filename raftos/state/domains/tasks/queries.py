@@ -375,6 +375,7 @@ class OpenTask(msgspec.Struct, frozen=True, gc=False):
     node: str | None
     not_before_ms: int
     since_ms: int = 0
+    reason: str | None = None
 
 
 _OPEN_SUBMISSIONS = """
@@ -383,7 +384,7 @@ WHERE id BETWEEN ? AND ? AND ended_ms IS NULL
 """
 _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
 _OPEN_TASKS = (
-    "SELECT id, state, attempt, node, not_before_ms, since_ms FROM tasks INDEXED BY tasks_open "
+    "SELECT id, state, attempt, node, not_before_ms, since_ms, reason FROM tasks INDEXED BY tasks_open "
     f"WHERE state < {SUCCEEDED} AND state >= ? AND id > ? AND id < ? ORDER BY id LIMIT ?"
 )
 

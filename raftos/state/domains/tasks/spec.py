@@ -23,6 +23,7 @@ from raftos.levels import (
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
     PAUSE_SINCE,
+    PREEMPTION_SINCE,
     PRINCIPALS_SINCE,
     SECRET_FILES_SINCE,
     SECRETS_SINCE,
@@ -52,6 +53,8 @@ MAX_COUNT = MAX_ROWS
 MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
 MAX_REASON_BYTES = 1024
+PREEMPTED = "preempted by "
+"""The prefix of the `reason` of an attempt that was stopped to make room for other work."""
 WAS_PAUSED = "it was paused"
 RESULT_DROPPED = "its result was dropped"
 """The prefix of the `reason` of a task that succeeded, but whose result could not be stored."""
@@ -240,6 +243,13 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     keep_logs: Annotated[
         bool, described("Copy its output to the file store, to outlive its node."), since(KEEP_LOGS_SINCE)
     ] = False
+    preemptible: Annotated[
+        bool | None,
+        described(
+            "It may use any idle capacity, and is stopped for work that goes first; see `tasks.defaults`."
+        ),
+        since(PREEMPTION_SINCE),
+    ] = None
 
     @property
     def has_launcher_token(self) -> bool:
@@ -272,8 +282,10 @@ def port_variable(name: str, kind: str = "PORT") -> str:
 def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
     """Return the spec without the options that feature level `level` predates and does not need.
 
-    `large_output` is only a hint, and such a level always stops a disconnected task.
+    `large_output` is only a hint, and such a level always stops a disconnected task and preempts none.
     """
+    if spec.preemptible is False and level < PREEMPTION_SINCE:
+        spec = msgspec.structs.replace(spec, preemptible=None)
     if spec.on_disconnect == "stop" and level < PAUSE_SINCE:
         spec = msgspec.structs.replace(spec, on_disconnect=None)
     if spec.large_output and level < TASK_OUTPUT_SINCE:

@@ -489,6 +489,7 @@ class Demand(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     secrets: bool = False
     session: bool = False
     pauses: bool = False
+    preemptible: bool = False
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
@@ -524,10 +525,11 @@ class TasksStarted(Event, frozen=True, tag="tasks.started"):
 
 
 class TasksStopping(Event, frozen=True, tag="tasks.stopping"):
-    """A node must stop these cancelled tasks."""
+    """A node must stop these tasks. They are cancelled, unless `reason` says what has preempted them."""
 
     node: Annotated[str, described("The node's name.")]
     tasks: Annotated[list[str], described("The tasks' ids.")]
+    reason: Annotated[str | msgspec.UnsetType, described("What has preempted them.")] = msgspec.UNSET
 
 
 class TasksReturned(Event, frozen=True, tag="tasks.returned"):
@@ -536,7 +538,9 @@ class TasksReturned(Event, frozen=True, tag="tasks.returned"):
     id: Annotated[str, described("The submission.")]
     tasks: Annotated[list[str], described("The tasks' ids.")]
     not_before_ms: Annotated[int, described("The earliest next assignment, in cluster time.")]
-    why: Annotated[Literal["lost", "failed", "not_started", "recalled", "retried"], described("The cause.")]
+    why: Annotated[
+        Literal["lost", "failed", "not_started", "recalled", "retried", "preempted"], described("The cause.")
+    ]
     demand: Annotated[Demand | None, described("What the tasks require; set only for a user's retry.")] = None
     waits: Annotated[bool | msgspec.UnsetType, described("Set if a retry waits for a dependency.")] = (
         msgspec.UNSET

@@ -1,0 +1,49 @@
+"""Marks running attempts as preempted. `scheduler/preemption.py` chooses them.
+
+The mark is the `reason` of a task that has not ended. Its node stops it as at a shutdown, and `lifecycle.py`
+then queues it again without counting a failure or a loss. The next assignment clears the mark.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import defaultdict
+from typing import Annotated, ClassVar
+
+from raftos.levels import PREEMPTION_SINCE
+from raftos.state.command import Command, Ok, Result, described
+from raftos.state.domain import Context, deposed
+from raftos.state.domains.tasks.spec import ASSIGNED, MAX_BULK, PREEMPTED, RUNNING, name_of
+from raftos.state.domains.tasks.types import Attempt, Done, TasksStopping, Term
+from raftos.state.limits import check_count
+
+_MARK = f"""
+UPDATE tasks SET reason = ?
+WHERE id = ? AND attempt = ? AND state IN ({ASSIGNED}, {RUNNING}) AND reason IS NULL RETURNING node
+"""
+
+
+class Preempt(Command, frozen=True, tag="tasks.preempt"):
+    """Stop attempts to make room for other work. Those that have ended or are stopping are skipped."""
+
+    since: ClassVar[int] = PREEMPTION_SINCE
+    internal: ClassVar[bool] = True
+
+    term: Term
+    by: Annotated[str, described("What displaces them, such as `task 812` or `service web`.")]
+    items: Annotated[tuple[Attempt, ...], described("The attempts.", maxItems=MAX_BULK)]
+
+    def validate(self) -> None:
+        check_count("items", len(self.items), 1, MAX_BULK)
+
+
+def apply_preempt(db: sqlite3.Connection, command: Preempt, context: Context) -> Result:
+    if rejected := deposed(command.term, context):
+        return rejected
+    reason, marked = PREEMPTED + command.by, defaultdict(list)
+    for task, attempt in command.items:
+        for (node,) in db.execute(_MARK, (reason, task, attempt)).fetchall():
+            marked[node].append(task)
+    for node, tasks in marked.items():
+        context.emit(TasksStopping(node, [name_of(task) for task in tasks], reason))
+    return Ok(Done([task for tasks in marked.values() for task in tasks]))
