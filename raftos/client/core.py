@@ -131,7 +131,12 @@ class Core:
             )
             return self._pool.send(endpoint, request, timeout_s, watch)
 
-        response = await self._with_failover(send, attempts, attempt_timeout_s)
+        try:
+            response = await self._with_failover(send, attempts, attempt_timeout_s)
+        except RaftosError as error:
+            if request.has_id and (doubt := attempts.doubt_after(error)):
+                raise doubt from error
+            raise
         return _decode_response(response.body, decode, attempts)
 
     async def new_request_id(self) -> bytes:
@@ -212,7 +217,8 @@ class Core:
             return await self.request(
                 request, lambda body: msgspec.json.decode(body, type=answer), attempt_timeout_s=patience_s
             )
-        request = Request("POST", verb.route, msgspec.msgpack.encode(wanted), MSGPACK, verb.slow_after_s)
+        encoded, has_id = msgspec.msgpack.encode(wanted), bool(getattr(wanted, "request_id", None))
+        request = Request("POST", verb.route, encoded, MSGPACK, verb.slow_after_s, has_id)
         return await self.request(
             request, lambda body: msgspec.msgpack.decode(body, type=answer), attempt_timeout_s=patience_s
         )

@@ -37,7 +37,6 @@ from raftos.errors import (
     ErrorBody,
     Expired,
     Fault,
-    NoSpace,
     NotReady,
     OutcomeUnknown,
     Overloaded,
@@ -393,9 +392,8 @@ class Batcher:
 
     def _handle_error(self, call: Call, error: RaftosError) -> None:
         """Fail the call with `error`, or record the error if the call can be retried."""
-        # Neither error rules out an earlier attempt: a full disk rejects a retry before the log.
-        if isinstance(error, Expired | NoSpace) and call.maybe_applied:
-            call.fail(OutcomeUnknown(f"{error.message}; an earlier attempt may have been applied"))
+        if doubt := call.doubt_after(error):
+            call.fail(doubt)
         elif isinstance(error, Expired) and not call.has_expired:
             call.needs_id = call.has_expired = True
             self._pool.clock.valid_until_s = 0.0

@@ -38,9 +38,11 @@ from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import (
     Compacted,
     ErrorBody,
+    Expired,
     Fault,
     NodeDown,
     NoQuorum,
+    NoSpace,
     NotEnabled,
     NotReady,
     OutcomeUnknown,
@@ -108,6 +110,8 @@ class Request(msgspec.Struct, frozen=True):
     body: bytes = b""
     content_type: str = JSON
     slow_after_s: float | None = None
+    has_id: bool = False
+    """Whether the body has a request id, with which members deduplicate it."""
 
 
 class ClusterClock:
@@ -171,6 +175,12 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited):
             self.maybe_applied = True
             self.last_doubt = error.message
+
+    def doubt_after(self, error: RaftosError) -> OutcomeUnknown | None:
+        """The outcome of a write whose retry was rejected before its request id was looked up, or None."""
+        if isinstance(error, Expired | NoSpace) and self.maybe_applied:
+            return OutcomeUnknown(f"{error.message}; an earlier attempt may have been applied")
+        return None
 
     def has_time_left(self) -> bool:
         """Whether enough time remains for another attempt.

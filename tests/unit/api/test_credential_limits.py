@@ -15,7 +15,18 @@ from raftos.member.policy import roles
 from raftos.rpc.access import GetCode, GetJwt, GetS3Keys, LogOut
 from raftos.rpc.base import Identity
 from raftos.security import keys
-from raftos.state.domains.access import CreateToken, Credential, Origin, PutUser, RevokeToken
+from raftos.state.domains import etcd
+from raftos.state.domains.access import (
+    AttachPolicy,
+    CreateToken,
+    Credential,
+    DetachPolicy,
+    Origin,
+    PutUser,
+    RemoveUser,
+    RevokeToken,
+    SetPolicy,
+)
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks import Cancel, Extend, Retry, Spec, Submit, task_of
@@ -143,3 +154,30 @@ def test_launcher_reaches_only_its_jobs_files_within_the_owners_grants(env, owne
     for who in (launcher, credentials.refresh(launcher)):
         for mode, expected in (("read", readable), ("write", writable)):
             assert [each for each in folders if who.grants.allows(mode, "files", f"/jobs/{each}")] == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "request_", "change"),
+    [
+        ("etcd.range", etcd.Range(b"own/a"), SetPolicy("team", write=("etcd:other/",))),
+        ("etcd.renew", etcd.Renew(1), SetPolicy("team", read=("etcd:own/",))),
+        ("etcd.range", etcd.Range(b"own/a"), DetachPolicy("team", "user:ann")),
+        ("etcd.txn", None, PutUser("ann", "viewer")),
+        ("events", None, RemoveUser("ann")),
+    ],
+    ids=["grant removed", "grant weakened", "policy detached", "role lowered", "user removed"],
+)
+async def test_next_request_of_a_stream_needs_the_current_rights(tmp_path, name, request_, change):
+    async with Api(tmp_path) as api:
+        token, member = keys.mint(keys.PLAIN), api.member
+        for command in (
+            PutUser("ann", "user"),
+            SetPolicy("team", write=("etcd:own/",)),
+            AttachPolicy("team", "user:ann"),
+            CreateToken(token.id, keys.hashed(token), "ann", user="ann"),
+        ):
+            await member.submit_own(command, deadline())
+        stream = member.still_allow(member.credentials.identify(str(token)), name, request_)
+        await member.submit_own(change, deadline())
+        with pytest.raises((Denied, Unauthorized)):
+            member.still_allow(stream, name, request_)

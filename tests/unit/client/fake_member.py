@@ -1,6 +1,6 @@
 """A fake member that injects faults, over real sockets.
 
-It is only for faults that a healthy member cannot produce. It serves `kv.put` and `kv.get` from a dictionary
+It is only for faults that a healthy member cannot produce. It serves `kv.put`, `kv.get` and `secrets.set`
 and, like the state machine, deduplicates commands by request id.
 """
 
@@ -16,9 +16,12 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftos.errors import ErrorBody, NoQuorum, OutcomeUnknown, RaftosError
+from raftos.errors import ErrorBody, NoQuorum, NotReady, OutcomeUnknown, RaftosError
+from raftos.rpc.secrets import SET as SET_SECRET
+from raftos.state.command import parse_request_id
+from raftos.state.domains.secrets import Secret
 
-HANG, RESET, GARBAGE = "hang", "reset", "garbage"
+HANG, RESET, GARBAGE, PROXY_ERROR = "hang", "reset", "garbage", "proxy error"
 NO_QUORUM, UNKNOWN = NoQuorum("there is no leader"), OutcomeUnknown("the leader is gone")
 Fault = str | RaftosError
 
@@ -31,6 +34,10 @@ class Cluster:
         self.results: dict[bytes, Any] = {}
         self.sent: Counter[bytes] = Counter()
         self.time_ms = int(time.time() * 1000)
+        self.script: list[tuple[Fault, bool]] = []
+        """The faults of the next writes, at any member, and whether each write is applied first."""
+        self.is_ready = True
+        """Whether `/readyz` responds with 200, instead of 503."""
 
     def apply(self, request_id: bytes, command: dict[str, Any]) -> Any:
         self.sent[request_id] += 1
@@ -89,19 +96,33 @@ class Member:
             fault = None
         if request.path == "/livez":
             self.probes += 1
-        results = await self._results(request, apply=fault is None or self.applies_first)
+        applies_first = self.applies_first
+        if request.method == "POST" and self.cluster.script:
+            fault, applies_first = self.cluster.script.pop(0)
+        if request.path == "/readyz" and not (fault or self.cluster.is_ready):
+            fault = NotReady("this member is starting")
+        results = await self._results(request, apply=fault is None or applies_first)
         await asyncio.sleep(3600 if fault == HANG else self.delay_s)
         if fault == RESET:
             assert request.transport is not None
             request.transport.abort()
-        if fault == GARBAGE:
-            return web.Response(text="<html>")
+        if fault in (GARBAGE, PROXY_ERROR):
+            return web.Response(text="<html>", status=200 if fault == GARBAGE else 502)
         if isinstance(fault, RaftosError):
             return self._answer({"error": fault.body()}, fault.http_status)
+        if request.path == SET_SECRET.route:
+            [result] = results
+            if "error" in result:
+                return self._answer(result, 409)
+            return self._answer(Secret(result["ok"]["key"], result["ok"]["version"], 0), 200)
         return self._answer({"results": results}, 200)
 
     async def _results(self, request: web.BaseRequest, *, apply: bool) -> list[Any]:
         body = await request.content.read()
+        if request.path == SET_SECRET.route and apply:
+            fields = msgspec.msgpack.decode(body)
+            command = {"key": fields["name"], "value": fields["value"]}
+            return [self.cluster.apply(parse_request_id(fields["request_id"]), command)]
         if request.path != "/v1/batch":
             return []
         items = msgspec.msgpack.decode(body)["items"]
