@@ -83,9 +83,7 @@ class Context:
         a statement to Python. The apply function that uses it must remove the values from this list.
         """
         self.counts = tallies.values
-        """The replicated counters, which apply functions read and update: `context.counts["kv.keys"] +=
-        1`.
-        """
+        """The replicated counters, which apply functions update: `context.counts["kv.keys"] += 1`."""
         self.most = tallies.most
         """The limit (quota) of each replicated counter; only the quota commands change it."""
         self.may_block = True
@@ -181,10 +179,8 @@ class Domain:
 
     name: str
     """The domain's package name, which also prefixes its command, query and event tags: `kv` in `kv.put`."""
-    schema: str
-    """SQL that creates the domain's missing tables (`IF NOT EXISTS`). Never edit it; add a migration
-    instead.
-    """
+    schema: str = ""
+    """The frozen tables of the oldest domains, created at every start. New tables belong in a migration."""
     since: int = levels.FIRST_LEVEL
     """The feature level that creates the domain's tables. Below it, the domain's functions `due`, `check` and
     `kept_bytes` are not called.
@@ -208,9 +204,7 @@ class Domain:
     tallies: Mapping[str, Tally] = field(default_factory=dict)
     """The replicated counters that the domain maintains in `context.counts`, by name."""
     kept_bytes: Callable[[sqlite3.Connection], int] | None = None
-    """Recomputes the domain's share of the counter `state.bytes` from its tables; for consistency checks
-    only.
-    """
+    """Recomputes the domain's share of `state.bytes` from its tables, for consistency checks."""
     grows: Mapping[type[Command], Callable[[Any], bool]] = field(default_factory=dict)
     """For each command type that may store data, a test of whether a given command does. Such commands are
     rejected once the state has reached its size quota.
@@ -228,9 +222,7 @@ class Domain:
     revision_tallies: tuple[str, str] | None = None
     """The domain's own revision and its first one that is not compacted, which a recovery raises."""
     upgrades: Mapping[int, str] = field(default_factory=dict)
-    """For third-party domains: maps each state format below 10 to the SQL that upgrades it to the next
-    format.
-    """
+    """For third-party domains: the SQL that upgrades each state format below 10 to the next."""
     check: Callable[[sqlite3.Connection], Iterable[str]]
     """Checks the domain's tables, and yields a message for each violated invariant."""
     validate: Mapping[type[Command | Query], Callable[[Any], None]] = field(default_factory=dict)

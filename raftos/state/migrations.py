@@ -19,6 +19,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from raftos import levels
@@ -120,14 +121,34 @@ def migrate(db: sqlite3.Connection, level: int) -> None:
 
 
 def complete_level(db: sqlite3.Connection) -> None:
-    """Add, in one transaction, what level 7 has gained since an earlier commit enabled it."""
-    if (
-        enabled_level(db) == 7
-        and not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'kv_values'").fetchone()
-    ):
-        db.execute("BEGIN IMMEDIATE")
-        _run(db, level7.LATER_ACTIONS)
-        db.execute("COMMIT")
+    """Run, in one transaction, what was appended to a step after an earlier commit enabled its level.
+
+    This holds for a step that only adds, if what was appended starts with `CREATE` or `ADD COLUMN`.
+    """
+    enabled = enabled_level(db)
+    for before, step in pairwise(MIGRATIONS):
+        if step.level == enabled and step.format == before.format:
+            found = [_was_run(db, action) for action in step.actions]
+            missing = [at for at, was_run in enumerate(found) if was_run is False and not any(found[at:])]
+            if missing:
+                db.execute("BEGIN IMMEDIATE")
+                _run(db, step.actions[missing[0] :])
+                db.execute("COMMIT")
+
+
+def _was_run(db: sqlite3.Connection, action: Action) -> bool | None:
+    """Whether the object or column that a statement adds exists. None for any other action."""
+    if not isinstance(action, str) or not _has_target(db, action):
+        return None
+    if column := re.match(r"\s*ALTER TABLE (\w+)\s+ADD COLUMN (\w+)", action):
+        query = "SELECT 1 FROM pragma_table_xinfo(?) WHERE name = ?"
+        return bool(db.execute(query, column.groups()).fetchone())
+    created = re.match(r"\s*CREATE (?:UNIQUE |VIRTUAL )?\w+ (?:IF NOT EXISTS )?(\w+)", action)
+    return _exists(db, created[1]) if created else None
+
+
+def _exists(db: sqlite3.Connection, name: str) -> bool:
+    return bool(db.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (name,)).fetchone())
 
 
 def _run(db: sqlite3.Connection, actions: Sequence[Action]) -> None:
@@ -141,6 +162,4 @@ def _run(db: sqlite3.Connection, actions: Sequence[Action]) -> None:
 def _has_target(db: sqlite3.Connection, statement: str) -> bool:
     """False if it changes the table of a domain that this machine was built without."""
     target = re.match(r"(?:ALTER TABLE|CREATE INDEX \w+ ON) (\w+)", statement)
-    return not target or bool(
-        db.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (target[1],)).fetchone()
-    )
+    return not target or _exists(db, target[1])

@@ -97,7 +97,7 @@ def test_shell_examples_run_with_the_new_cli(commit, page, releases, home):
     assert [(each.step.command, each.output) for each in played if each.code] == []
 
 
-@each_release
+@pytest.mark.parametrize("commit", RELEASED[:7])  # Later guides change the source instead.
 def test_documented_domain_runs(commit, releases, home):
     example = "\n".join(block.text for block in blocks(releases[commit].source / "CONTRIBUTING.md", "python"))
     assert "Domain(" in example

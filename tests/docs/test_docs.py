@@ -226,17 +226,3 @@ def test_every_python_block_of_the_user_documentation_runs(home: Path) -> None:
             env=console.environment(home), check=False, capture_output=True, text=True, timeout=60,
         )  # fmt: skip
         assert done.returncode == 0, f"{block}\n{done.stderr}"
-
-
-def test_example_domain_in_contributing_runs() -> None:
-    """The example's files and its test are concatenated and run as one program."""
-    example = "\n".join(block.text for block in blocks(ROOT / "CONTRIBUTING.md", "python"))
-    example = re.sub(r"from raftos\.state\.domains\.counters.*\n", "", example)
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-c", example],
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert done.returncode == 0, done.stderr

@@ -170,3 +170,55 @@ def test_a_field_needs_its_level_only_when_it_is_set():
 def test_no_command_has_a_field_of_a_future_level():
     fields = [field for domain in DOMAINS for kind in domain.commands for field in leveled_fields(kind)]
     assert max(field.level for field in fields) <= LEVEL
+
+
+APPENDED = [
+    "CREATE TABLE notes (id INTEGER PRIMARY KEY, body TEXT) STRICT",
+    "ALTER TABLE members_removed ADD COLUMN reason TEXT",
+    "CREATE UNIQUE INDEX notes_body ON notes (body)",
+    "CREATE INDEX absent_name ON absent (name)",
+    "\n    CREATE VIEW bodies AS SELECT body FROM notes",
+    "CREATE VIRTUAL TABLE words USING fts5 (text)",
+]
+
+
+def install_step(monkeypatch, actions):
+    monkeypatch.setattr(migrations, "MIGRATIONS", (*MIGRATIONS, Migration(FORMAT, LEVEL + 1, actions)))
+    monkeypatch.setattr(levels, "LEVEL", LEVEL + 1)
+
+
+@pytest.mark.parametrize("count", range(len(APPENDED)))
+def test_actions_appended_to_a_step_run_once_when_the_state_is_opened(monkeypatch, feeders, count):
+    actions = [*APPENDED, lambda db: db.execute("INSERT INTO notes (body) VALUES ('once')")]
+    install_step(monkeypatch, actions[:count])
+    register(early := feeders(), LEVEL + 1)
+    register(below := feeders(), LEVEL)
+    before = schema(below)
+    install_step(monkeypatch, actions)
+    register(whole := feeders(), LEVEL + 1)
+    for feeder in (early, early, whole, below):
+        feeder.reopen()
+    assert (schema(early), schema(below)) == (schema(whole), before)
+    assert early.rows()["notes"] == whole.rows()["notes"] == [(1, "once")]
+
+
+def test_failed_completion_changes_nothing(monkeypatch, tmp_path):
+    install_step(monkeypatch, [])
+    register(feeder := Feeder(tmp_path), LEVEL + 1)
+    before = schema(feeder)
+    feeder.close()
+    install_step(monkeypatch, [APPENDED[0], "INSERT INTO absent VALUES (1)"])
+    with pytest.raises(StartupError):
+        Machine(tmp_path)
+    assert schema(feeder) == before
+
+
+def test_state_of_the_first_commits_with_level_8_is_completed(monkeypatch, feeders):
+    register(whole := feeders(), 8)
+    steps = [each._replace(actions=each.actions[:2]) if each.level == 8 else each for each in MIGRATIONS]
+    with monkeypatch.context() as patch:
+        patch.setattr(migrations, "MIGRATIONS", steps)
+        register(early := feeders(), 8)
+    assert schema(early) != schema(whole)
+    early.reopen()
+    assert schema(early) == schema(whole)

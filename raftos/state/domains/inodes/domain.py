@@ -20,7 +20,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="inodes",
-    schema="",
     since=INODES_SINCE,
     commands={
         types.ChangeInode: rejecting(apply.apply_change),

@@ -39,7 +39,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="ledger",
-    schema="",
     since=LEDGER_SINCE,
     commands={
         OpenAccount: rejecting(apply.open_account),

@@ -179,7 +179,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="secrets",
-    schema="",
     since=SECRETS_SINCE,
     commands={
         Remove: apply_remove,

@@ -44,7 +44,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="services",
-    schema="",
     since=SERVICES_SINCE,
     commands={
         types.PutService: apply.apply_put,

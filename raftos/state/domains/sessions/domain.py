@@ -142,7 +142,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="sessions",
-    schema="",
     commands={OpenSession: apply_open, ExtendSession: apply_extend, ExpireSession: apply_expire},
     queries={ShowSession: queries.show, ListSessions: queries.list_sessions},
     answers=ANSWERS,

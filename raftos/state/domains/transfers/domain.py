@@ -166,7 +166,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="transfers",
-    schema="",
     since=TRANSFERS_SINCE,
     commands={StartTransfer: apply_start, AdvanceTransfer: steps.apply_advance},
     queries={ListTransfers: records.list_transfers},

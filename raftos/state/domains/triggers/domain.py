@@ -35,7 +35,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="triggers",
-    schema="",
     since=TRIGGERS_SINCE,
     commands={
         types.PutTrigger: apply.apply_put,

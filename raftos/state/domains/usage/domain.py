@@ -33,7 +33,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="usage",
-    schema="",
     since=USAGE_SINCE,
     commands={
         SetPrices: rejecting(apply.set_prices),

@@ -200,7 +200,6 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 DOMAIN = Domain(
     name="volumes",
-    schema="",
     since=VOLUMES_SINCE,
     commands={RemoveVolume: apply_remove, ChownVolume: apply_chown, ForgetVolume: apply_forget},
     queries={ListVolumes: list_volumes},

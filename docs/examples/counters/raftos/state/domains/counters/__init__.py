@@ -1,0 +1,3 @@
+"""Named counters."""
+
+from raftos.state.domains.counters.types import *
