@@ -56,7 +56,10 @@ def resolve(client: Client, text: str) -> Work:
 
 def resolve_task(client: Client, text: str, *, is_change: bool, only_unfinished: bool) -> str:
     """Return the id of a name's latest run. For a change, raises InvalidInput if several can be meant."""
-    work = resolve(client, text)
+    try:
+        work = resolve(client, text)
+    except NotFound as error:  # Text that is no id has always exited 2; 3 means a task that has expired.
+        raise InvalidInput(error.message) from None
     if work.kind not in SUBMISSION_KINDS and (is_change or work.kind != "trigger"):
         raise InvalidInput(f"{text!r} is a {work.kind}; give the id of a task from `raftos task ls`")
     if not (runs := work.runs):

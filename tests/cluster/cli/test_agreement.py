@@ -73,7 +73,16 @@ def test_reading_commands_take_the_latest_run_of_a_name(node):
     assert node.cli("task", "show", "task/report", "-o", "name").stdout == f"{latest}\n"
     assert node.cli("task", "ls", "report", "-o", "name").stdout == f"{latest}\n"
     assert node.cli("task", "logs", "report").stdout == "second\n"
-    assert node.cli("task", "show", "nothing").exit_code == 3
+
+
+def test_text_that_is_no_id_and_no_name_exits_2_as_released(node):
+    for command in (
+        *(("task", verb, "nothing") for verb in ("show", "wait", "ls", "logs", "cancel", "retry")),
+        ("task", "submit", "--after", "nothing", "--", "true"),
+        ("run", "--attach", "nothing"),
+    ):
+        assert node.cli(*command).exit_code == 2, command
+    assert (node.cli("task", "show", "999999").exit_code, node.cli("logs", "nothing").exit_code) == (3, 3)
 
 
 def test_changing_commands_never_guess(node):
