@@ -119,7 +119,7 @@ def _deferring_signals() -> Iterator[None]:
 
 
 def run_command(
-    words: Sequence[str | Path], *, data: bytes | None = None, timeout_s: float | None = None, **options: Any
+    words: Sequence[str | Path], *, timeout_s: float | None = None, **options: Any
 ) -> subprocess.CompletedProcess[Any]:
     """Like `subprocess.run`, but a timeout or an interruption also stops the command's descendants."""
     tree = ProcessTree()
@@ -131,7 +131,7 @@ def run_command(
     with process:
         try:
             deferred.close()
-            stdout, stderr = process.communicate(data, timeout_s)
+            stdout, stderr = process.communicate(timeout=timeout_s)
         except BaseException:
             tree.stop()
             process.poll()

@@ -15,7 +15,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any
 
 import click
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from raftos.client.kv import BlockingKv, KeyChange
 
 RETRY_S = 1.0
+MIN_PIPE_BYTES = 4096
 
 
 @click.command(
@@ -177,10 +178,7 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
         "RAFTOS_REVISION": str(change.revision),
     }
     try:
-        with _unwinding_on_sigterm(), _unnamed_file() as stdin:
-            # With a pipe, the command would read half a value if this process were killed.
-            stdin.write(change.value or b"")
-            stdin.seek(0)
+        with _unwinding_on_sigterm(), _filled_stdin(change.value or b"") as stdin:
             done = run_command(words, stdin=stdin, env=os.environ | variables)
     except OSError as error:
         raise InvalidInput(f"{words[0]!r} cannot be run: {error.strerror or error}") from error
@@ -190,10 +188,27 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
         )
 
 
-def _unnamed_file() -> IO[bytes]:
-    if hasattr(os, "memfd_create"):  # It needs no writable directory.
-        return os.fdopen(os.memfd_create("value"), "w+b")
-    return tempfile.TemporaryFile()
+@contextmanager
+def _filled_stdin(value: bytes) -> Iterator[IO[bytes]]:
+    """Yield a full pipe, or a file if `value` fits none: killing this process must not cut the value."""
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as pipe:
+        with os.fdopen(writing, "wb", buffering=0) as inlet:
+            if sys.platform == "linux":
+                import fcntl
+
+                with suppress(OSError):
+                    fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, len(value))
+            if never_blocks := hasattr(os, "set_blocking"):  # Windows has it from Python 3.12.
+                os.set_blocking(writing, False)
+            fits = (never_blocks or len(value) <= MIN_PIPE_BYTES) and inlet.write(value) == len(value)
+        if fits:
+            yield pipe
+            return
+    with tempfile.TemporaryFile() as file:
+        file.write(value)
+        file.seek(0)
+        yield file
 
 
 @contextmanager

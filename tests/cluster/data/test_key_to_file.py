@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from raftos.errors import Compacted
+from raftos.state.domains.kv.types import MAX_VALUE_BYTES
 from raftos.state.events import KEEP_REVISIONS
-from raftos_cli.kv.watch import watch
+from raftos_cli.kv.watch import _filled_stdin, watch
 from tests.cluster.harness.daemons import wait_until
 from tools.markdown import ROOT
 
@@ -148,3 +149,27 @@ def test_command_gets_the_whole_value_although_the_watch_is_killed(cluster, tmp_
         assert len(host.content()) == len(VALUES[5])
     finally:
         host.power_off()
+
+
+@pytest.mark.parametrize("idle", [1], indirect=True)
+@pytest.mark.parametrize("size_bytes", [0, 5, MAX_VALUE_BYTES])
+def test_command_reads_from_a_pipe_as_released(cluster, tmp_path, size_bytes):
+    script = f"[ -p /dev/stdin ] && cat > new; touch new; mv new {KEY}; echo > ran"
+    host = Host(cluster, tmp_path / "host", f"raftos kv watch {KEY} --since 0 -- sh -c '{script}'")
+    with cluster.client() as client:
+        client.kv.put(KEY, b"x" * size_bytes)
+    host.boot()
+    try:
+        wait_until("the command has run", (host.directory / "ran").exists)
+        assert len(host.content()) == size_bytes
+    finally:
+        host.power_off()
+
+
+def test_value_that_fits_no_pipe_is_passed_in_a_file(monkeypatch):
+    def reject(*_):
+        raise PermissionError
+
+    monkeypatch.setattr("fcntl.fcntl", reject)
+    with _filled_stdin(VALUES[0]) as stdin:
+        assert stdin.read() == VALUES[0]
