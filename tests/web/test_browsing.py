@@ -73,6 +73,14 @@ def test_held_locks_show_their_holders_and_time_left(page, look):
     expect(page.get_by_text("No lock is held")).to_be_visible()
 
 
+def test_lock_of_the_cli_shows_its_owner(page, home):
+    printed("raftos lock acquire nightly --owner ci --ttl 10m", home)
+    visit(page, "keys")
+    page.get_by_label("Key prefix").fill("lock/nightly")
+    expect(page.get_by_label("Held locks")).to_have_text(re.compile(r"^nightlyci\d+ min"))
+    printed("raftos lock release nightly --force --yes", home)
+
+
 def test_file_filter_searches_past_the_first_page(page, look, home):
     script = "mkdir -p tree/report; cd tree; touch $(seq -f a%03g 600) repoq report.txt repos é1; cd .."
     printed(f"cd {home}; {script}; raftos fs put -r tree /tree", home)

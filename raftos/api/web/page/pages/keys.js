@@ -74,12 +74,21 @@ export function Keys({ rest }) {
 
 const timeLeft = (lock) => (lock.expires_ms ? `${lasted(Math.max(1, Math.round((lock.expires_ms - clusterWallMs()) / 1000)) * 1000).replace(".0", "")} left` : "no expiry");
 
+/** The CLI and the SDK store the holder as JSON; other clients store any text. */
+function ownerOf(lock) {
+  try {
+    return String(JSON.parse(lock.value).owner ?? lock.value);
+  } catch {
+    return lock.value;
+  }
+}
+
 function Locks({ page }) {
   clock.value; // Reading it renders this again every second.
   if (!page.items.length) return html`<${Empty} title="No lock is held" />`;
   return html`
     <ul class="rows" aria-label="Held locks">${page.items.map((lock) => html`
-      <li key=${lock.key} class="kept"><span class="parts"><b>${lock.key.slice(LOCKED.length)}</b><br />${lock.value}</span><small>${timeLeft(lock)}</small></li>`)}</ul>
+      <li key=${lock.key} class="kept"><span class="parts"><b>${lock.key.slice(LOCKED.length)}</b><br />${ownerOf(lock)}</span><small>${timeLeft(lock)}</small></li>`)}</ul>
     ${page.cursor && html`<p class="hint">There are more: filter by prefix.</p>`}`;
 }
 
