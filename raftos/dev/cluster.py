@@ -185,8 +185,8 @@ class DevCluster:
 
     @property
     def etcd_endpoints(self) -> list[str]:
-        """The URLs of the active members' etcd gateways."""
-        return [f"{member.scheme}://{member.host}:{member.etcd_port}" for member in self.active]
+        """The URLs of the active members' etcd gateways. An added member has none until the next start."""
+        return [f"{each.scheme}://{each.host}:{each.etcd_port}" for each in self.active if each.etcd_port]
 
     def enable_tls(self) -> None:
         """Enable TLS. It takes effect at the next start, which must include all members."""

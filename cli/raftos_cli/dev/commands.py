@@ -366,7 +366,8 @@ def show(run: Invocation, cluster: DevCluster) -> None:
 
     nodes = [node_value(cluster, member) for member in cluster.machines]
     if cluster.record.etcd:
-        etcd = dict(zip([each.name for each in cluster.active], cluster.etcd_endpoints, strict=True))
+        names = [each.name for each in cluster.active if each.etcd_port]
+        etcd = dict(zip(names, cluster.etcd_endpoints, strict=True))
         nodes = [{**node, "etcd_endpoint": etcd.get(node["name"])} for node in nodes]
     agents = {agent.name for agent in cluster.record.agents}
     leader = leader_of(cluster)

@@ -554,3 +554,5 @@ def test_status_lists_the_etcd_endpoints(terminal: Terminal) -> None:
     [node] = terminal.nodes()
     assert node["etcd_endpoint"] in terminal.ok("dev", "status").decode()
     socket.create_connection(("127.0.0.1", int(node["etcd_endpoint"].rpartition(":")[2]))).close()
+    terminal.ok("dev", "add")
+    assert [each["etcd_endpoint"] for each in terminal.nodes()] == [node["etcd_endpoint"], None]
