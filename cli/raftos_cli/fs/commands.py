@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.errors import NotEnabled, RaftosError
+from raftos.errors import InvalidInput, NotEnabled, RaftosError
 from raftos.levels import OWN_PURGE_SINCE
 from raftos_cli.common.base import (
     Group,
@@ -29,7 +29,7 @@ from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_pat
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos.client.files import FileStatus
+    from raftos.client.files import FileStatus, Found
     from raftos.rpc.chunks import Checked
     from raftos.state.domains.files import Entry
 
@@ -117,8 +117,15 @@ def _print_entries(entries: Sequence[Entry]) -> None:
 @pass_invocation
 def tree(run: Invocation, path: str, *, stale: bool = False) -> None:
     """List a folder recursively."""
+    found: list[Found] = []
+    too_long = None
     with run.client() as client:
-        found = list(client.files.tree(remote(path), stale=stale))
+        try:
+            found += client.files.tree(remote(path), stale=stale)
+        except InvalidInput as error:  # It comes last, after all that can be listed.
+            if not found:
+                raise
+            too_long = error
         report_age(run, client, [remote(path)] * stale)
     depth = remote(path).rstrip("/").count("/") + 1
 
@@ -129,6 +136,8 @@ def tree(run: Invocation, path: str, *, stale: bool = False) -> None:
         )
 
     run.output.data({"items": found}, lambda: lines() or None)
+    if too_long:
+        raise too_long
 
 
 @fs.command("mkdir", examples="raftos fs mkdir /docs/2026")

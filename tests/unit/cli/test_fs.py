@@ -246,5 +246,6 @@ def test_paths_that_a_move_made_too_long_are_reported_and_the_rest_is_copied(
         done = raftos("fs", *words, f"copy{number}")
         assert (done.exit_code, done.stderr.count("to a shorter path")) == (1, 2), done.stderr
         assert len(list(folder.glob(f"copy{number}/**/{moved}/zz"))) == 1
-    assert raftos("fs", "tree", "/top").exit_code == 2
+    listed = raftos("fs", "tree", "/top")
+    assert (listed.exit_code, listed.stdout.split()[-1]) == (2, "zz")
     assert raftos("fs", "sync", "site", "/top", "--delete").exit_code == 1
