@@ -94,12 +94,12 @@ class AsyncMembers:
         `force` removes it immediately, even if no fault tolerance remains. Raises NotFound, Conflict (no
         reachable quorum would remain), NoQuorum, and TimeoutError, after which the copying continues.
         """
-        # The member that serves the request may be the one removed, so learn the others first.
-        others = [each.endpoint for each in (await self.show()).items if each.endpoint]
-        self._core.open_pool().add_members(others)
         reporter = asyncio.create_task(self._report_progress(target, on_progress)) if on_progress else None
         try:
             async with asyncio.timeout(timeout_s):
+                # The member that serves the request may be the one removed, so learn the others first.
+                others = [each.endpoint for each in (await self.show()).items if each.endpoint]
+                self._core.open_pool().add_members(others)
                 while True:
                     with suppress(Moving):
                         return await self._core.ask(REMOVE, Remove(target, force))

@@ -42,6 +42,12 @@ def test_write_fails_as_unavailable(left: tuple[Cluster, Member]) -> None:
                 client.kv.put(f"refused/{number}", "1")
 
 
+def test_deadline_of_a_removal_passes_before_the_request_timeout(left: tuple[Cluster, Member]) -> None:
+    cluster, survivor = left
+    with cluster.client(survivor, timeout_s=10) as client, pytest.raises(TimeoutError):
+        client.members.remove("unknown", timeout_s=0.2)
+
+
 def test_the_command_line_exits_with_5(left: tuple[Cluster, Member]) -> None:
     cluster, survivor = left
     for command in (["kv", "put", "a", "1"], ["kv", "get", "kept"], ["kv", "ls"], ["kv", "del", "kept"]):
