@@ -227,7 +227,8 @@ def _is_empty(path: str, db: sqlite3.Connection) -> bool:
     """Whether it is a folder without entries, and without a policy that would be deleted with it."""
     if (folder := tree.find(db, path).folder) is None:
         return False
-    return {folder.copies, folder.keep_ms, folder.quota_bytes} == {None} and tree.is_empty(db, folder.number)
+    keep_ms = (folder.keep_ms or None) if path.split("/")[3:] == [LOGS_FOLDER] else folder.keep_ms
+    return {folder.copies, keep_ms, folder.quota_bytes} == {None} and tree.is_empty(db, folder.number)
 
 
 async def _pages(query: Read, folder: str) -> AsyncIterator[list[files.Entry]]:

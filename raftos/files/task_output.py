@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.chunks.content import CHUNK_BYTES
-from raftos.errors import Conflict, Denied, NodeDown, NotFound
+from raftos.errors import Conflict, Denied, LimitReached, NodeDown, NotFound
 from raftos.files.download import Downloads
 from raftos.files.upload import UploadRequest, Uploads
 from raftos.launcher import layout
@@ -32,7 +32,7 @@ from raftos.security import keys
 from raftos.state.domains import files, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.files import queries as file_queries
-from raftos.state.domains.files.tree import find
+from raftos.state.domains.files.tree import find, rules_of
 from raftos.state.domains.tasks import queries, spec
 
 if TYPE_CHECKING:
@@ -78,10 +78,15 @@ class TaskOutput:
             start, earlier = await self._load(parts[-1])
             pieces, old = earlier + pieces, [parts.pop()]
         path = f"{folder}/{end:015}" + ".last" * request.is_last
-        content = bytes(
-            _cipher(member.credentials.secrets[0]).encrypt(_encode((start, pieces)), path.encode())
-        )
-        source = BytesIO(content)
+        cipher = _cipher(member.credentials.secrets[0])
+        content = bytes(cipher.encrypt(_encode((start, pieces)), path.encode()))
+        source, root = BytesIO(content), folder.rsplit("/", 2)[0]
+        spot = member.read_now(lambda db: find(db, root))
+        room, used = rules_of(spot.chain).room_bytes, spot.folder.size_bytes if spot.folder else 0
+        if room is not None and used + len(content) > room:
+            raise LimitReached(f"{root} may take only half of the room that its quota leaves")
+        if not spot.folder:  # Dropped parts must not stay in the trash, where they have no limit.
+            await self._uploads.submit(MEMBER, files.Mkdir(root, 0, keep_parents=False), files.Status)
 
         async def fill(buffer: memoryview) -> int:
             return source.readinto(buffer)
@@ -128,7 +133,7 @@ class TaskOutput:
         path = f"{layout.task_folder(layout.user_folder(owner), request.id)}/{request.attempt}/stdout"
         if self._exists(path):  # The launcher of an older node stored it.
             return f"`raftos fs cat {path}` prints its stdout"
-        return "submit with --keep-logs for output that outlives its node"
+        return "output outlives its node only with --keep-logs, and room in its owner's quota"
 
     async def _page(self, request: ReadLogs, parts: list[_Part]) -> Logs:
         """If the attempt is over, a gap stands for the output that was never stored."""
@@ -196,11 +201,8 @@ def _parts(folder: str, position: int, db: sqlite3.Connection) -> list[_Part]:
         while after is not None:
             page = file_queries.list_folder(db, files.List(folder, after))
             entries, after = entries + page.items, page.next
-    own = (
-        each
-        for each in entries
-        if each.version and _NAME.fullmatch(each.name) and each.size_bytes <= CHUNK_BYTES
-    )
+    named = (each for each in entries if each.version and _NAME.fullmatch(each.name))
+    own = (each for each in named if each.size_bytes <= CHUNK_BYTES)
     return [_Part(f"{folder}/{each.name}", int(each.name[:15]), each.size_bytes) for each in own]
 
 
@@ -217,8 +219,7 @@ def _from(position: int, start: int, pieces: Iterable[Piece]) -> list[Piece]:
     rest = [Piece(0, "gap", missing_bytes=start - position)] if start > position else []
     for piece in pieces:
         if (skip := max(0, position - start)) < _size(piece):
-            rest.append(
-                replace(piece, data=piece.data[skip:], missing_bytes=max(0, piece.missing_bytes - skip))
-            )
+            missing_bytes = max(0, piece.missing_bytes - skip)
+            rest.append(replace(piece, data=piece.data[skip:], missing_bytes=missing_bytes))
         start += _size(piece)
     return rest

@@ -29,6 +29,7 @@ from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.files.bundler import ENOUGH, Bundler, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotFound, NotReady, OutcomeUnknown, RaftosError, Unavailable
+from raftos.files.eviction import to_evict
 from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.replication import QuorumWriter
@@ -53,6 +54,7 @@ CLAIM_BATCH = 4
 CLAIM_WAIT_S = 0.1
 """How long an upload with a spare buffer waits for its next chunk, to register both in one Raft command."""
 RETRY_S = 0.1
+EVICTION_ROUNDS = 8
 MAX_CONCURRENT_SMALL = 512
 """Maximum small files being stored concurrently."""
 MIN_LINGERING, LINGER_S = 8, 0.03
@@ -110,14 +112,29 @@ class Uploads:
             async with self.reading(request.size_bytes, fill) as content:
                 sha256 = hashlib.sha256(content).hexdigest()
                 _check_declared(request, len(content), sha256)
-                return await self.write_short(
-                    who, request.path, content, sha256, request.expect_version, request.headers
-                )
+                arguments = who, request.path, content, sha256, request.expect_version, request.headers
+                return await self._evicting(request.path, len(content), partial(self.write_short, *arguments))
 
         async def end(stored: Stored) -> files.Written:
-            return await self._commit(who, request, stored)
+            commit = partial(self._commit, who, request, stored)
+            return await self._evicting(request.path, stored.size_bytes, commit)
 
-        return await self.take_in(request.path, request.size_bytes, fill, end)
+        may_fit = self._member.read_now(partial(to_evict, request.path, request.size_bytes or 0)) is not None
+        return await self.take_in(request.path, None if may_fit else request.size_bytes, fill, end)
+
+    async def _evicting(self, path: str, size_bytes: int, commit: Callable[[], Awaitable[Value]]) -> Value:
+        for number in range(EVICTION_ROUNDS):
+            try:
+                return await commit()
+            except RaftosError as error:
+                copies = self._member.read_now(partial(to_evict, path, size_bytes))
+                if error.code != "limit_reached" or copies is None:
+                    raise
+            for copy in copies:
+                with suppress(NotFound):
+                    await self.submit(MEMBER, files.Remove(copy, True), files.Removed)
+            await asyncio.sleep(RETRY_S * number)  # A quota on retained bytes counts them for a moment.
+        return await commit()
 
     @asynccontextmanager
     async def reading(self, size_bytes: int, fill: Fill) -> AsyncIterator[memoryview]:

@@ -124,9 +124,10 @@ class _Pass:
         (self._released.add if times > 0 else self._released.remove)(victim.tasks)
         self._use(victim.queue, victim.nodes, -times)
 
-    def _stop(self, victims: list[Victim], by: str) -> None:
-        for victim in victims:
-            self._result[by] += victim.tasks
+    def _stop(self, victims: list[Victim], by: str, owner: str) -> None:
+        for victim in victims:  # A policy may hide the names of other users' services.
+            is_hidden = by.startswith("service ") and victim.queue.principal != owner
+            self._result["another user's service" if is_hidden else by] += victim.tasks
             self._lost[victim.queue.principal] += self._share(victim.queue.demand.needs) * len(victim.tasks)
             for name in set(victim.nodes):
                 self._victims[name].remove(victim)
@@ -235,7 +236,8 @@ class _Pass:
     def _serve_holds(self) -> None:
         for name in sorted(self._cache.holds.keys() & self._free.keys()):
             for hold in self._cache.holds[name].values():
-                self._stop(self._make_room(hold.demand, [name], 1, lambda _: True), f"service {hold.service}")
+                victims = self._make_room(hold.demand, [name], 1, lambda _: True)
+                self._stop(victims, f"service {hold.service}", hold.principal)
                 add_needs(self._free[name], hold.demand, -1)
 
     def _serve(self, queue: Queue, *, is_owed: bool = False) -> bool:
@@ -252,7 +254,8 @@ class _Pass:
             slots = (name for name in nodes for _ in range(count_fitting(self._free[name], demand)))
             claim = Claim(queue.number, tuple(islice(slots, size)))
             if has_room := len(claim.nodes) == size and self._is_allowed(queue, size) and self._renew(claim):
-                self._stop(victims, f"service {queue.service}" if queue.service else f"task {queue.number}")
+                by = f"service {queue.service}" if queue.service else f"task {queue.number}"
+                self._stop(victims, by, queue.principal)
                 self._steps += len(nodes) // 4
                 claims.append(claim)
                 is_owed |= bool(victims)

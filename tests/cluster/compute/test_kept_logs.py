@@ -186,6 +186,31 @@ def test_full_quota_fails_no_task_and_the_gap_is_reported(cluster, spot, tmp_pat
     assert 0 < len(ran.stdout) < 1_000_000
 
 
+@pytest.mark.parametrize(
+    ("user", "files", "size"), [("dora", 1, 3_500_000), ("emil", 140, 25_000), ("finn", 12, 290_000)]
+)
+def test_stored_output_gives_way_to_outputs_and_checkpoints(cluster, spot, tmp_path, user, files, size):
+    (tmp_path / "job.sh").write_text(f"""
+        state=$RAFTOS_CHECKPOINT/state
+        [ -e $state ] || {{ head -c 200000 /dev/urandom > $state; exit 1; }}
+        for n in $(seq {files}); do head -c {size} /dev/urandom > $RAFTOS_OUTPUT/$n; done
+    """)
+    root, chatty = f"/.jobs/{user}", "head -c 3900000 /dev/urandom"
+    spot.client.files.mkdir(root)
+    spot.client.files.set(root, quota_bytes=4_000_000, retained_quota_bytes=100_000)
+    with client_of_token(cluster, new_token(cluster, user)) as client:
+        task = client.tasks.wait(spot.run(chatty, client, keep_logs=True)).id
+        stored_bytes = sum(each.size_bytes for each in spot.stored(task, user))
+        (tmp_path / "big.sh").write_text("head -c 4100000 /dev/urandom > $RAFTOS_OUTPUT/big")
+        big = client.jobs.submit(tmp_path / "big.sh", where={"node": spot.name}).id
+        assert (client.tasks.wait(big).exit_code, bool(spot.stored(task, user))) == (125, True)
+        job = client.jobs.submit(tmp_path / "job.sh", retries=1, where={"node": spot.name}).id
+        assert client.tasks.wait(job).state == "succeeded", output(client, job)
+        assert len(list(client.files.ls(f"{root}/runs/{job}/{job}/2/output"))) == files
+        assert spot.client.files.stat(f"{root}/logs").keep_ms == 0
+        assert 1_000_000 < stored_bytes < 2_400_000
+
+
 def test_lost_quorum_fails_no_task_and_the_copy_is_completed_later(cluster, spot):
     task = spot.run("echo before; sleep 6; echo during", keep_logs=True, lost_after_s=120)
     wait_until("the first line is stored", lambda: bool(spot.stored(task)))

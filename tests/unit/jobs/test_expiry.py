@@ -109,6 +109,15 @@ async def test_copy_of_output_expires_with_its_task(tmp_path, monkeypatch):
         assert await ann.left_after(3) == {"logs/notes/a"}
 
 
+@pytest.mark.slow
+async def test_empty_folder_of_copies_expires(tmp_path, monkeypatch):
+    async with cluster(tmp_path, monkeypatch) as ann:
+        await ann.api.post("/v1/files/mkdir", {"path": "/.jobs/ann/logs", "keep_ms": 0})
+        assert await ann.exists("/logs")
+        await ann.left_after(1)
+        assert not await ann.exists("")
+
+
 @pytest.mark.parametrize("count", [None, 3])
 @pytest.mark.slow
 async def test_long_job_keeps_its_files_for_a_week_after_its_end(tmp_path, monkeypatch, count):

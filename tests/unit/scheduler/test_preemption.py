@@ -12,6 +12,7 @@ from raftos.rpc.agents import Attempt, Stop, Sync
 from raftos.scheduler import placement, preemption
 from raftos.state.command import Rejected
 from raftos.state.domains import agents, tasks
+from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.tasks import Cancel, SetDefaults, Show, Spec, name_of, task_of
 from raftos.state.domains.tasks.preemption import Preempt
 from tests.unit.scheduler.task_mix import MINUTE_MS
@@ -338,10 +339,10 @@ def test_displacement_settles_and_every_stop_starts_a_task(team, cluster, seed):
         assert all(node.free["cpu"] >= 0 for node in cluster.cache.nodes.values())
 
 
-def fill(world):
+def fill(world, **origin):
     world.register("n1", LEVEL)
     spec = Spec(("job",), needs={"cpu": 200}, where={"node": "n1"}, preemptible=True)
-    world.state.ok(tasks.Submit(spec, count=50, together=1, priority=100))
+    world.state.ok(tasks.Submit(spec, count=50, together=1, priority=100, **origin))
     world.run(2)
 
 
@@ -362,6 +363,17 @@ def test_new_service_displaces_any_priority(world):
     assert len(stop_for_service(world)) == 3
     assert serving(world.run(5)[-1]) == [1]
     assert not stop_for_service(world)
+
+
+def test_victim_does_not_learn_the_name_of_another_users_service(world):
+    world.keep_leader()
+    world.state.ok(PutUser("ann", "admin"))
+    fill(world, origin=Origin("user:ann"))
+    put(world, "v1", 500)
+    world.run(2)
+    assert [each.by for each in preemption.plan(world._cache, 1, world.state.now_ms)] == [
+        "another user's service"
+    ]
 
 
 def test_update_of_a_service_gets_the_room_that_it_lacks(world):
