@@ -147,11 +147,8 @@ def _place_claim(draft: Draft, claim: Claim, most: int) -> bool:
     queue, slots = draft.cache.queues.get(claim.submission), Counter(claim.nodes)
     if queue is None or not slots.keys() <= draft.rooms.keys():
         return True
-    tasks = (
-        queue.next_group(draft.taken(queue))
-        if queue.demand.together
-        else list(islice(draft.waiting(queue), 1))
-    )
+    first = islice(draft.waiting(queue), 1)
+    tasks = queue.next_group(draft.taken(queue)) if queue.demand.together else list(first)
     if len(tasks) != len(claim.nodes):
         return True
     may_start = min(draft.placeable(queue), most - draft.count) >= len(tasks)

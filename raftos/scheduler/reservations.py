@@ -37,11 +37,9 @@ class Reservations(dict[str, Reservation]):
 
     def is_borrowed(self, node: str, queue: Queue) -> bool:
         """Whether the task for which the node is reserved may stop such a task there, whatever its turn."""
-        if not (
-            queue.demand.preemptible and node in self and self._cache.nodes[node].level >= PREEMPTION_SINCE
-        ):
-            return False
-        return not self._cache.queues[self[node].submission].demand.preemptible
+        cache, is_lent = self._cache, queue.demand.preemptible and node in self
+        may_stop = is_lent and cache.nodes[node].level >= PREEMPTION_SINCE
+        return may_stop and not cache.queues[self[node].submission].demand.preemptible
 
     def note_assigned(self, node: str, queue: Queue, count: int) -> None:
         if self.is_borrowed(node, queue):

@@ -123,6 +123,12 @@ class Capacity:
             return False
         return node.rests_until_ms <= now_ms and _fits(service.footprint, node.free, taken)
 
+    def fits_by_preemption(self, node: Node, footprint: Footprint) -> bool:
+        free = Counter(node.free)
+        for task in self._cache.preemption.candidates.keys() & node.tasks:
+            free.update(self._cache.queues[task >> NUMBER_BITS].demand.needs)
+        return _fits(footprint, free, self._unassigned[node.name])
+
     def cpu_share(self, node: Node) -> float:
         return self._held[node.name]["cpu"] / (node.capacity.get("cpu") or 1)
 

@@ -518,12 +518,13 @@ class _Round:
         on_node, replaced = Counter(each.node for each in beside), Counter(each.node for each in outdated)
         in_domain = Counter(self._domain(self._node(each)) for each in beside)
 
-        def rank(node: Node) -> tuple[bool, bool, bool, int, int, float, str]:
+        def rank(node: Node) -> tuple[bool, bool, bool, bool, int, int, float, str]:
             must_wait = not capacity.can_start_now(node, self._service, self._now_ms)
             crowding = in_domain[self._domain(node)], on_node[node.name], capacity.cpu_share(node)
             return (
                 must_wait,
                 must_wait and not replaced[node.name],
+                must_wait and not capacity.fits_by_preemption(node, footprint),
                 node.name == suspect,
                 *crowding,
                 node.name,

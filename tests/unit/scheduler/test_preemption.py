@@ -346,12 +346,12 @@ def fill(world, **origin):
     world.run(2)
 
 
-def stop_for_service(world):
+def stop_for_service(world, node="n1"):
     victims = preemption.plan(world._cache, 1, world.state.now_ms)
     for command in victims:
         assert command.by.startswith("service ")
         world.state.ok(command)
-        world.state.ok(tasks.Finish(tuple(tasks.Ending("n1", *item) for item in command.items)))
+        world.state.ok(tasks.Finish(tuple(tasks.Ending(node, *item) for item in command.items)))
     return [name_of(task) for command in victims for task, _ in command.items]
 
 
@@ -363,6 +363,21 @@ def test_new_service_displaces_any_priority(world):
     assert len(stop_for_service(world)) == 3
     assert serving(world.run(5)[-1]) == [1]
     assert not stop_for_service(world)
+
+
+@pytest.mark.parametrize(("soft_node", "free_node"), [("n1", None), ("n2", None), ("n3", None), ("n1", "n3")])
+def test_instance_prefers_free_capacity_and_then_preemptible_tasks(world, soft_node, free_node):
+    world.keep_leader()
+    for node in ("n1", "n2", "n3"):
+        world.register(node, LEVEL)
+        spec = Spec(("job",), needs={"cpu": 1000}, where={"node": node}, preemptible=node == soft_node)
+        if node != free_node:
+            world.state.ok(tasks.Submit(spec, together=1))
+    world.run(2)
+    world.put("v1", spec={"needs": {"cpu": 500}})
+    assert [each.node for each in world.run(2)[-1].instances] == [free_node or soft_node]
+    assert len(stop_for_service(world, soft_node)) == (not free_node)
+    assert serving(world.run(5)[-1]) == [1]
 
 
 def test_victim_does_not_learn_the_name_of_another_users_service(world):
