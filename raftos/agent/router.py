@@ -60,10 +60,11 @@ class NodeRouter:
         runs: bool = True,
         relay_call: CallAgent | None = None,
         read_copy: ReadCopy | None = None,
+        avoids: Callable[[str], bool] | None = None,
     ) -> None:
         """`runs` is whether this node runs commands. `relay_call` reaches agents without a listener."""
         self._call_agent, self._read_copy = relay_call, read_copy
-        self.avoids: Callable[[str], bool] = lambda _endpoint: False
+        self._avoids = avoids
         """Whether an endpoint may lead to the cluster that this one was copied from."""
         self._name = name
         self._runs = runs
@@ -117,7 +118,7 @@ class NodeRouter:
         request = msgspec.structs.replace(request, relayed=True)
         if not agent.endpoint:
             return await self._send(agent, verb, request)
-        if self.avoids(agent.endpoint):
+        if self._avoids and self._avoids(agent.endpoint):
             raise Unavailable(f"{agent.name} has not registered its address since the cluster moved")
         core = self._clients.get(agent.endpoint)
         if core is None:

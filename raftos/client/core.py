@@ -54,9 +54,7 @@ Exchange = Callable[..., AbstractAsyncContextManager[Reply]]
 
 
 _inherited: list[object] = []
-"""The parent's connections, kept referenced in a forked child: closing them would disturb the parent's event
-loop.
-"""
+"""In a forked child, the parent's connections: closing them would disturb the parent's event loop."""
 
 
 class Closable(Protocol):

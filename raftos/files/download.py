@@ -46,11 +46,11 @@ class _Fetch(NamedTuple):
 
 
 class Downloads:
-    def __init__(self, store: Store, groups: Groups, peers: Peers) -> None:
+    def __init__(self, store: Store, groups: Groups, peers: Peers, on_loss: Callable[[int], None]) -> None:
         self._store = store
         self._groups = groups
         self._peers = peers
-        self.on_loss: Callable[[int], None] = lambda _group: None
+        self._on_loss = on_loss
         """Called with a chunk's placement group when this member's own replica is unreadable."""
 
     def peek(self, opened: files.Opened) -> bytes | None:
@@ -113,7 +113,7 @@ class Downloads:
                 except RaftosError as error:
                     last_error = last_error if isinstance(error, NotFound) else error.message
                     if member == own_id and own_id in holders.holders and not is_repair:
-                        self.on_loss(group)
+                        self._on_loss(group)
         if not last_error:
             raise Unavailable(f"{LOST}: no member has chunk {name.hex()}; {RESTORE_HINT}")
         raise Unavailable(f"no reachable member has chunk {name.hex()} (last: {last_error})")

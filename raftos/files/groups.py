@@ -40,15 +40,14 @@ Listener = Callable[[dict[str, Any]], None]
 class Groups:
     """Caches placement groups. Calls `on_event` for events, and `on_events_missed` after a snapshot."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, on_event: Listener, on_events_missed: Callable[[], None]) -> None:
         self._member = member
         self._table: dict[int, files.GroupHolders] | None = None
         self.room = Room(member.reports)
         self._reading = asyncio.Lock()
         self._changes = 0
         self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
-        self.on_event: Listener = lambda _event: None
-        self.on_events_missed: Callable[[], None] = lambda: None
+        self._on_event, self._on_events_missed = on_event, on_events_missed
         member.machine.on_events(self._on_events)
         member.machine.on_replaced(self._on_state_replaced)
 
@@ -155,11 +154,11 @@ class Groups:
             for _, event in _decode(each.body):
                 if event["type"] == "files.placed":
                     self._invalidate()
-                self.on_event(event)
+                self._on_event(event)
 
     def _on_state_replaced(self) -> None:
         self._invalidate()
-        self.on_events_missed()
+        self._on_events_missed()
 
     def _invalidate(self) -> None:
         self._table = None

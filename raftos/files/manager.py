@@ -83,16 +83,19 @@ class Files:
         self._member = member
         own_id = member.config.member_id
         make_folder(folder)
-        self.store = Store(folder, floor_bytes, ColdTier(folder, member.config.cold_dir, protect_cold))
+        cold = ColdTier(folder, member.config.cold_dir, protect_cold)
+        self.store = Store(folder, floor_bytes, cold, self._on_damage)
         tiered = self.store.tiered
         self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
         is_empty = self.store.disk.is_empty()
         spared_s = spared_until(folder / "owner.json", member.config.cluster_id, own_id, is_empty=is_empty)
-        self.groups = Groups(member)
+        self.groups = Groups(member, self._on_event, self._on_events_missed)
         self.peers = Peers(own_id, self.store, self.groups, access, member.roster)
         self.quorum_writer = QuorumWriter(self.groups, self.peers)
         self.uploads = Uploads(member, self.store, self.groups, self.quorum_writer)
-        self.downloads = Downloads(self.store, self.groups, self.peers)
+        self.downloads = Downloads(self.store, self.groups, self.peers, self._on_chunk_missing)
+        replicas = PreCommitRepair(member, self.store, self.quorum_writer, self.downloads, self.peers)
+        self.ensure_replicas = replicas.ensure_replicas
         self.task_output = TaskOutput(member, self.uploads, self.downloads)
         self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
@@ -129,13 +132,6 @@ class Files:
 
     def start(self) -> None:
         self.startup.begin()
-        self.groups.on_event = self._on_event
-        self.groups.on_events_missed = self._on_events_missed
-        self.store.on_damage = self._on_damage
-        self._member.writes.settle = PreCommitRepair(
-            self._member, self.store, self.quorum_writer, self.downloads, self.peers
-        ).ensure_replicas
-        self.downloads.on_loss = self._on_chunk_missing
         self._member.report_store = self._report
         self.repair.start()
         self.gc.start()

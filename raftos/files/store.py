@@ -80,7 +80,13 @@ def _require_whole(read_bytes: int, expected_bytes: int) -> None:
 class Store:
     """This member's chunks. Use it only on the event loop; methods raise the errors of `Disk`."""
 
-    def __init__(self, folder: Path, floor_bytes: int | None = None, cold: ColdTier | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        floor_bytes: int | None = None,
+        cold: ColdTier | None = None,
+        on_damage: Callable[[bytes], None] = lambda _name: None,
+    ) -> None:
         buffers = Buffers(4 * BUFFERS)
         self.from_clients, self.from_members = BufferPool(buffers), BufferPool(buffers)
         self.to_readers, self.to_members = BufferPool(buffers), BufferPool(buffers)
@@ -108,7 +114,7 @@ class Store:
         self._hidden_by_call: dict[object, set[bytes]] = {}
         """For each `has` call in flight, the chunks that garbage collection has examined since it started."""
         self._unmarked = asyncio.Event()
-        self.on_damage: Callable[[bytes], None] = lambda _name: None
+        self.on_damage = on_damage
         """Called with each chunk whose replica was found damaged and set aside."""
 
     @property

@@ -17,7 +17,7 @@ import msgspec
 
 from raftos.config import Config
 from raftos.consensus.base import Consensus, Handler, Role
-from raftos.errors import InvalidInput, RaftosError, Unavailable
+from raftos.errors import InvalidInput, NotReady, RaftosError, Unavailable
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member.admission import AdmissionControl
 from raftos.member.agents import agent_calls, agent_relay
@@ -41,13 +41,14 @@ from raftos.member.policy.table import REQUESTS, UNDECLARED
 from raftos.member.reads import Consistency, StateReads
 from raftos.member.requests.checked_writes import in_order
 from raftos.member.requests.feature_gate import BOOTSTRAPPING, not_enabled
+from raftos.member.requests.proposer import Settle, Write
 from raftos.member.requests.queries import Admitted, Budget, Guarded, Metered
 from raftos.member.roster import Roster
 from raftos.member.writes import WritePath
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import APPLY_LAG_ENTRIES, Alarm, StateHash, Status
-from raftos.state.command import Query, tag_of
+from raftos.state.command import Command, Query, tag_of
 from raftos.state.domains import access, agents, members, secrets
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
@@ -55,10 +56,15 @@ from raftos.state.domains.tasks import owners
 from raftos.state.machine import Machine
 
 
+async def _reject_upload(_commit: Command, _batch: Sequence[Write], _deadline: float) -> None:
+    raise NotReady("this member has no file store to check the replicas of an upload; use another member")
+
+
 class Member:
     """The entry point for all requests to a member; built by node.py from consensus and the state machine.
 
-    `load()` returns this node's current load without blocking. All deadlines are `time.monotonic()` seconds.
+    `load()` returns this node's current load without blocking, and `restore_problem()` why a restore from a
+    backup has not finished. All deadlines are `time.monotonic()` seconds.
     """
 
     def __init__(
@@ -71,12 +77,15 @@ class Member:
         version: str = "",
         load: Callable[[], dict[str, int | float]] = dict,
         trust: Quarantine | None = None,
-        credentials: Credentials | None = None,
+        secrets: Sequence[bytes] = (),
+        ensure_replicas: Settle = _reject_upload,
+        avoids: Callable[[str, str], bool] = lambda _id, _peer_address: False,
+        restore_problem: Callable[[], str | None] = lambda: None,
     ) -> None:
         self.config, self.consensus, self.machine = config, consensus, machine
         self.version = version
         self.endpoint = endpoint or config.told_endpoint
-        self.load = load
+        self.load, self.restore_problem = load, restore_problem
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
         self.is_starting = False
@@ -88,9 +97,8 @@ class Member:
         self.admission = AdmissionControl(consensus)
         self.reads = reads = StateReads(consensus, machine, self.trust, self.admission)
         self.read_now, self.read_at_once = reads.read_now, reads.read_at_once
-        self.roster = Roster(config, consensus, reads)
-        self.credentials = credentials or Credentials()
-        self._connect_credentials()
+        self.roster = Roster(config, consensus, reads, avoids)
+        self.credentials = self._credentials(secrets)
         self.authorizer = authorizer = Authorizer(self.credentials, consensus, self.read_now)
         self.identify, self.identify_signer = authorizer.identify, authorizer.identify_signer
         self.allow, self.still_allow = authorizer.allow, authorizer.still_allow
@@ -106,13 +114,12 @@ class Member:
             roster=self.roster,
             spec_rule=Rule(lookup=partial(check_spec, self.secret_cipher)),
             admission=self.admission,
+            ensure_replicas=ensure_replicas,
         )
         self.submit, self.submit_own = writes.submit, writes.submit_own
         self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, reads, writes)
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         self.warning_sources: list[Callable[[], Sequence[Alarm]]] = []
-        self.restore_problem: Callable[[], str | None] = lambda: None
-        """Returns why a restore from backup has not finished yet, or None."""
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus, config.cluster_id)
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
@@ -128,8 +135,7 @@ class Member:
         )
         sample = partial(self.status, is_complete=False)  # Each node takes about 75 kB of history.
         self.load_history = load_history.LoadHistory(config.member_id, consensus, sample)
-        self.peer_handlers = self._peer_handlers()
-        consensus.on_ask(self._handle_peer_request)
+        self._serve_peers()
         self._follow_access_changes()
 
     def _follow_access_changes(self) -> None:
@@ -139,18 +145,23 @@ class Member:
         # Save the state when credentials change, so that a revoked token stays revoked after a restart.
         self.credentials.on_change(self.machine.try_save)
 
-    def _connect_credentials(self) -> None:
-        self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
-        self.credentials.find_task = lambda task, launcher: self.read_now(
-            lambda db: owners.credential_of(db, task, launcher=launcher)
+    def _credentials(self, secrets: Sequence[bytes]) -> Credentials:
+        read, machine = self.read_now, self.machine
+        return Credentials(
+            secrets,
+            lambda token_id: read(lambda db: find(db, token_id)),
+            find_task=lambda task, launcher: read(
+                partial(owners.credential_of, task=task, launcher=launcher)
+            ),
+            grants_of=lambda principal: read(lambda db: grants_of(db, principal)),
+            has_named_scope=lambda: bool(machine.tallies.get(access.NAMED_SECRETS)),
+            ahead_ms=lambda: machine.ahead_ms,
+            cluster=self.config.cluster,
+            accept_secret=not self.config.tls,
         )
-        self.credentials.has_named_scope = lambda: bool(self.machine.tallies.get(access.NAMED_SECRETS))
-        self.credentials.cluster = self.config.cluster
-        self.credentials.ahead_ms = lambda: self.machine.ahead_ms
-        self.credentials.grants_of = lambda principal: self.read_now(lambda db: grants_of(db, principal))
 
-    def _peer_handlers(self) -> dict[bytes, Handler]:
-        return {
+    def _serve_peers(self) -> None:
+        self.peer_handlers: dict[bytes, Handler] = {
             ASK_REPORT: self._handle_report_request,
             TELL_VERDICT: self.trust.receive_verdict,
             content_check.REQUEST: self.content_check.receive,
@@ -163,6 +174,7 @@ class Member:
             agent_relay.UPDATES_PREFIX: self.agent_relay.receive_updates,
             agent_calls.CALL_PREFIX: self.agent_caller.receive,
         }
+        self.consensus.on_ask(self._handle_peer_request)
 
     async def query(
         self,

@@ -23,12 +23,14 @@ REPLACEMENT_S = 60.0
 
 
 class Roster:
-    def __init__(self, config: Config, consensus: Consensus, reads: StateReads) -> None:
+    def __init__(
+        self, config: Config, consensus: Consensus, reads: StateReads, avoids: Callable[[str, str], bool]
+    ) -> None:
         self._config = config
         self._consensus = consensus
         self._reads = reads
         self.holds_level = config.hold_level
-        self.avoids: Callable[[str, str], bool] = lambda _id, _peer_address: False
+        self.avoids = avoids
         """Whether a member's record may lead to the cluster that this one was copied from."""
         self._expected_voters, self._expected_until_s = 0, 0.0
 

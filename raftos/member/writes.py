@@ -48,6 +48,7 @@ class WritePath:
         roster: Roster,
         spec_rule: Rule,
         admission: AdmissionControl,
+        ensure_replicas: Settle,
     ) -> None:
         self._consensus = consensus
         self._machine = machine
@@ -60,8 +61,7 @@ class WritePath:
         self._proposer = Proposer(consensus, machine, admission)
         self.on_done: Done = lambda *_: None
         """Called for each request that the audit log records."""
-        self.settle: Settle | None = None
-        """Ensures that an upload's chunks have enough replicas before its file is committed."""
+        self._ensure_replicas = ensure_replicas
 
     async def submit(
         self, who: Identity, writes: Sequence[Write], deadline: float, claims: Sequence[Write] = ()
@@ -82,8 +82,8 @@ class WritePath:
         if self._disk_guard.is_rejecting and who is not MEMBER:
             rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected
             batch.refused = rejected
-        if batch.uploads and self.settle and not claims:
-            rejected |= await settle_uploads(self.settle, batch.uploads, writes, deadline)
+        if batch.uploads and not claims:
+            rejected |= await settle_uploads(self._ensure_replicas, batch.uploads, writes, deadline)
         accepted = batch.accepted()
         proposed = (
             await self._proposer.propose(who, [*claims, *accepted], deadline) if accepted or claims else []

@@ -16,7 +16,7 @@ from struct import Struct, iter_unpack, pack, unpack_from
 from typing import NamedTuple
 
 from raftos import errors
-from raftos.state.domains.inodes import LOCKS_LOST
+from raftos.state.domains.inodes import LocksLost
 
 assert sys.platform == "linux"
 
@@ -57,6 +57,7 @@ _ERROR_NUMBERS = (
     (errors.NoSpace, errno.ENOSPC),
     (errors.RateLimited, errno.EIO),
     (errors.LimitReached, errno.EDQUOT),
+    (LocksLost, errno.EIO),
     (errors.Denied, errno.EACCES),
     (errors.Unauthorized, errno.EACCES),
 )
@@ -204,8 +205,7 @@ class Session:
         except OSError as error:
             number = error.errno or errno.EIO
         except errors.RaftosError as error:
-            if error.message != LOCKS_LOST:
-                number = next((each for kind, each in _ERROR_NUMBERS if isinstance(error, kind)), errno.EIO)
+            number = next((each for kind, each in _ERROR_NUMBERS if isinstance(error, kind)), errno.EIO)
             if number != errno.ENOENT and error.message != self._last_warning:
                 self._last_warning = error.message
                 self._warn(error.message)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from raftos.errors import Denied, RaftosError
 from raftos.mount.kernel import Call, failure
 from raftos.mount.open_file import ATTEMPTS, Mount, OpenFile
-from raftos.state.domains.inodes import LOCK_TTL_MS, LOCKS_LOST, InodeLock, LockedRange, LockInode
+from raftos.state.domains.inodes import LOCK_TTL_MS, LOCKS_LOST, InodeLock, LockedRange, LockInode, LocksLost
 
 FLOCK, LAST_BYTE = -1, 2**63 - 1
 RENEW_S = LOCK_TTL_MS / 5000
@@ -108,7 +108,7 @@ class Locks:
 
     def require_held(self) -> None:
         if self._are_lost:
-            raise Denied(LOCKS_LOST)
+            raise LocksLost(LOCKS_LOST)
 
     def _lose(self) -> None:
         holders = {f"{each.path!r} (pid {lock.pid})" for each in self._files.values() for lock in each.held}
@@ -146,7 +146,7 @@ class Locks:
             try:
                 result: InodeLock = await self._store.submit(command)
             except Denied as error:
-                if error.message == LOCKS_LOST or entry.is_writable:
+                if isinstance(error, LocksLost) or entry.is_writable:
                     raise
                 if not self._has_warned:
                     self._has_warned = True

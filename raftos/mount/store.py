@@ -83,9 +83,11 @@ class Store:
         try:
             yield
         except Denied as error:
-            if error.message == inodes.LOCKS_LOST and token == self.token:
+            if error.message != inodes.LOCKS_LOST:
+                raise
+            if token == self.token:
                 self.on_locks_lost()
-            raise
+            raise inodes.LocksLost(error.message) from None
 
     async def submit(self, command: inodes.InodeCommand) -> Any:
         with self._fenced(self.token):

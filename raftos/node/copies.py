@@ -19,7 +19,6 @@ def attach(member: Member, takeover: Takeover) -> None:
         message = f"its address is {holder}, and a copy that advertises {address} was rejected; stop the copy"
         return Alarm("DUPLICATE_MEMBER", message, member.roster.name_of(member_id))
 
-    member.roster.avoids = takeover.avoids
     member.warning_sources.append(lambda: [warning(*each) for each in takeover.holders.copies_to_report()])
 
 

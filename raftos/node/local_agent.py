@@ -10,7 +10,7 @@ import asyncio
 import os
 import pwd
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from importlib.metadata import version
 from pathlib import Path
@@ -74,6 +74,7 @@ class LocalAgent:
         probe: LoadSampler,
         relay_call: CallAgent,
         read_copy: ReadCopy | None = None,
+        avoids: Callable[[str], bool] | None = None,
     ) -> None:
         endpoint = access.endpoints[0]
         others = tuple(voter.endpoint for voter in config.voters if voter.id != config.member_id)
@@ -95,6 +96,7 @@ class LocalAgent:
             runs=config.tasks,
             relay_call=relay_call,
             read_copy=read_copy,
+            avoids=avoids,
         )
         self.served = self.router.served
         """The handlers of the node RPCs, for the API to serve."""

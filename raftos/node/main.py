@@ -56,7 +56,6 @@ from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
 from raftos.host.retained import CONFIG_RESTORED, restore_config
 from raftos.member.auth.audit import Audit
-from raftos.member.auth.credentials import Credentials
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.member import Member
 from raftos.node import copies, etcd, offline
@@ -240,9 +239,12 @@ async def run(
     return stop.is_set()
 
 
-def _local_agent(member: Member, path: Path, access: Target, probe: LoadSampler, files: Files) -> LocalAgent:
+def _local_agent(
+    member: Member, driver: Driver, path: Path, access: Target, probe: LoadSampler, files: Files
+) -> LocalAgent:
     config = copies.without_originals(member)
-    return LocalAgent(config, path, access, probe, member.agent_caller.run, files.task_output.read)
+    avoids = partial(copies.may_be_original, member, driver.takeover)
+    return LocalAgent(config, path, access, probe, member.agent_caller.run, files.task_output.read, avoids)
 
 
 def _open_files(member: Member, folder: Path, access: Target, key: bytes | None) -> Files:
@@ -292,11 +294,13 @@ async def running(
             version=version("raftos-cluster"),
             load=probe.load,
             trust=Quarantine(path),
-            credentials=Credentials(secrets, accept_secret=not config.tls),
+            secrets=secrets,
+            ensure_replicas=lambda *upload: files.ensure_replicas(*upload),  # noqa: PLW0108 - built below
+            avoids=driver.takeover.avoids,
+            restore_problem=lambda: folder.restore_problem if folder else None,
         )
         stack.callback(member.close)
         copies.attach(member, driver.takeover)
-        member.restore_problem = lambda: folder.restore_problem if folder else None
         renew, audit = certificates.renew_if_due if certificates else None, Audit(member, refusals.counts)
         background = Background(member, probe, renew, audit, _checks(stack, member, driver, opened))
         await driver.start()
@@ -305,8 +309,7 @@ async def running(
         authority = certificates.authorities_pem if certificates else ""
         access = own_access((member.endpoint,), secrets[0], authority)
         files = _open_files(member, path / "files", access, key)
-        own = _local_agent(member, path, access, probe, files)
-        own.router.avoids = partial(copies.may_be_original, member, driver.takeover)
+        own = _local_agent(member, driver, path, access, probe, files)
         gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
         server = Server(app, listener, certificates.api if certificates else None)
@@ -320,8 +323,7 @@ async def running(
         background.start(RepairWatcher(member, record, opened.journal).step if record else None, checks)
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running(record.is_due if record else None))
-        announcing = asyncio.create_task(_announce(config, member.endpoint, pin_of(authority)))
-        stack.callback(announcing.cancel)
+        stack.callback(asyncio.create_task(_announce(config, member.endpoint, pin_of(authority))).cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
 

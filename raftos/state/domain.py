@@ -182,9 +182,7 @@ class Domain:
     schema: str = ""
     """The frozen tables of the oldest domains, created at every start. New tables belong in a migration."""
     since: int = levels.FIRST_LEVEL
-    """The feature level that creates the domain's tables. Below it, the domain's functions `due`, `check` and
-    `kept_bytes` are not called.
-    """
+    """The level that creates its tables. Below it, `due`, `check` and `kept_bytes` are not called."""
     commands: Mapping[type[Command], Apply]
     queries: Mapping[type[Query], Ask]
     """Maps each query type to its handler, which runs one SELECT and so reads a consistent state. Handlers
@@ -206,9 +204,7 @@ class Domain:
     kept_bytes: Callable[[sqlite3.Connection], int] | None = None
     """Recomputes the domain's share of `state.bytes` from its tables, for consistency checks."""
     grows: Mapping[type[Command], Callable[[Any], bool]] = field(default_factory=dict)
-    """For each command type that may store data, a test of whether a given command does. Such commands are
-    rejected once the state has reached its size quota.
-    """
+    """Whether a command stores data, by its type. If so, it is rejected at the state's size quota."""
     due: Due | None = None
     """`due(db, now_ms)` returns the commands to propose as time passes, such as expiries. It only reads; each
     command carries the version of the row that it was computed from, so that a stale one can be detected.
@@ -226,9 +222,7 @@ class Domain:
     check: Callable[[sqlite3.Connection], Iterable[str]]
     """Checks the domain's tables, and yields a message for each violated invariant."""
     validate: Mapping[type[Command | Query], Callable[[Any], None]] = field(default_factory=dict)
-    """An older way to declare validators, by command or query type, that is still supported; each becomes the
-    `validate` method of its class.
-    """
+    """An older way to declare validators: each becomes the `validate` method of its class."""
 
     def __post_init__(self) -> None:
         """Install each validator as its class's `validate` method; wrap plain counter limits in `Tally`."""

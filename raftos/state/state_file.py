@@ -21,6 +21,10 @@ from raftos.state.view import LongReads
 Seen = TypeVar("Seen")
 
 
+class CannotWrite(CannotApply):
+    """The disk rejected a write, usually because it is full."""
+
+
 class StateFile:
     def __init__(self, place: Place) -> None:
         self._place = place
@@ -45,7 +49,7 @@ class StateFile:
                     # The database file was replaced during the checkpoint, so the error no longer matters.
                     return 0
                 self.note_error(error)
-                raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
+                raise CannotWrite(f"cannot write the state to disk: {error}; free some space") from error
 
     def copy_to(self, path: Path, *, pinned: bool = False) -> Copied:
         """Write a consistent copy of the state to `path`. `apply` may run meanwhile.
@@ -65,7 +69,7 @@ class StateFile:
                     if storage.is_damage(error):
                         self._place.note_damage(source, error)
                         raise CannotApply(f"cannot copy the state, which is damaged: {error}") from error
-                    raise CannotApply(f"cannot copy the state: {error}; free some space") from error
+                    raise CannotWrite(f"cannot copy the state: {error}; free some space") from error
 
     def sync(self, saved_index: Callable[[], int]) -> int:
         """Sync the saved state to disk, and return the log index that is now durable.

@@ -60,9 +60,7 @@ OLD_ID_S = 1.0
 CALL_BYTES = 4 * 1024 * 1024 - 1024
 """The maximum size of one call: alone, it may fill a request up to the members' limit of 4 MiB."""
 DEADLINE_GRACE_S = 0.02
-"""A grace period after a call's deadline, so that its last attempt can report its own error before the
-generic timeout.
-"""
+"""The time after a call's deadline in which its last attempt can still report its own error."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _COMMAND_HEAD = b"\x82\xaarequest_id\xc4\x10"
@@ -97,9 +95,7 @@ class Call(Attempts, eq=False, kw_only=True):
     depth: PipelineDepth
     """The depth that is measured for this kind of call."""
     needs_id: bool = False
-    """Whether the command needs a new request id, because the timestamp in its id may be far from cluster
-    time. Set only if the command was never applied.
-    """
+    """Whether its request id may be far from cluster time. Never set once it may have been applied."""
     has_expired: bool = False
     was_deferred: bool = False
 

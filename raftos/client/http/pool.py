@@ -66,9 +66,7 @@ a request id whose timestamp is more than a minute ahead of it.
 SHORTEST_ATTEMPT_S = 0.05
 SHORTEST_TIMEOUT_S = 0.1
 LONGEST_TIMEOUT_MS = 60_000
-"""The maximum commit timeout that the client asks a member for, even if the request's own timeout is
-longer.
-"""
+"""The longest commit timeout that the client asks a member for."""
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -80,9 +78,7 @@ _UNKNOWN_REQUEST = {
     ),
     "invalid": re.compile(r"invalid value '([\w.]+)' in `(?:command|query)\.type`"),
 }
-"""Patterns, by error code, of the messages with which older members reject an unknown route, command or
-query.
-"""
+"""By error code, the messages with which older members reject an unknown route, command or query."""
 _UNKNOWN_TOKEN = ("send a token of this cluster", "too many failed authentication attempts")
 """The starts of the errors for an unknown token. The second replaces the first after a burst."""
 MEMBERS_VALID_S = 5.0

@@ -42,21 +42,29 @@ class Credentials:
     """
 
     def __init__(
-        self, secrets: Sequence[bytes] = (), find: Find = lambda _id: None, *, accept_secret: bool = False
+        self,
+        secrets: Sequence[bytes] = (),
+        find: Find = lambda _id: None,
+        *,
+        find_task: Callable[[int, bool], TaskCredential | None] = lambda _task, _launcher: None,
+        grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS,
+        has_named_scope: Callable[[], bool] = lambda: False,
+        ahead_ms: Callable[[], int] = lambda: 0,
+        cluster: str = "",
+        accept_secret: bool = False,
     ) -> None:
         self._legacy_tokens = [secret.hex() for secret in secrets if accept_secret]
         self.secrets = tuple(secrets)
-        self.find = find
-        self.find_task: Callable[[int, bool], TaskCredential | None] = lambda _task, _launcher: None
+        self.find, self.find_task = find, find_task
         self.pin = keys.PLAIN
-        self.grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS
+        self.grants_of = grants_of
         """Returns the permissions that access policies currently grant to a user or token."""
-        self.has_named_scope: Callable[[], bool] = lambda: False
+        self.has_named_scope = has_named_scope
         """Returns whether delegated credentials read only the secrets that they name."""
         self._grants: dict[str, Grants] = {}
-        self.cluster = ""
+        self.cluster = cluster
         """The cluster's name, which is the audience of its JWTs."""
-        self.ahead_ms: Callable[[], int] = lambda: 0
+        self.ahead_ms = ahead_ms
         """Returns how far wall clocks are ahead of the cluster's replicated clock."""
         self._administrators = [keys.administrator(secret).secret for secret in secrets]
         self._identities: dict[str, Identity] = {}

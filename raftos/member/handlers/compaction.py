@@ -22,6 +22,7 @@ from raftos.rpc.base import Identity
 from raftos.rpc.cluster import COMPACT, TRANSFER_S, Compact, CompactedMember
 from raftos.state import db_files
 from raftos.state.machine import CannotApply
+from raftos.state.state_file import CannotWrite
 
 REQUEST = b"compact"
 WAIT_S = 2.0
@@ -107,7 +108,7 @@ class CompactionService:
         except (CannotApply, OSError, RaftosError) as error:
             self._member.trust.require()
             _log.error("compaction failed", reason=str(error))
-            kind = NoSpace if "free some space" in str(error) else NotReady
+            kind = NoSpace if isinstance(error, CannotWrite) else NotReady
             raise kind(f"{name} was not compacted: {error}") from error
         finally:
             machine.pause_reason = None

@@ -24,7 +24,6 @@ from raftos.config import Config, Voter
 from raftos.consensus.memory import MemoryCluster, MemoryConsensus
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
-from raftos.member.auth.credentials import Credentials
 from raftos.member.member import Member
 from raftos.node.local_agent import LocalAgent
 from raftos.security.keys import administrator
@@ -125,12 +124,18 @@ class Api:
                 consensus,
                 machine,
                 version="1",
-                credentials=Credentials([SECRET]),
+                secrets=[SECRET],
+                ensure_replicas=self._ensure_replicas,
             )
         self.member = self.members[names[0]]
         self.machine = self.machines[names[0]]
         assert isinstance(self.member.consensus, MemoryConsensus)
         self.consensus = self.member.consensus
+
+    async def _ensure_replicas(self, *upload):
+        """Without `keeps_files`, tests commit files that have no contents."""
+        if self.keeps_files:
+            await self.files.ensure_replicas(*upload)
 
     async def __aenter__(self) -> Self:
         listener = listen("127.0.0.1:0")

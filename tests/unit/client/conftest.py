@@ -19,7 +19,6 @@ from raftos.config import Config, Voter
 from raftos.consensus.memory import MemoryCluster
 from raftos.files.manager import Files
 from raftos.levels import LEVEL
-from raftos.member.auth.credentials import Credentials
 from raftos.member.member import Member
 from raftos.security.keys import administrator
 from raftos.state.command import encode_request, new_request_id
@@ -83,12 +82,17 @@ async def _serve(
     endpoints = [f"http://127.0.0.1:{port}" for port in ports]
     voters = tuple(map(Voter, NAMES, NAMES, ["127.0.0.1:0"] * len(NAMES), endpoints))
     file_services: list[Files] = []
-    for voter, listener, port in zip(voters, listeners, ports, strict=True):
+    for at, (voter, listener, port) in enumerate(zip(voters, listeners, ports, strict=True)):
         machine = enabled(Machine(path / voter.name))
         stack.callback(machine.close)
         consensus = memory_cluster.join(voter.id, machine)
         member = Member(
-            _config(voter.id, voters), consensus, machine, version="0.1.0", credentials=Credentials([SECRET])
+            _config(voter.id, voters),
+            consensus,
+            machine,
+            version="0.1.0",
+            secrets=[SECRET],
+            ensure_replicas=lambda *upload, at=at: file_services[at].ensure_replicas(*upload),
         )
         stack.callback(member.close)
         files = None

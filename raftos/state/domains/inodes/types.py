@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.errors import InvalidInput
+from raftos.errors import Denied, InvalidInput
 from raftos.levels import INODES_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.files import (
@@ -37,6 +37,10 @@ LOCK_TTL_MS = 15_000
 LOCKS_LOST = "this mount was unresponsive and has lost its file locks; close the files that it had locked"
 
 Number = Annotated[int, described("An inode number; 0 for any.", minimum=0)]
+
+
+class LocksLost(Denied):
+    """`LOCKS_LOST`, as a mount raises it. Members send it as `denied`, which the state hash covers."""
 
 
 class Inode(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
