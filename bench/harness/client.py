@@ -64,8 +64,17 @@ async def closed_loop(call: Call, in_flight: int, seconds: float, keys: int = KE
     latencies_s: list[float] = []
     began_s = time.perf_counter()
     workers = [worker(call, number, began_s + seconds, latencies_s, keys) for number in range(in_flight)]
-    errors = sum(await asyncio.gather(*workers))
-    return load_of(latencies_s, time.perf_counter() - began_s, errors)
+    ended = [0]
+
+    async def count_each_second() -> None:
+        for second in range(1, int(seconds) + 1):
+            await asyncio.sleep(began_s + second - time.perf_counter())
+            ended.append(len(latencies_s))
+
+    *errors, _ = await asyncio.gather(*workers, count_each_second())
+    load = load_of(latencies_s, time.perf_counter() - began_s, sum(each or 0 for each in errors))
+    worst = min((after - before for before, after in itertools.pairwise(ended)), default=0)
+    return msgspec.structs.replace(load, worst_per_s=worst)
 
 
 async def fill(client: AsyncClient, keys: int, size_bytes: int = len(VALUE)) -> None:

@@ -9,6 +9,7 @@ import platform
 import statistics
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 import msgspec
 import psutil
@@ -23,6 +24,8 @@ class Load(msgspec.Struct, frozen=True):
     p50_ms: float
     p99_ms: float
     errors: int = 0
+    worst_per_s: float = 0.0
+    """The operations that ended in the slowest whole second."""
 
     def __str__(self) -> str:
         return f"{self.ops_per_s:,.0f}/s, p50 {self.p50_ms:.2f} ms, p99 {self.p99_ms:.2f} ms"
@@ -95,7 +98,7 @@ def machine(*more: str) -> str:
         f"{os.cpu_count()} cores",
         f"{psutil.virtual_memory().total / 2**30:.0f} GiB",
         platform.platform(),
-        f"Python {platform.python_version()}",
+        f"Python {platform.python_version()} ({Path(sys.executable).resolve()})",
         *more,
         f"load average before: {os.getloadavg()[0]:.1f}",
     ]

@@ -35,7 +35,7 @@ class Raftos:
 
     def __init__(self, folder: Path, python: str = sys.executable) -> None:
         self._program = Path(python).absolute().with_name("raftos")
-        folder.mkdir(parents=True)
+        folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self._environment = {**os.environ, "RAFTOS_HOME": str(folder)}
         self._environment.pop("RAFTOS_ENDPOINTS", None)

@@ -60,6 +60,7 @@ func get(client *clientv3.Client, key string) error {
 // one worker's requests: the latencies of the good ones in ns, and how many failed
 type tally struct {
 	latencies []int64
+	ends      []time.Time
 	errors    int
 }
 
@@ -102,7 +103,25 @@ func (l load) work(client *clientv3.Client, worker int) (t tally) {
 			continue
 		}
 		t.latencies = append(t.latencies, time.Since(began).Nanoseconds())
+		t.ends = append(t.ends, time.Now())
 	}
+}
+
+// worstSecond counts the requests that ended in the slowest whole second.
+func worstSecond(tallies []tally, began time.Time, elapsed time.Duration) int {
+	counts := make([]int, elapsed/time.Second)
+	for _, t := range tallies {
+		for _, end := range t.ends {
+			if second := int(end.Sub(began) / time.Second); second < len(counts) {
+				counts[second]++
+			}
+		}
+	}
+	if len(counts) == 0 {
+		return 0
+	}
+	sort.Ints(counts)
+	return counts[0]
 }
 
 func percentile(sorted []int64, fraction float64) float64 {
@@ -112,7 +131,8 @@ func percentile(sorted []int64, fraction float64) float64 {
 	return float64(sorted[int(fraction*float64(len(sorted)-1))]) / 1e6
 }
 
-func report(tallies []tally, elapsed time.Duration) {
+func report(tallies []tally, began time.Time) {
+	elapsed := time.Since(began)
 	var all []int64
 	errors := 0
 	for _, t := range tallies {
@@ -121,10 +141,11 @@ func report(tallies []tally, elapsed time.Duration) {
 	}
 	sort.Slice(all, func(i, j int) bool { return all[i] < all[j] })
 	json.NewEncoder(os.Stdout).Encode(map[string]interface{}{
-		"ops_per_s": float64(len(all)) / elapsed.Seconds(),
-		"p50_ms":    percentile(all, 0.50),
-		"p99_ms":    percentile(all, 0.99),
-		"errors":    errors,
+		"ops_per_s":   float64(len(all)) / elapsed.Seconds(),
+		"p50_ms":      percentile(all, 0.50),
+		"p99_ms":      percentile(all, 0.99),
+		"errors":      errors,
+		"worst_per_s": worstSecond(tallies, began, elapsed),
 	})
 }
 
@@ -159,7 +180,7 @@ func closedLoop(l load, endpoint string, duration time.Duration) {
 		}(worker)
 	}
 	group.Wait()
-	report(tallies, time.Since(began))
+	report(tallies, began)
 }
 
 // outcome names the result of a put with raftos's error code, where there is one.
@@ -260,7 +281,7 @@ func watch(endpoints []string, value string, duration time.Duration) {
 			t.errors++
 		}
 	}
-	report([]tally{t}, time.Since(began))
+	report([]tally{t}, began)
 }
 
 func main() {
