@@ -8,8 +8,9 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import psutil
@@ -82,12 +83,24 @@ def confine(cluster: Raftos) -> None:
         subprocess.run(["taskset", "-a", "-p", "-c", cores, str(pid)], check=True, stdout=subprocess.DEVNULL)
 
 
-def snapshot(cluster: Raftos) -> Callable[[], object]:
-    """Return a call that has the leader make a snapshot. It ends with the headers, and reads no contents."""
+def snapshot(cluster: Raftos) -> Callable[[], None]:
+    """Return a call that has the leader make a snapshot, and ends once that is on its disk."""
     cluster.cli("kv", "put", "first", "changed")
-    headers = {"Authorization": f"Bearer {cluster.cli('token', 'show').strip()}"}
-    url = f"{cluster.nodes()[0].endpoint}/v1/snapshot?timeout_ms={1000 * SNAPSHOT_TIMEOUT_S}"
-    return lambda: urlopen(Request(url, headers=headers), timeout=SNAPSHOT_TIMEOUT_S).close()
+    headers, leader = {"Authorization": f"Bearer {cluster.cli('token', 'show').strip()}"}, cluster.nodes()[0]
+    folder = cluster.folder / "dev" / "data" / leader.name / "data" / "snapshots"
+
+    def make() -> None:
+        before, end_s = set(folder.glob("*.snapshot")), time.monotonic() + SNAPSHOT_TIMEOUT_S
+        with suppress(HTTPError):  # The request times out after a minute, and the snapshot goes on.
+            urlopen(
+                Request(f"{leader.endpoint}/v1/snapshot", headers=headers), timeout=SNAPSHOT_TIMEOUT_S
+            ).close()
+        while set(folder.glob("*.snapshot")) <= before:
+            if time.monotonic() > end_s:
+                raise TimeoutError(f"the leader made no snapshot within {SNAPSHOT_TIMEOUT_S} s")
+            time.sleep(0.1)
+
+    return make
 
 
 def light_p99_ms(cluster: Raftos, meanwhile: Callable[[], object]) -> float:

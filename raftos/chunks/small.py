@@ -136,6 +136,10 @@ class Small:
             except Damaged as error:
                 self._thread.submit(self._retire, file, error).result()
 
+    @property
+    def needs_maintenance(self) -> bool:
+        return bool(self._damaged) or any(map(self._is_oversized, self._files))
+
     def maintain(self, free_bytes: int) -> bool:
         """Copy a batch of chunks out of a damaged or oversized SQLite file, using at most `free_bytes`.
 
@@ -280,9 +284,12 @@ class Small:
             return any(file.read(name) for file in self._files)
         return False
 
+    def _is_oversized(self, file: SmallFile) -> bool:
+        return file.size_bytes > 2 * self.file_bytes
+
     def _split(self, free_bytes: int) -> bool:
         """Move a batch of chunks out of an old release's oversized file; return whether to call again."""
-        file = next((each for each in self._files if each.size_bytes > 2 * self.file_bytes), None)
+        file = next(filter(self._is_oversized, self._files), None)
         if file is None:
             return False
         size_bytes = file.size_bytes

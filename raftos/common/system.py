@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-M_ARENA_MAX, SYNC_FILE_RANGE_WRITE = -8, 2
+M_ARENA_MAX = -8
+SYNC_FILE_RANGE_WRITE, SYNC_FILE_RANGE_WAIT_AFTER = 2, 4
 TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"
 
 _OPTIONAL_MODULES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
@@ -47,11 +48,21 @@ def limit_malloc_arenas() -> None:
 
 def start_writeback(descriptor: int) -> None:
     """Start writing a file's dirty pages. Unlike a sync, this does not take an error from a later sync."""
+    _sync_file_range(descriptor, 0, 0, SYNC_FILE_RANGE_WRITE)
+
+
+def write_back(descriptor: int, offset: int, size_bytes: int) -> None:
+    """Write a range's dirty pages, and wait for the disk. That can take an error from a later sync."""
+    _sync_file_range(descriptor, offset, size_bytes, SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER)
+
+
+def _sync_file_range(descriptor: int, offset: int, size_bytes: int, flags: int) -> None:
     with suppress(ImportError, OSError, AttributeError):
         import ctypes
 
-        whole_file = ctypes.c_int64(0), ctypes.c_int64(0)
-        ctypes.CDLL(None).sync_file_range(descriptor, *whole_file, SYNC_FILE_RANGE_WRITE)
+        ctypes.CDLL(None).sync_file_range(
+            descriptor, ctypes.c_int64(offset), ctypes.c_int64(size_bytes), flags
+        )
 
 
 def memfd_create(name: str) -> int:

@@ -40,8 +40,9 @@ class SalvageWorker:
         if self._small.damaged_files != self._known:
             self._known = self._small.damaged_files
             self._repair.check_all(self._repair.held)
-        while await self._store.run(self._small.maintain, self._store.disk.free_bytes()):
-            pass
+        while self._small.needs_maintenance:
+            if not await self._store.run(self._small.maintain, self._store.disk.free_bytes()):
+                break
         if self._repair.misses_small_chunks and self._is_due("integrity"):
             self._repair.misses_small_chunks = False
             with self._resting_after("integrity"):

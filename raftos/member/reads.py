@@ -91,6 +91,8 @@ class StateReads:
 
     async def due(self, now_ms: int) -> list[Command]:
         """Return the background commands, such as expirations, that the local state calls for at `now_ms`."""
+        if self._machine.planning_index <= self._machine.saved_index:  # Saving would only cost disk writes.
+            return await self._scan_saved(Reader.due, now_ms)
         return await self._scan(Reader.due, now_ms)
 
     async def past_events(
@@ -149,6 +151,9 @@ class StateReads:
             # Yield to the event loop, so that a caller that reads page after page cannot starve Raft.
             await asyncio.sleep(0)
             return read(self._loop_reader, *args)
+        return await self._scan_saved(read, *args)
+
+    async def _scan_saved(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         result = await asyncio.get_running_loop().run_in_executor(
             self._thread, read, self._thread_reader, *args
         )

@@ -5,6 +5,7 @@ Liveness counts responses, not connections, because a hung member can keep its c
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -16,6 +17,7 @@ import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.common.background import Jobs, Step, failing
+from raftos.common.timers import coalesced
 from raftos.consensus.base import Role
 from raftos.control import job_expiry, lifecycle, upgrade
 from raftos.control.loop import ControlLoop
@@ -36,7 +38,11 @@ from raftos.scheduler.loop import Scheduler
 from raftos.state.command import Command, Query
 from raftos.state.machine import CannotApply
 
-CHECKPOINT_INTERVAL_S = 2.0
+CHECKPOINT_INTERVAL_S, MAX_CHECKPOINT_INTERVAL_S = 2.0, 10.0
+CHECKPOINT_REST_SHARE = 100
+"""Checkpoints that take long rewrite the same pages again and again, so they wait for a longer log."""
+IDLE_S = 4.0
+"""Jobs that follow the state sleep this long, unless an entry is applied or a long read begins."""
 WAL_CHECK_S = 0.25
 """On a nearly full disk, an oversized write-ahead log gets a checkpoint this often."""
 REGISTER_RETRY_S = 0.25
@@ -76,13 +82,23 @@ class Background:
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
         self._checkpointed_index = member.machine.applied_index
-        self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
+        self._checkpointed_s, self._checkpoint_rest_s = time.monotonic(), 0.0
+        self._changed = asyncio.Event()
         self._jobs = Jobs()
         member.warning_sources.append(lambda: job_warnings(member.config.name, failing()))
         member.consensus.on_role(self._follow_role)
 
     def start(self, repair: Step | None = None, addresses: Mapping[str, Step] | None = None) -> None:
         member, jobs = self._member, self._jobs
+        cache = Writeback(member.machine)
+        loop = asyncio.get_running_loop()
+
+        def note_long_read() -> None:
+            with suppress(RuntimeError):  # The member has stopped, and its loop is closed.
+                loop.call_soon_threadsafe(self._changed.set)
+
+        member.machine.on_long_read(note_long_read)
+        member.consensus.on_applied(lambda _: self._changed.set())
         self._control.start()
         self._scheduler.start()
         jobs.start("registration", self._register, retry_s=REFUSED_RETRY_S)
@@ -92,8 +108,8 @@ class Background:
         jobs.every(AUDIT_SUMMARY_S, "audit summary", self._audit.record_rejections)
         jobs.every(SAMPLE_INTERVAL_S, "load sampling", self._probe.sample)
         jobs.every(STEP_MS / 1000, "load history", member.load_history.note)
-        jobs.every(WAL_CHECK_S, "checkpoint", self._checkpoint)
-        jobs.every(WAL_CHECK_S, "writeback", Writeback(member.machine).run)
+        jobs.every(WAL_CHECK_S, "checkpoint", self._on_change(self._checkpoint, self._is_wal_unmoved))
+        jobs.every(WAL_CHECK_S, "writeback", self._on_change(cache.run, cache.is_busy))
         jobs.every(beacons.BEAT_S, "beacons", member.beacons.beat)
         jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._hear)
         jobs.every(VERDICT_RETRY_S, "quarantine record", member.trust.persist)
@@ -102,7 +118,7 @@ class Background:
         for name, check in (addresses or {}).items():
             jobs.every(ADDRESS_S, name, check)
         if repair is not None:
-            jobs.every(REPAIR_S, "member repair", repair)
+            jobs.every(REPAIR_S, "member repair", self._on_change(repair, self._is_damaged))
         if self._renew is not None:
             jobs.every(RENEW_S, "certificate renewal", self._renew)
         if len(member.credentials.secrets) > 1:
@@ -129,10 +145,34 @@ class Background:
             return REGISTER_RETRY_S
         return None
 
+    def _on_change(self, step: Step, has_work: Callable[[], bool]) -> Step:
+        """Delay each run of `step` while the state does not change and `has_work` is false."""
+        seen_index = -1
+
+        async def run() -> float | None:
+            nonlocal seen_index
+            if seen_index == self._member.machine.applied_index and not has_work():
+                self._changed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(coalesced(IDLE_S)):
+                        await self._changed.wait()
+            seen_index = self._member.machine.applied_index
+            return await result if (result := step()) is not None else None
+
+        return run
+
+    def _is_damaged(self) -> bool:
+        return bool(self._member.lost or self._member.trust.journal_damage)
+
+    def _is_wal_unmoved(self) -> bool:
+        machine = self._member.machine
+        return machine.applied_index != self._checkpointed_index or machine.is_wal_oversized
+
     async def _checkpoint(self) -> None:
         machine = self._member.machine
-        index = machine.saved_index
-        is_due = index != self._checkpointed_index and time.monotonic() >= self._checkpoint_due_s
+        index, began_s = machine.saved_index, time.monotonic()
+        rest_s = max(CHECKPOINT_INTERVAL_S, 0.0 if machine.is_wal_oversized else self._checkpoint_rest_s)
+        is_due = index != self._checkpointed_index and began_s >= self._checkpointed_s + rest_s
         if not is_due and not (machine.space.should_reclaim and machine.is_wal_oversized):
             return
         try:
@@ -141,7 +181,11 @@ class Background:
             _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
         else:
             self._checkpointed_index = index
-        self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
+        self._checkpointed_s = time.monotonic()
+        rest_s = (
+            0.0 if machine.space.should_reclaim else CHECKPOINT_REST_SHARE * (self._checkpointed_s - began_s)
+        )
+        self._checkpoint_rest_s = min(rest_s, MAX_CHECKPOINT_INTERVAL_S)
 
     async def _wrap_store_keys(self) -> None:
         # On failure, an alarm stays raised until a later run of this job succeeds.
@@ -188,8 +232,8 @@ class Background:
         return msgspec.structs.replace(view, is_level_held=is_held)
 
     async def _cached_query(self, query: Query) -> Any:
-        """Reuse the result of a scan until the next entry is applied. It must not depend on the time."""
-        index = self._member.machine.applied_index
+        """Reuse the result of a scan until the state changes. It must not depend on the time or on keys."""
+        index = self._member.machine.planning_index
         cached = self._scans.get(type(query))
         if query.point or cached is None or cached[:2] != (index, query):
             cached = self._scans[type(query)] = index, query, await self._query(query)

@@ -146,15 +146,16 @@ class SnapshotVerifier:
         except OSError as error:
             raise NotReady(f"cannot copy the state: {error}; free some space") from error
         shared, began_s = await self._wait_for_round(joined), time.monotonic()
+        pace = witness.pacer()
 
         def copy() -> tuple[Copied, bytes] | NotReady:
             try:
-                copied = machine.copy_to(path, pinned=shared is not None)
+                copied = machine.copy_to(path, pinned=shared is not None, pace=pace)
             finally:
                 if shared:
                     shared.pin.close()
             try:
-                return copied, digest_of_copy(path, witness.raise_if_closed)
+                return copied, digest_of_copy(path, pace)
             except (sqlite3.Error, ValueError) as error:
                 return NotReady(f"cannot hash the copy of the state: {error}")
 

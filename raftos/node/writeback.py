@@ -1,4 +1,4 @@
-"""Spreads the disk writes of large snapshots and checkpoints over time.
+"""Spreads the disk writes of large snapshots and checkpoints over time, and reads an evicted state back.
 
 Otherwise one sync sends a gigabyte to the disk, and a read on the event loop waits behind it for longer than
 an election timeout. This only starts writes: it makes nothing durable, and leaves errors to the next sync.
@@ -7,17 +7,23 @@ an election timeout. This only starts writes: it makes nothing durable, and leav
 from __future__ import annotations
 
 import asyncio
+import math
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 
-from raftos.common.system import start_writeback
+from raftos.common.system import start_writeback, write_back
 from raftos.state import db_files
 from raftos.state.machine import Machine
 
 BUSY_S = 0.02
 LARGE_BYTES = 64 << 20
 """A smaller copy of the state is usually deleted before it is ever written."""
+COPY_STEP_BYTES, COPY_STEPS = 1 << 20, 32
+"""A copy grows faster than a disk writes, so only this much of it may be ahead of the journal's next sync."""
+MAX_PREFETCH_BYTES, PREFETCH_STEP_BYTES, PREFETCH_REST_S = 256 << 20, 1 << 20, 30.0
+"""A state up to this size is read in one pass when the writer misses a page. A larger one may not fit."""
 
 
 class Writeback:
@@ -25,24 +31,62 @@ class Writeback:
         self._machine = machine
         self._descriptors: dict[Path, int] = {}
         """A state file stays open until it is deleted, because closing it would drop SQLite's locks."""
+        self._reads, self._prefetched_s = 0, -math.inf
+        self._copy = machine.folder / db_files.COPY_NAME
+        self._copy_written_bytes = 0
+
+    def is_busy(self) -> bool:
+        return (
+            self._machine.has_long_reads() or self._machine.is_wal_oversized or self._copy_written_bytes > 0
+        )
 
     async def run(self) -> float | None:
-        is_busy = self._machine.has_long_reads() or self._machine.is_wal_oversized
+        reads, self._reads = self._reads, self._machine.disk_waits.reads
+        if reads != self._reads and time.monotonic() >= self._prefetched_s + PREFETCH_REST_S:
+            self._prefetched_s = time.monotonic()
+            await asyncio.to_thread(self._prefetch)
+        is_busy = self.is_busy()
         is_due = is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values())
         return BUSY_S if is_due and await asyncio.to_thread(self._write) and is_busy else None
+
+    def _open(self, path: Path) -> int:
+        if path not in self._descriptors:
+            self._descriptors[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        return self._descriptors[path]
+
+    def _prefetch(self) -> None:
+        state, buffer = db_files.current_file(self._machine.folder), bytearray(PREFETCH_STEP_BYTES)
+        with suppress(OSError):  # SQLite reports what it cannot read.
+            if (size_bytes := state.stat().st_size) <= MAX_PREFETCH_BYTES:
+                for offset in range(0, size_bytes, len(buffer)):
+                    os.preadv(self._open(state), [buffer], offset)
+
+    def _write_copy(self) -> bool:
+        """Return whether more of the copy may follow. An open copy would count as used space once deleted."""
+        offset, self._copy_written_bytes = self._copy_written_bytes, 0
+        with suppress(FileNotFoundError), self._copy.open("rb", buffering=0) as file:
+            if (size_bytes := os.fstat(file.fileno()).st_size) > LARGE_BYTES:
+                offset = offset if offset <= size_bytes else 0  # A new copy has begun.
+                end = min(size_bytes, offset + COPY_STEPS * COPY_STEP_BYTES)
+                for start in range(offset, end, COPY_STEP_BYTES):
+                    write_back(file.fileno(), start, COPY_STEP_BYTES)
+                self._copy_written_bytes = end
+        return self._copy_written_bytes > 0
 
     def _write(self) -> bool:
         """Return whether there was a large file."""
         state = db_files.current_file(self._machine.folder)
-        for path in {state, db_files.beside(state, "-wal"), state.with_name(db_files.COPY_NAME)}:
+        for path in {state, db_files.beside(state, "-wal")}:
             with suppress(FileNotFoundError):
-                if path not in self._descriptors and path.stat().st_size > LARGE_BYTES:
-                    self._descriptors[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        large = list(self._descriptors.items())
-        for path, descriptor in large:
-            if is_linked := os.fstat(descriptor).st_nlink:
+                if path.stat().st_size > LARGE_BYTES:
+                    self._open(path)
+        has_large = self._write_copy()
+        for path, descriptor in list(self._descriptors.items()):
+            status = os.fstat(descriptor)
+            if (is_linked := status.st_nlink) and status.st_size > LARGE_BYTES:
                 start_writeback(descriptor)
-            # The other files need no locks, and a deleted copy that is still open would count as used space.
+                has_large = True
+            # The write-ahead log needs no locks.
             if not is_linked or db_files.generation(path) is None:
                 os.close(self._descriptors.pop(path))
-        return bool(large)
+        return has_large

@@ -131,6 +131,8 @@ class ApplyBatch:
     def begin(self, start: Position, *, guarded: bool, with_contents: bool, may_block: bool) -> None:
         """Start a batch. With `guarded`, each command runs in a savepoint, and buffers no writes."""
         self._is_guarded = guarded
+        self.has_only_puts = True
+        """Whether every command so far was a buffered write of a key, without a TTL."""
         self._buffered = {} if guarded else self._commands.buffered
         context = self._context
         context.time_ms, context.revision = start.time_ms, start.revision + 1
@@ -174,6 +176,7 @@ class ApplyBatch:
         if not time_ms or context.counts.get(recovery.RESTORED):
             self._rows.flush(self._db)
             self._rows.clear()
+            self.has_only_puts = False
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
             self._apply, self._precheck = self._commands.first_release_apply, first_release.precheck
@@ -256,7 +259,9 @@ class ApplyBatch:
         apply = self._apply[kind]
         if (shortcut := self._buffered.get(apply)) and (ok := shortcut(self._rows, command, context)):
             context.revision += 1
+            self.has_only_puts &= getattr(command, "ttl_ms", None) is None
             return _OK_PREFIX + _encode(ok.value)
+        self.has_only_puts = False
         if self._rows.known:
             self._rows.flush(db)
             self._rows.clear()

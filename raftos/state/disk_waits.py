@@ -8,6 +8,8 @@ from collections.abc import Callable
 
 SLOW_S = 0.05
 RECENT_S = 5.0
+CACHED_BATCHES = 8
+"""After this many large batches in a row that read nothing, the pages are back in the cache."""
 
 
 class DiskWaits:
@@ -17,6 +19,9 @@ class DiskWaits:
         self.clock: Callable[[], float] = lambda: 0.0
         """Set by the driver. It decides only which thread applies a batch, and never a result."""
         self._began_s, self._blocks, self._waited_at = 0.0, 0, -math.inf
+        self._cached_batches = 0
+        self.reads = 0
+        """How many blocks of work have read from the disk, however quickly."""
 
     @property
     def is_recent(self) -> bool:
@@ -25,11 +30,17 @@ class DiskWaits:
     def begin(self) -> None:
         self._began_s, self._blocks = self.clock(), _blocks_read()
 
-    def end(self) -> None:
+    def end(self, *, is_large: bool = False) -> None:
         """Call it on the thread that called `begin`."""
         now = self.clock()
-        if now - self._began_s >= SLOW_S and _blocks_read() > self._blocks:
-            self._waited_at = now
+        if _blocks_read() > self._blocks:
+            self.reads, self._cached_batches = self.reads + 1, 0
+            if now - self._began_s >= SLOW_S:
+                self._waited_at = now
+        elif is_large:
+            self._cached_batches += 1
+            if self._cached_batches >= CACHED_BATCHES:
+                self._waited_at = -math.inf
 
 
 def _blocks_read() -> int:

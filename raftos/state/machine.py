@@ -124,6 +124,8 @@ class Machine:
         with storage.as_startup_errors(path):
             self._writer = self._new_writer(self._db)
             self._stamps = deque([(self.applied_index, self.state_hash)], STAMPS)
+            self.planning_index = self.applied_index
+            """The planners need the entries up to here. Later ones only wrote keys that do not expire."""
 
     def _new_writer(self, db: sqlite3.Connection, previous: StateWriter | None = None) -> StateWriter:
         declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
@@ -337,6 +339,8 @@ class Machine:
     def _publish(self, batch: ApplyBatch) -> None:
         self._stamps.extend(batch.stamps)
         self.faults += batch.faults
+        if not batch.has_only_puts:
+            self.planning_index = self.applied_index
         event_batches = batch.event_batches
         for listener in self._listeners if event_batches else ():
             listener(event_batches)
@@ -398,6 +402,10 @@ class Machine:
         with closing(StateView(self._place.path, LongReads())):
             yield
             self.extend_wal()
+
+    def on_long_read(self, listener: Callable[[], None]) -> None:
+        """Register a listener that is called, on any thread, when a copy or a scan begins."""
+        self._file.long_reads.listeners.append(listener)
 
     def has_long_reads(self) -> bool:
         return self._file.long_reads.count > 0
@@ -479,8 +487,8 @@ class Machine:
     def checkpoint(self, *, restart: bool = False) -> int:
         return self._file.checkpoint(restart=restart)
 
-    def copy_to(self, path: Path, *, pinned: bool = False) -> Copied:
-        return self._file.copy_to(path, pinned=pinned)
+    def copy_to(self, path: Path, *, pinned: bool = False, pace: Callable[[], None] | None = None) -> Copied:
+        return self._file.copy_to(path, pinned=pinned, pace=pace)
 
     def sync(self) -> int:
         return self._file.sync(lambda: self.saved_index)

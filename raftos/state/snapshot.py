@@ -6,8 +6,8 @@ well-formed and still lack rows. The copy is not synced.
 
 Until the copy is done the WAL cannot restart, so it grows by everything applied meanwhile.
 
-The thread runs at normal priority. A lower priority does not speed up apply, and on busy cores it raises the
-worst latency, because the thread may be descheduled while it holds the GIL.
+The thread yields to clients by resting in `pace`. A lower priority does not speed up apply, and on busy cores
+it raises the worst latency, because the thread may be descheduled while it holds the GIL.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftos.state.digest import digest_of
 from raftos.state.erasure import erase_removed_words
 from raftos.state.integrity import find_damage
 from raftos.state.space import page_usage, require_room
-from raftos.state.storage import connect_reader, is_damage
+from raftos.state.storage import PACE_STEPS, connect_reader, is_damage
 from raftos.state.tally import enabled_level
 
 _STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
@@ -77,7 +77,9 @@ class DamagedState(sqlite3.DatabaseError):
     sqlite_errorcode = sqlite3.SQLITE_CORRUPT
 
 
-def copy_state(source: Path, target: Path, *, pinned: bool = False) -> Copied:
+def copy_state(
+    source: Path, target: Path, *, pinned: bool = False, pace: Callable[[], None] | None = None
+) -> Copied:
     """Check a live state database and copy it to `target`, replacing any file there.
 
     With `pinned`, it copies what `StateView.pin` holds. Raises sqlite3.Error or OSError, and leaves no copy.
@@ -87,6 +89,7 @@ def copy_state(source: Path, target: Path, *, pinned: bool = False) -> Copied:
         with closing(connect_reader(source, shared=pinned)) as state:
             size_bytes, unused_bytes = page_usage(state)
             require_room(target.parent, size_bytes - unused_bytes)
+            state.set_progress_handler(pace, PACE_STEPS)
             _require_intact(state)
             # Allow `VACUUM INTO` to write the copy; the source database is still opened read-only.
             state.execute("PRAGMA query_only = OFF")

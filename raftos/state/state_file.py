@@ -51,7 +51,7 @@ class StateFile:
                 self.note_error(error)
                 raise CannotWrite(f"cannot write the state to disk: {error}; free some space") from error
 
-    def copy_to(self, path: Path, *, pinned: bool = False) -> Copied:
+    def copy_to(self, path: Path, *, pinned: bool = False, pace: Callable[[], None] | None = None) -> Copied:
         """Write a consistent copy of the state to `path`. `apply` may run meanwhile.
 
         Returns the position recorded in the copy. Raises CannotApply, and leaves no file, on a disk error.
@@ -62,7 +62,7 @@ class StateFile:
             while True:
                 source = self._place.path
                 try:
-                    return snapshot.copy_state(source, path, pinned=pinned)
+                    return snapshot.copy_state(source, path, pinned=pinned, pace=pace)
                 except (sqlite3.Error, OSError) as error:
                     if source != self._place.path:
                         continue

@@ -35,6 +35,8 @@ from raftos.state.tally import enabled_level
 
 FILE_NAME = db_files.FIRST_NAME
 CACHE_KIB = 8_192
+WRITER_CACHE_KIB = 32_768
+"""Room for the pages that one save changes, so that each is written once."""
 PACE_STEPS = 50_000
 """An integrity scan calls its throttling callback after this many SQLite instructions: a few milliseconds of
 work.
@@ -42,6 +44,10 @@ work.
 SCAN_CACHE_KIB = 256
 """The size in KiB of SQLite's page cache for an integrity scan, which reads each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
+WAL_REUSED_BYTES = 4 * 1024 * 1024
+"""A restart truncates the WAL to this size. Frames do not align with the kernel's pages, so to overwrite old
+ones that have left the page cache, it would first read them.
+"""
 LOCK_TIMEOUT_S = 2.0
 READER_WAITS, READER_WAIT_S = 100, 0.005
 """The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
@@ -67,7 +73,7 @@ _WRITER_PRAGMAS = (
     "journal_mode = WAL",
     "synchronous = NORMAL",
     "wal_autocheckpoint = 0",
-    f"cache_size = -{CACHE_KIB}",
+    f"cache_size = -{WRITER_CACHE_KIB}",
     # Debian's SQLite build overwrites deleted content with zeros by default.
     "secure_delete = OFF",
 )
@@ -353,7 +359,7 @@ def checkpoint(path: Path, *, restart: bool = False) -> int:
         if restart:
             if db_files.beside(path, "-wal").stat().st_size > limit_bytes:
                 _move_rest(db, guard)
-            guard.execute(f"PRAGMA journal_size_limit = {limit_bytes}")
+            guard.execute(f"PRAGMA journal_size_limit = {min(limit_bytes, WAL_REUSED_BYTES)}")
             commit_nothing(guard)
         return size_bytes
 

@@ -19,11 +19,14 @@ class LongReads:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.count = 0
+        self.listeners: list[Callable[[], None]] = []
 
     @contextmanager
     def running(self) -> Iterator[None]:
         with self._lock:
             self.count += 1
+        for listener in self.listeners:
+            listener()
         try:
             yield
         finally:

@@ -24,6 +24,8 @@ MAX_UNSAVED_BYTES = 4 << 20
 """Bounds the entries in memory, and the time to commit or replay them."""
 MAX_UNSAVED_ROWS = 6_000
 """Bounds that time for small entries that change many rows."""
+MAX_UNSAVED_PUTS = 15_000
+"""The bound instead, if the entries only wrote keys. Each changes about one page, so a replay still fits."""
 MAX_UNCACHED_BYTES = 4_096
 """The largest batch that the event loop applies while pages have to be read from the disk."""
 MAX_REPLAY_PAGES = 16_000
@@ -70,7 +72,7 @@ class StateWriter:
         self._applied_tallies = self.tallies.written
         self._unsaved: list[tuple[int, bytes]] = []
         self._unsaved_bytes = self._changes_at_begin = 0
-        self._is_flushed = True
+        self._is_flushed = self._has_only_puts = True
         self._needs_rollback = False
         self._read_error = ""
         """The error of a failed replay. Reads raise it without another replay; `apply` and `save` retry."""
@@ -81,7 +83,8 @@ class StateWriter:
         """Apply all of the entries or none. Raises CannotApply, and unless `guarded` a domain's bug."""
         batch_bytes = sum([len(payload) for _, payload in entries])
         size_bytes = self._unsaved_bytes + batch_bytes
-        if batch_bytes > MAX_UNCACHED_BYTES and not may_block and self._disk_waits.is_recent:
+        is_large = batch_bytes > MAX_UNCACHED_BYTES
+        if is_large and not may_block and self._disk_waits.is_recent:
             raise Applying(0)
         self._disk_waits.begin()
         try:
@@ -90,7 +93,9 @@ class StateWriter:
                 self.applied, entries, guarded=guarded, with_contents=with_contents, may_block=may_block
             )
             position = batch.position()
-            may_defer &= self._db.total_changes - self._changes_at_begin < MAX_UNSAVED_ROWS
+            self._has_only_puts = batch.has_only_puts and (self._has_only_puts or not self._unsaved)
+            max_rows = MAX_UNSAVED_PUTS if self._has_only_puts else MAX_UNSAVED_ROWS
+            may_defer &= self._db.total_changes - self._changes_at_begin < max_rows
             if may_defer and not self.has_failed and size_bytes < MAX_UNSAVED_BYTES:
                 self._unsaved += entries
                 self._unsaved_bytes = size_bytes
@@ -99,7 +104,7 @@ class StateWriter:
         except BaseException as error:
             self._roll_back(error)
             raise
-        self._disk_waits.end()
+        self._disk_waits.end(is_large=is_large)
         self.applied, self._applied_tallies = position, self.tallies.copy()
         return batch, results
 

@@ -33,7 +33,7 @@ from raftos.consensus.snapshots.files import verify
 from raftos.consensus.snapshots.format import MAX_FILE_BYTES, Decoder, Header, encoded
 from raftos.errors import StartupError
 
-SYNC_BYTES: Final = 8 * 2**20
+SYNC_BYTES: Final = 2 * 2**20
 """How many bytes of a snapshot are written between fsyncs. One large fsync would stall the Raft log's."""
 
 _NAME: Final = re.compile(r"\d{20}-\d{20}\.snapshot")
