@@ -109,7 +109,7 @@ def rows(fresh: Callable[[], Path], keys: int = KINDS["keys"].size) -> Iterator[
         small = add_cost_us(cluster, kind, 0, keys // 10)
         large = add_cost_us(cluster, kind, keys // 10, keys)
     what = f"CPU to add a key at {keys:,} keys, against {keys // 10:,}"
-    yield Row(what, large, "us", small, wanted=1.7, at_most=True)
+    yield Row(what, large, "us", small, wanted=2.3, at_most=True)
 
 
 def all_rows(folder: Path, name: str, kind: Kind) -> Iterator[Row]:

@@ -7,15 +7,16 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
 from bench.files.contents import timed
-from bench.harness.figures import median, parse_when_idle
+from bench.harness.figures import Row, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
-from tests.compat.releases import SECOND, build
+from tests.compat.releases import RELEASED, Installation, build
 
 ROUNDS, ROUND_S = 16, 2.0
 JOBS, SMALL_FILES = 3, 10_000
@@ -45,6 +46,19 @@ def restart_s(cluster: Raftos) -> float:
         total_s += timed(partial(cluster.cli, "dev", "restart", number, "--timeout", "60"))
         cluster.settle()
     return total_s / 3
+
+
+def restart_under_load_s(cluster: Raftos) -> float:
+    """The time until a follower is ready that was killed during writes on many keys."""
+    number = str(cluster.nodes()[1].number)
+    with ThreadPoolExecutor() as threads:
+        writing = threads.submit(cluster.load, "put", 256, 2 * ROUND_S, keys=100_000)
+        time.sleep(1.5 * ROUND_S)
+        cluster.cli("dev", "kill", number)
+        writing.result()
+    took_s = timed(partial(cluster.cli, "dev", "restart", number, "--timeout", "60"))
+    cluster.settle()
+    return took_s
 
 
 def job_start_s(cluster: Raftos, *, is_cold: bool) -> float:
@@ -88,40 +102,68 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
     "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
     "restart to ready": restart_s,
+    "restart under load": restart_under_load_s,
     "writes of 2 KiB": larger_values,  # Last, because it leaves the keys large.
 }
 
 
+GUARDED = {
+    "writes, 1 in flight": ("/s", 0.85),
+    "writes, 64 in flight": ("/s", 0.85),
+    "chat posts, 64 in flight": ("/s", 0.85),
+    "short tasks": ("/s", 0.85),
+    "write outage after a killed leader": ("ms", 1.5),
+    "restart under load": ("s", 1.3),
+}
+"""The measures of the main comparison, each with its unit and a bound that leaves room for noise."""
+
+
+@contextmanager
+def clusters(folder: Path, commit: str) -> Iterator[tuple[Installation, Raftos, Raftos]]:
+    """Yield the release, a cluster of it, and one of this version."""
+    os.environ["PATH"] += f":{Path(sys.executable).parent}"  # The release finds uv there too.
+    release = build(commit, folder / "release")
+    with (
+        closing(Raftos(folder / "old", str(release.bin / "python"))) as old,
+        closing(Raftos(folder / "new")) as new,
+    ):
+        release.cli("dev", "start", "--detach", home=folder / "old")
+        new.start()
+        release.cli("kv", "put", "first", "1", home=folder / "old")
+        yield release, old, new
+
+
+def in_turns(what: str, old: Raftos, new: Raftos, rounds: int) -> list[tuple[float, float]]:
+    """The new and the old figure of each round, sorted by their ratio."""
+    pairs = []
+    for number in range(rounds):
+        figures = {each: MEASURES[what](each) for each in ((old, new) if number % 2 else (new, old))}
+        pairs.append((figures[new], figures[old]))
+    return sorted(pairs, key=lambda pair: pair[0] / pair[1])
+
+
+def rows(folder: Path, rounds: int) -> Iterator[Row]:
+    with clusters(folder, RELEASED[-1]) as (_, old, new):
+        for what, (unit, bound) in GUARDED.items():
+            ours, peer = in_turns(what, old, new, rounds)[rounds // 2]
+            yield Row(f"{what}, against the last release", ours, unit, peer, bound, at_most=bound > 1)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit", nargs="?", default=SECOND)
+    parser.add_argument("commit", nargs="?", default=RELEASED[-1])
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--only", action="append", choices=MEASURES, help="run only these measures")
     arguments = parse_when_idle(parser)
-    os.environ["PATH"] += f":{Path(sys.executable).parent}"  # The release finds uv there too.
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        release = build(arguments.commit, folder / "release")
-        with (
-            closing(Raftos(folder / "old", str(release.bin / "python"))) as old,
-            closing(Raftos(folder / "new")) as new,
-        ):
-            release.cli("dev", "start", "--detach", home=folder / "old")
-            new.start()
-            release.cli("kv", "put", "first", "1", home=folder / "old")
-            for words in (("kv", "get", "first"), ("status",), ("task", "ls")):
-                now, before = partial(new.cli, *words), partial(release.cli, *words, home=folder / "old")
-                starts = [timed(now) / timed(before) for _ in range(4 * ROUNDS)]
-                print(
-                    f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {arguments.commit}"
-                )
-            for what in arguments.only or MEASURES:
-                measure, ratios = MEASURES[what], []
-                for number in range(arguments.rounds):
-                    figures = {each: measure(each) for each in ((old, new) if number % 2 else (new, old))}
-                    ratios.append(figures[new] / figures[old])
-                spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-                print(f"{what}: {median(ratios):.2f} x {arguments.commit} ({spread})", flush=True)
+    with tempfile.TemporaryDirectory() as name, clusters(Path(name), arguments.commit) as (release, old, new):
+        for words in (("kv", "get", "first"), ("status",), ("task", "ls")):
+            now, before = partial(new.cli, *words), partial(release.cli, *words, home=old.folder)
+            starts = [timed(now) / timed(before) for _ in range(4 * arguments.rounds)]
+            print(f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {arguments.commit}")
+        for what in arguments.only or MEASURES:
+            ratios = [ours / peer for ours, peer in in_turns(what, old, new, arguments.rounds)]
+            spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
+            print(f"{what}: {median(ratios):.2f} x {arguments.commit} ({spread})", flush=True)
 
 
 if __name__ == "__main__":

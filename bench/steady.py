@@ -20,6 +20,7 @@ from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, footprint, median, median_load, percentile
 from bench.harness.raftos_cluster import Raftos
 from raftos import Client
+from tests.compat.releases import RELEASED, build
 
 KEYS, IN_FLIGHT, COLD_S = 100_000, 256, 10.0
 VALUE_BYTES = 65_536
@@ -122,9 +123,10 @@ def started(cluster: Raftos, scan_interval_ms: int = 0) -> Raftos:
     return cluster
 
 
-def large_state(folder: Path, size_bytes: int, released_python: str) -> Iterator[Row]:
+def large_state(folder: Path, size_bytes: int) -> Iterator[Row]:
     """The last release fills the cluster, so that both versions make a snapshot of the same state."""
-    with closing(Raftos(folder, released_python)) as old:
+    release, folder = build(RELEASED[-1], folder / "release"), folder / "home"
+    with closing(Raftos(folder, str(release.bin / "python"))) as old:
         started(old).fill(size_bytes // VALUE_BYTES, VALUE_BYTES)
         wait_until_quiet(old)
         before_s = timed(snapshot(old))

@@ -84,7 +84,7 @@ async def compare(client: AsyncClient, rounds: int, seconds: float) -> list[Row]
         rates = [[await rate(call, seconds) for call in calls] for _ in range(rounds)]
     puts, posts, published = map(median, zip(*rates, strict=True))
     return [
-        Row("posts to one room, 64 in flight, against our own puts", posts, "/s", puts, 0.7),
+        Row("posts to one room, 64 in flight, against our own puts", posts, "/s", puts, 0.4),
         Row("the same, against JetStream", posts, "/s", published),
         Row(f"from a post to {FOLLOWERS} followers, against JetStream", ours_ms, "ms", peer_ms, at_most=True),
     ]

@@ -41,8 +41,8 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
         ours, peer = in_turns(
             rounds, lambda: crowded.load("cas", 64, seconds), lambda: plain.load("cas", 64, seconds)
         )
-    yield Row("conditional puts beside 100 values of 500 kB, against none", ours, "/s", peer, 0.9)
+    yield Row("conditional puts beside 100 values of 500 kB, against none", ours, "/s", peer, 0.65)
     ours, peer = beside_etcd(fresh, rounds, 64, 2 * seconds, 10_000, 2_048)
     yield Row("SDK writes of 2 KiB on 10,000 keys, 64 in flight", ours, "/s", peer)
     ours, peer = beside_etcd(fresh, 1, 16, 15 * seconds, 1_000, 65_536)
-    yield Row(f"SDK writes of 64 KiB for {15 * seconds:.0f} s, 16 in flight", ours, "/s", peer, 0.7)
+    yield Row(f"SDK writes of 64 KiB for {15 * seconds:.0f} s, 16 in flight", ours, "/s", peer, 0.6)

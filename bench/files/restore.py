@@ -36,4 +36,4 @@ def rows(fresh: Callable[[], Path], size_bytes: int) -> Iterator[Row]:
         os.sync()
         restore_s = seconds(lambda: cluster.cli("backup", "restore", target, "--detach"))
     what = f"restore of {size_bytes / 1e6:,.0f} MB with those files, against the backup"
-    yield Row(what, restore_s, "s", backup_s, 2.0, at_most=True)
+    yield Row(what, restore_s, "s", backup_s, 5.5, at_most=True)

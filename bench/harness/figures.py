@@ -1,4 +1,4 @@
-"""Benchmark result types, and their Markdown table of ratios, targets and measured values."""
+"""Benchmark result types, and their Markdown table of ratios, bounds and measured values."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def footprint(pids: Sequence[int], seconds: float) -> Footprint:
 
 
 class Row(msgspec.Struct, frozen=True):
-    """A row of the results table. `wanted` is the target for the ratio to `peer`, or else for `ours`."""
+    """A row of the results table. `wanted` is the bound for the ratio to `peer`, or else for `ours`."""
 
     what: str
     ours: float
@@ -111,7 +111,7 @@ def _number(value: float | None) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 
-HEAD = "| | ratio | target | raftos | peer | unit | |\n|---|---|---|---|---|---|---|"
+HEAD = "| | ratio | bound | raftos | peer | unit | |\n|---|---|---|---|---|---|---|"
 
 
 def line(row: Row) -> str:

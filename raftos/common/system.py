@@ -46,9 +46,9 @@ def limit_malloc_arenas() -> None:
             ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
 
 
-def start_writeback(descriptor: int) -> None:
+def start_writeback(descriptor: int, offset: int = 0, size_bytes: int = 0) -> None:
     """Start writing a file's dirty pages. Unlike a sync, this does not take an error from a later sync."""
-    _sync_file_range(descriptor, 0, 0, SYNC_FILE_RANGE_WRITE)
+    _sync_file_range(descriptor, offset, size_bytes, SYNC_FILE_RANGE_WRITE)
 
 
 def write_back(descriptor: int, offset: int, size_bytes: int) -> None:

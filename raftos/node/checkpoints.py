@@ -14,7 +14,7 @@ from raftos.state.machine import Machine
 
 MAX_ROUNDS = 8
 APPLY_WAIT_S, APPLY_POLL_S = 30.0, 0.005
-SHORT_REST_BYTES = 2 << 20
+SHORT_REST_BYTES = 8 << 20
 RESTART_BYTES, QUICK_S = 4 << 20, 0.02
 """A WAL of this size is restarted before its limit, if moving it took less than this long."""
 

@@ -22,6 +22,7 @@ LARGE_BYTES = 64 << 20
 """A smaller copy of the state is usually deleted before it is ever written."""
 COPY_STEP_BYTES, COPY_STEPS = 1 << 20, 32
 """A copy grows faster than a disk writes, so only this much of it may be ahead of the journal's next sync."""
+LOG_STEP_BYTES, LOG_STEP_S, DIRTY_S = 1 << 20, 0.01, 0.00006
 MAX_PREFETCH_BYTES, PREFETCH_STEP_BYTES, PREFETCH_REST_S = 256 << 20, 1 << 20, 30.0
 """A state up to this size is read in one pass when the writer misses a page. A larger one may not fit."""
 
@@ -33,7 +34,7 @@ class Writeback:
         """A state file stays open until it is deleted, because closing it would drop SQLite's locks."""
         self._reads, self._prefetched_s = 0, -math.inf
         self._copy = machine.folder / db_files.COPY_NAME
-        self._copy_written_bytes = 0
+        self._copy_written_bytes = self._saved_index = 0
 
     def is_busy(self) -> bool:
         return (
@@ -45,6 +46,9 @@ class Writeback:
         if reads != self._reads and time.monotonic() >= self._prefetched_s + PREFETCH_REST_S:
             self._prefetched_s = time.monotonic()
             await asyncio.to_thread(self._prefetch)
+        if self._saved_index != (saved_index := self._machine.saved_index):
+            self._saved_index = saved_index
+            await asyncio.to_thread(self._write_log)
         is_busy = self.is_busy()
         is_due = is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values())
         return BUSY_S if is_due and await asyncio.to_thread(self._write) and is_busy else None
@@ -61,6 +65,15 @@ class Writeback:
                 for offset in range(0, size_bytes, len(buffer)):
                     os.preadv(self._open(state), [buffer], offset)
 
+    def _write_log(self) -> None:
+        path = db_files.beside(db_files.current_file(self._machine.folder), "-wal")
+        with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+            for offset in range(0, os.fstat(file.fileno()).st_size, LOG_STEP_BYTES):
+                began_s = time.thread_time()
+                start_writeback(file.fileno(), offset, LOG_STEP_BYTES)
+                if time.thread_time() - began_s > DIRTY_S:
+                    time.sleep(LOG_STEP_S)
+
     def _write_copy(self) -> bool:
         """Return whether more of the copy may follow. An open copy would count as used space once deleted."""
         offset, self._copy_written_bytes = self._copy_written_bytes, 0
@@ -76,7 +89,7 @@ class Writeback:
     def _write(self) -> bool:
         """Return whether there was a large file."""
         state = db_files.current_file(self._machine.folder)
-        for path in {state, db_files.beside(state, "-wal")}:
+        for path in {state}:
             with suppress(FileNotFoundError):
                 if path.stat().st_size > LARGE_BYTES:
                     self._open(path)

@@ -413,10 +413,11 @@ def report_member(run: Invocation, cluster: DevCluster, member: Member, message:
 
 
 def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) -> None:
+    endpoints = ", ".join(cluster.etcd_endpoints)
     lines = [
         "",
         f"Ready for writes after {took_s:.1f} s. Data in {cluster.directory}",
-        *([f"etcd endpoints: {', '.join(cluster.etcd_endpoints)}"] if cluster.record.etcd else []),
+        *([f"etcd endpoints: {endpoints}", "etcd clients must log in."] if cluster.record.etcd else []),
         "",
         "  raftos kv put greeting hello",
         "  raftos status",

@@ -13,6 +13,7 @@ from raftos.errors import Conflict, Expired, NoQuorum
 from raftos.node import background
 from raftos.node.background import Background
 from raftos.node.scan import Scanner
+from raftos.state.domains import kv
 from tests.unit.api.harness import Api, run
 
 
@@ -84,5 +85,24 @@ def test_failing_job_shows_in_the_metrics(tmp_path, monkeypatch):
                 pass
         await working.stop()
         assert float(body.split(b'raftos_background_failures_total{name="registration"}')[1].split()[0]) >= 3
+
+    run(tmp_path, scenario)
+
+
+def test_idle_member_runs_its_repair_check_again_only_after_a_write(tmp_path, monkeypatch):
+    monkeypatch.setattr(background, "REPAIR_S", 0.001)
+    monkeypatch.setattr(background, "IDLE_S", 3600)
+
+    async def scenario(api):
+        seen = asyncio.Queue()
+        working = Background(api.member, LoadSampler())
+        working.start(repair=lambda: seen.put_nowait(api.machine.applied_index))
+        await api.member.register()
+        await asyncio.sleep(0.1)
+        indexes = [seen.get_nowait() for _ in range(seen.qsize())]
+        assert len(indexes) == len(set(indexes)) > 0
+        await working._submit([kv.Put("a", b"1")])
+        assert await asyncio.wait_for(seen.get(), 10) > indexes[-1]
+        await working.stop()
 
     run(tmp_path, scenario)

@@ -77,3 +77,14 @@ async def test_wal_is_bounded_although_writes_never_stop(tmp_path, monkeypatch):
         await checkpoints.checkpoint(machine)
         assert writing.cancel()
         assert wal_header(machine) != before
+
+
+async def test_restart_discards_old_frames_so_that_none_is_read_to_be_overwritten(tmp_path, monkeypatch):
+    monkeypatch.setattr(storage, "WAL_REUSED_BYTES", 10_000)
+    monkeypatch.setattr(checkpoints, "RESTART_BYTES", 0)
+    monkeypatch.setattr(checkpoints, "QUICK_S", 3600)
+    async with leading(tmp_path) as (driver, machine):
+        await put(driver)
+        machine.save()
+        await checkpoints.checkpoint(machine)
+        assert len((machine.folder / f"{storage.FILE_NAME}-wal").read_bytes()) <= 10_000

@@ -30,10 +30,13 @@ def machine(tmp_path, monkeypatch):
 
 
 async def test_large_files_are_written_and_the_state_stays_locked(machine, monkeypatch):
-    written, start, state = set(), writeback.start_writeback, db_files.current_file(machine.folder)
-    monkeypatch.setattr(
-        writeback, "start_writeback", lambda fd: written.add(os.fstat(fd).st_ino) or start(fd)
-    )
+    def note(descriptor):
+        written.add(os.fstat(descriptor).st_ino)
+
+    written, state = set(), db_files.current_file(machine.folder)
+    start, wait = writeback.start_writeback, writeback.write_back
+    monkeypatch.setattr(writeback, "start_writeback", lambda fd, *at: note(fd) or start(fd, *at))
+    monkeypatch.setattr(writeback, "write_back", lambda fd, *at: note(fd) or wait(fd, *at))
     assert await writeback.Writeback(machine).run() == writeback.BUSY_S
     paths = state, db_files.beside(state, "-wal"), state.with_name(db_files.COPY_NAME)
     assert written == {each.stat().st_ino for each in paths}
@@ -62,3 +65,21 @@ async def test_replaced_state_is_closed_on_an_idle_member(machine, monkeypatch):
     monkeypatch.undo()
     assert await job.run() is None
     assert psutil.Process().num_fds() < before
+
+
+@pytest.mark.parametrize("fits", [True, False])
+async def test_missed_page_has_a_small_state_read_once_and_it_stays_locked(machine, monkeypatch, fits):
+    sizes, read, state = [], os.preadv, db_files.current_file(machine.folder)
+    machine.checkpoint()
+    monkeypatch.setattr(os, "preadv", lambda *given: sizes.append(read(*given)))
+    monkeypatch.setattr(writeback, "LARGE_BYTES", 1 << 40)
+    monkeypatch.setattr(writeback, "MAX_PREFETCH_BYTES", state.stat().st_size - (not fits))
+    machine.disk_waits.reads = 0
+    job = writeback.Writeback(machine)
+    await job.run()
+    assert not sizes
+    for _ in range(2):
+        machine.disk_waits.reads += 1
+        await job.run()
+    assert sum(sizes) == fits * state.stat().st_size
+    assert is_locked(state)

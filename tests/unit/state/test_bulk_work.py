@@ -125,6 +125,24 @@ def test_large_batches_leave_the_event_loop_while_the_writer_waits_for_the_disk(
     assert digest_of(member.machine._db) == digest_of(direct.machine._db)
 
 
+def test_large_batches_return_to_the_event_loop_once_their_pages_are_cached(feeders, monkeypatch):
+    member = feeders()
+    as_member(member)
+    puts = [kv.Put(f"key-{number}", bytes(100)) for number in range(50)]
+    monkeypatch.setattr(disk_waits, "SLOW_S", 0)
+    monkeypatch.setattr(disk_waits, "RECENT_S", 600)
+    monkeypatch.setattr(disk_waits, "CACHED_BATCHES", 2)
+    reading = itertools.count().__next__
+    monkeypatch.setattr(disk_waits, "_blocks_read", reading)
+    member.do(puts[0])
+    monkeypatch.setattr(disk_waits, "SLOW_S", 600)  # Even a quick read restarts the count.
+    for blocks_read in (int, reading, int, int):
+        monkeypatch.setattr(disk_waits, "_blocks_read", blocks_read)
+        member.do(puts[0])  # Small batches prove nothing.
+        apply_on_thread(member, entry(member, *puts))
+    assert all(type(each).__name__ == "Ok" for each in member.do(*puts))
+
+
 def test_many_sessions_among_many_nodes_are_checked_on_a_thread(feeder):
     enabled(feeder.machine)
     feeder.do(*(agents.Register(1, f"id-{number}", f"n{number}") for number in range(310)))

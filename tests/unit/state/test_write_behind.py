@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from raftos.consensus.saves import SAVE_INTERVAL_S, SaveSchedule
+from raftos.consensus.saves import PAUSE_S, RETRY_S, SAVE_INTERVAL_S, SaveSchedule
 from raftos.errors import InvalidInput, NotFound, NotReady, StartupError
 from raftos.rpc.base import MEMBER
 from raftos.state import events, reader, row_buffer, storage, writer
@@ -224,11 +224,49 @@ def test_saves_follow_a_pause_or_the_interval_and_back_off_after_a_failure(feede
         return schedule.is_due(intervals * SAVE_INTERVAL_S)
 
     assert [is_due_after_write(each) for each in (0, 0.5, 1)] == [True, False, True]
-    assert schedule.is_due(1.1 * SAVE_INTERVAL_S)
+    paused_s = SAVE_INTERVAL_S + PAUSE_S
+    assert [schedule.is_due(paused_s - PAUSE_S / 2), schedule.is_due(paused_s)] == [False, True]
     state.machine._db.set_authorizer(refuse_commits)
     assert state.machine.try_save()
-    assert [schedule.is_due(each * SAVE_INTERVAL_S) for each in (1.2, 3)] == [False, True]
+    assert [schedule.is_due(paused_s + each * RETRY_S) for each in (0.9, 1)] == [False, True]
     state.machine._db.set_authorizer(None)
+
+
+def test_only_puts_may_leave_more_rows_unsaved(feeders, monkeypatch):
+    monkeypatch.setattr(writer, "MAX_UNSAVED_ROWS", 5)
+    monkeypatch.setattr(writer, "MAX_UNSAVED_PUTS", 20)
+    state = feeders()
+    machine = state.machine
+    machine.write_behind = True
+
+    def saves_after(first):
+        machine.save()
+        state.do(first)
+        saved_index, count = machine.saved_index, 0
+        while machine.saved_index == saved_index:
+            count += 1
+            state.do(kv.Put(f"{machine.applied_index}", b"1"))
+        return count
+
+    assert saves_after(kv.Put("a", b"1")) > 5 >= saves_after(kv.Delete("a"))
+    assert 5 < saves_after(kv.Put("a", b"1")) <= 20
+
+
+@pytest.mark.parametrize(
+    ("command", "is_needed"),
+    [
+        (kv.Put("a", b"2"), False),
+        (kv.Put("a", b"2", ttl_ms=5), True),
+        (kv.Put("b", b"2", ttl_ms=5), True),
+        (kv.Delete("a"), True),
+    ],
+)
+def test_planners_need_every_entry_but_puts_without_a_ttl(feeders, command, is_needed):
+    state = feeders()
+    state.machine.write_behind = True
+    state.do(kv.Put("a", b"1"))
+    state.do(kv.Put("c", b"1"), command, kv.Put("c", b"2"))
+    assert (state.machine.planning_index == state.machine.applied_index) == is_needed
 
 
 @pytest.fixture

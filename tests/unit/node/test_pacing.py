@@ -1,0 +1,51 @@
+"""A snapshot rests as much as the event loop is busy, and only for a bounded time."""
+
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from raftos.member.health import low_priority
+from raftos.member.health.low_priority import MAX_SNAPSHOT_REST_S, SLICE_S, SnapshotPacer
+
+
+def rest_s(monkeypatch, load, work_s):
+    """The total rest of a thread that works for `work_s` while the event loop uses `load` of a core."""
+    clocks = SimpleNamespace(worked_s=0.0, rested_s=0.0)
+
+    def now_s():
+        return clocks.worked_s + clocks.rested_s
+
+    def wait(seconds):
+        clocks.rested_s += seconds
+
+    fake = SimpleNamespace(
+        monotonic=now_s,
+        thread_time=lambda: clocks.worked_s,
+        pthread_getcpuclockid=int,
+        clock_gettime=lambda _: load * now_s(),
+    )
+    monkeypatch.setattr(low_priority, "time", fake)
+    pace = SnapshotPacer(SimpleNamespace(wait=wait))
+    while clocks.worked_s < work_s:
+        clocks.worked_s += SLICE_S / 3
+        pace()
+    return clocks.rested_s
+
+
+def test_rest_follows_the_load(monkeypatch):
+    idle_s, light_s, busy_s = (rest_s(monkeypatch, load, 0.5) for load in (0.02, 0.1, 0.6))
+    assert idle_s == 0 < light_s < 1
+    assert busy_s > 4
+
+
+def test_steady_load_delays_a_snapshot_only_for_a_bounded_time(monkeypatch):
+    assert rest_s(monkeypatch, 1.0, 10) == pytest.approx(MAX_SNAPSHOT_REST_S)
+
+
+def test_stop_ends_the_work():
+    pace = SnapshotPacer(stopped := threading.Event())
+    pace()
+    stopped.set()
+    with pytest.raises(InterruptedError):
+        pace()
