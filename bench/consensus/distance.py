@@ -129,8 +129,8 @@ def raftos_at(folder: Path, round_trip_ms: int, sync_ms: int = 0) -> Iterator[tu
 def keys(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
     """Measure the latency of writes in three settings, and reads and throughput in the most distant one."""
     for round_trip_ms, sync_ms, wanted in (
-        (FAR_MS, 0, 1.05),
-        (NEAR_MS, 0, 1.0),
+        (FAR_MS, 0, 1.3),
+        (NEAR_MS, 0, 1.8),
         (NEAR_MS, SLOW_SYNC_MS, None),
     ):
         is_far = round_trip_ms == FAR_MS

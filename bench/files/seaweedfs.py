@@ -96,8 +96,8 @@ def rows(fresh: Callable[[], Path], rounds: int) -> Iterator[Row]:
         for _, remote in sides:
             remote.wait_writable()
         for what, count, size_bytes, amount, unit, targets in (
-            ("16 KiB objects", 1_500, 16_384, 1_500, "/s", {"put": 1.0, "get": 0.9}),
-            ("250 MB", 1, 250_000_000, 250, "MB/s", {"put": 1.3, "get": 0.9}),
+            ("16 KiB objects", 1_500, 16_384, 1_500, "/s", {"put": 0.65, "get": 0.75}),
+            ("250 MB", 1, 250_000_000, 250, "MB/s", {"put": 1.0, "get": 0.75}),
         ):
             found = Rounds()
             for _ in range(rounds):

@@ -81,7 +81,8 @@ class Background:
         self._scans: dict[type, tuple[int, Query, Any]] = {}
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
-        self._checkpointed_index = member.machine.applied_index
+        self._checkpointed_index = self._polled_index = member.machine.applied_index
+        self._checkpointed_reads = 0
         self._checkpointed_s, self._checkpoint_rest_s = time.monotonic(), 0.0
         self._changed = asyncio.Event()
         self._jobs = Jobs()
@@ -171,16 +172,19 @@ class Background:
     async def _checkpoint(self) -> None:
         machine = self._member.machine
         index, began_s = machine.saved_index, time.monotonic()
-        rest_s = max(CHECKPOINT_INTERVAL_S, 0.0 if machine.is_wal_oversized else self._checkpoint_rest_s)
+        is_idle, self._polled_index = machine.applied_index == self._polled_index, machine.applied_index
+        may_be_evicted = is_idle or machine.disk_waits.reads != self._checkpointed_reads
+        is_early = is_idle or machine.disk_waits.is_recent or machine.is_wal_oversized
+        rest_s = max(CHECKPOINT_INTERVAL_S, 0.0 if is_early else self._checkpoint_rest_s)
         is_due = index != self._checkpointed_index and began_s >= self._checkpointed_s + rest_s
         if not is_due and not (machine.space.should_reclaim and machine.is_wal_oversized):
             return
         try:
-            await checkpoint(machine)
+            await checkpoint(machine, may_be_evicted=may_be_evicted)
         except (CannotApply, sqlite3.Error) as error:
             _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
         else:
-            self._checkpointed_index = index
+            self._checkpointed_index, self._checkpointed_reads = index, machine.disk_waits.reads
         self._checkpointed_s = time.monotonic()
         rest_s = (
             0.0 if machine.space.should_reclaim else CHECKPOINT_REST_SHARE * (self._checkpointed_s - began_s)

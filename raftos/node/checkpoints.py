@@ -14,19 +14,24 @@ from raftos.state.machine import Machine
 
 MAX_ROUNDS = 8
 APPLY_WAIT_S, APPLY_POLL_S = 30.0, 0.005
-SHORT_REST_BYTES = 8 << 20
+SHORT_REST_BYTES = OLD_FRAMES_BYTES = 8 << 20
 RESTART_BYTES, QUICK_S = 4 << 20, 0.02
 """A WAL of this size is restarted before its limit, if moving it took less than this long."""
 
 
-async def checkpoint(machine: Machine) -> None:
-    """Move the WAL into the database file, and restart it if due. Raises CannotApply, sqlite3.Error."""
+async def checkpoint(machine: Machine, *, may_be_evicted: bool = False) -> None:
+    """Move the WAL into the database file, and restart it if due. Raises CannotApply, sqlite3.Error.
+
+    New frames overwrite old ones, which is cheaper than appending. But frames do not align with the kernel's
+    pages, so it would first read old ones that have left its cache. `may_be_evicted` discards them.
+    """
     began_s = time.monotonic()
     size_bytes = await _move(machine)
     is_cheap = size_bytes >= RESTART_BYTES and time.monotonic() - began_s < QUICK_S
+    truncate = may_be_evicted and machine.wal_bytes > size_bytes + OLD_FRAMES_BYTES
     if machine.has_long_reads():
         return
-    if machine.is_wal_oversized:
+    if machine.is_wal_oversized or truncate:
         for _ in range(MAX_ROUNDS):  # Each round is shorter than the last, which shortens the pause.
             before_bytes, size_bytes = size_bytes, await _move(machine)
             if size_bytes - before_bytes < SHORT_REST_BYTES:
@@ -38,7 +43,7 @@ async def checkpoint(machine: Machine) -> None:
         while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
             await asyncio.sleep(APPLY_POLL_S)
         if not (machine.is_applying or machine.has_long_reads()):
-            await asyncio.to_thread(machine.checkpoint, restart=True)
+            await asyncio.to_thread(machine.checkpoint, restart=True, truncate=truncate)
 
 
 async def _move(machine: Machine) -> int:

@@ -1,7 +1,8 @@
 """Spreads the disk writes of large snapshots and checkpoints over time, and reads an evicted state back.
 
 Otherwise one sync sends a gigabyte to the disk, and a read on the event loop waits behind it for longer than
-an election timeout. This only starts writes: it makes nothing durable, and leaves errors to the next sync.
+an election timeout. This makes nothing durable. It waits only for the copy, which is never synced, so it
+leaves every error of the state to the next sync.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ LARGE_BYTES = 64 << 20
 COPY_STEP_BYTES, COPY_STEPS = 1 << 20, 32
 """A copy grows faster than a disk writes, so only this much of it may be ahead of the journal's next sync."""
 LOG_STEP_BYTES, LOG_STEP_S, DIRTY_S = 1 << 20, 0.01, 0.00006
+"""The WAL is written in steps, with a pause after each that took long enough to have had dirty pages."""
+MAX_LOG_S = 0.5
 MAX_PREFETCH_BYTES, PREFETCH_STEP_BYTES, PREFETCH_REST_S = 256 << 20, 1 << 20, 30.0
 """A state up to this size is read in one pass when the writer misses a page. A larger one may not fit."""
 
@@ -46,8 +49,8 @@ class Writeback:
         if reads != self._reads and time.monotonic() >= self._prefetched_s + PREFETCH_REST_S:
             self._prefetched_s = time.monotonic()
             await asyncio.to_thread(self._prefetch)
-        if self._saved_index != (saved_index := self._machine.saved_index):
-            self._saved_index = saved_index
+        saved_index, self._saved_index = self._saved_index, self._machine.saved_index
+        if saved_index != self._saved_index and self._machine.wal_bytes > LARGE_BYTES // 4:
             await asyncio.to_thread(self._write_log)
         is_busy = self.is_busy()
         is_due = is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values())
@@ -68,10 +71,11 @@ class Writeback:
     def _write_log(self) -> None:
         path = db_files.beside(db_files.current_file(self._machine.folder), "-wal")
         with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+            end_s = time.monotonic() + MAX_LOG_S
             for offset in range(0, os.fstat(file.fileno()).st_size, LOG_STEP_BYTES):
                 began_s = time.thread_time()
                 start_writeback(file.fileno(), offset, LOG_STEP_BYTES)
-                if time.thread_time() - began_s > DIRTY_S:
+                if time.thread_time() - began_s > DIRTY_S and time.monotonic() < end_s:
                     time.sleep(LOG_STEP_S)
 
     def _write_copy(self) -> bool:
@@ -89,17 +93,15 @@ class Writeback:
     def _write(self) -> bool:
         """Return whether there was a large file."""
         state = db_files.current_file(self._machine.folder)
-        for path in {state}:
-            with suppress(FileNotFoundError):
-                if path.stat().st_size > LARGE_BYTES:
-                    self._open(path)
+        with suppress(FileNotFoundError):
+            if state.stat().st_size > LARGE_BYTES:
+                self._open(state)
         has_large = self._write_copy()
         for path, descriptor in list(self._descriptors.items()):
             status = os.fstat(descriptor)
-            if (is_linked := status.st_nlink) and status.st_size > LARGE_BYTES:
+            if not status.st_nlink:
+                os.close(self._descriptors.pop(path))
+            elif status.st_size > LARGE_BYTES:
                 start_writeback(descriptor)
                 has_large = True
-            # The write-ahead log needs no locks.
-            if not is_linked or db_files.generation(path) is None:
-                os.close(self._descriptors.pop(path))
         return has_large

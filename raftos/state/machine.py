@@ -218,9 +218,12 @@ class Machine:
         return self._place.damage
 
     @property
+    def wal_bytes(self) -> int:
+        return file_bytes(beside(self._place.path, "-wal"))
+
+    @property
     def is_wal_oversized(self) -> bool:
-        path = self._place.path
-        return file_bytes(beside(path, "-wal")) > storage.wal_limit_bytes(path)
+        return self.wal_bytes > storage.wal_limit_bytes(self._place.path)
 
     def measure_space(self) -> DiskSpace:
         """Measure the state's disk usage, on the thread that calls `apply`. Raises OSError, sqlite3.Error."""
@@ -484,8 +487,8 @@ class Machine:
 
     # Work on the file, for other threads. `StateFile` describes each method.
 
-    def checkpoint(self, *, restart: bool = False) -> int:
-        return self._file.checkpoint(restart=restart)
+    def checkpoint(self, *, restart: bool = False, truncate: bool = False) -> int:
+        return self._file.checkpoint(restart=restart, truncate=truncate)
 
     def copy_to(self, path: Path, *, pinned: bool = False, pace: Callable[[], None] | None = None) -> Copied:
         return self._file.copy_to(path, pinned=pinned, pace=pace)

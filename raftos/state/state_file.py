@@ -35,7 +35,7 @@ class StateFile:
         self._disk_lock = threading.Lock()
         """Serializes fsyncs: one that overlaps a failing fsync could report success for lost data."""
 
-    def checkpoint(self, *, restart: bool = False) -> int:
+    def checkpoint(self, *, restart: bool = False, truncate: bool = False) -> int:
         """Run `storage.checkpoint`. Raises CannotApply."""
         with self._disk_lock:
             path = self._place.path
@@ -43,7 +43,7 @@ class StateFile:
             # could corrupt the database.
             self._raise_if_sync_failed()
             try:
-                return storage.checkpoint(path, restart=restart)
+                return storage.checkpoint(path, restart=restart, truncate=truncate)
             except (sqlite3.Error, OSError) as error:
                 if path != self._place.path:
                     # The database file was replaced during the checkpoint, so the error no longer matters.

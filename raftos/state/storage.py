@@ -35,8 +35,8 @@ from raftos.state.tally import enabled_level
 
 FILE_NAME = db_files.FIRST_NAME
 CACHE_KIB = 8_192
-WRITER_CACHE_KIB = 32_768
-"""Room for the pages that one save changes, so that each is written once."""
+WRITER_CACHE_KIB = 16_384
+"""Changed pages that do not fit are written to the WAL, and read and written again if they change again."""
 PACE_STEPS = 50_000
 """An integrity scan calls its throttling callback after this many SQLite instructions: a few milliseconds of
 work.
@@ -44,10 +44,6 @@ work.
 SCAN_CACHE_KIB = 256
 """The size in KiB of SQLite's page cache for an integrity scan, which reads each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
-WAL_REUSED_BYTES = 4 * 1024 * 1024
-"""A restart truncates the WAL to this size. Frames do not align with the kernel's pages, so to overwrite old
-ones that have left the page cache, it would first read them.
-"""
 LOCK_TIMEOUT_S = 2.0
 READER_WAITS, READER_WAIT_S = 100, 0.005
 """The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
@@ -341,12 +337,13 @@ def sync_log(path: Path) -> None:
         os.close(descriptor)
 
 
-def checkpoint(path: Path, *, restart: bool = False) -> int:
+def checkpoint(path: Path, *, restart: bool = False, truncate: bool = False) -> int:
     """Move the WAL into the database file, on a separate connection. Returns the size of its pages in bytes.
 
     A passive checkpoint does not block the writer, but SQLite restarts the WAL only when *all* of it has been
     moved. Under steady writes that never happens, and the WAL would grow without bound. `restart` therefore
     takes the write lock. If the WAL is above its size limit, it also waits briefly for older reads to end.
+    So does `truncate`, with which the restart discards the old frames instead of reusing their space.
 
     SQLite before 3.51.3 can lose committed pages if the writer restarts the WAL just as a checkpoint begins
     (the WAL-reset bug). So a second connection holds a transaction during each checkpoint. If the WAL has
@@ -357,9 +354,9 @@ def checkpoint(path: Path, *, restart: bool = False) -> int:
         (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
         size_bytes: int = _move_guarded(db, guard) * page_bytes
         if restart:
-            if db_files.beside(path, "-wal").stat().st_size > limit_bytes:
+            if db_files.beside(path, "-wal").stat().st_size > limit_bytes or truncate:
                 _move_rest(db, guard)
-            guard.execute(f"PRAGMA journal_size_limit = {min(limit_bytes, WAL_REUSED_BYTES)}")
+            guard.execute(f"PRAGMA journal_size_limit = {0 if truncate else limit_bytes}")
             commit_nothing(guard)
         return size_bytes
 

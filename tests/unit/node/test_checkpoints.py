@@ -79,12 +79,15 @@ async def test_wal_is_bounded_although_writes_never_stop(tmp_path, monkeypatch):
         assert wal_header(machine) != before
 
 
-async def test_restart_discards_old_frames_so_that_none_is_read_to_be_overwritten(tmp_path, monkeypatch):
-    monkeypatch.setattr(storage, "WAL_REUSED_BYTES", 10_000)
-    monkeypatch.setattr(checkpoints, "RESTART_BYTES", 0)
-    monkeypatch.setattr(checkpoints, "QUICK_S", 3600)
+@pytest.mark.parametrize("may_be_evicted", [False, True])
+async def test_old_frames_are_discarded_if_they_may_have_left_the_cache(
+    tmp_path, monkeypatch, may_be_evicted
+):
+    monkeypatch.setattr(checkpoints, "OLD_FRAMES_BYTES", 50_000)
+    monkeypatch.setattr(checkpoints, "QUICK_S", 0)
     async with leading(tmp_path) as (driver, machine):
         await put(driver)
         machine.save()
-        await checkpoints.checkpoint(machine)
-        assert len((machine.folder / f"{storage.FILE_NAME}-wal").read_bytes()) <= 10_000
+        machine.checkpoint(restart=True)
+        await checkpoints.checkpoint(machine, may_be_evicted=may_be_evicted)
+        assert (machine.wal_bytes < 50_000) == may_be_evicted
