@@ -1,6 +1,10 @@
 name: test
 
-on: [push, pull_request]
+on:
+  push:
+    branches: ["**"] # For a tag, release.yml calls this workflow.
+  pull_request:
+  workflow_call:
 
 permissions:
   contents: read

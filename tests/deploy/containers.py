@@ -132,13 +132,16 @@ class Engine:
         return image
 
     def build_file(self, dockerfile: Path, context: Path, image: str, *options: str) -> None:
+        options = ("--format=docker", *self.build_options(), *options)
+        self.run("buildah", "build", *options, "-f", dockerfile, "-t", image, context)
+
+    def build_options(self) -> tuple[str, ...]:
         # Use the host's CA certificates, since the package index may be behind a TLS proxy.
         trust = self.folder / "trust"
         trust.mkdir(exist_ok=True)
         (trust / "ca.pem").write_bytes(CERTIFICATES.read_bytes())
         (trust / "pip.conf").write_text("[global]\ncert = /etc/xdg/pip/ca.pem\n")
-        options = ("--isolation=chroot", "--format=docker", f"--volume={trust}:/etc/xdg/pip:ro", *options)
-        self.run("buildah", "build", *options, "-f", dockerfile, "-t", image, context)
+        return "--isolation=chroot", f"--volume={trust}:/etc/xdg/pip:ro"
 
     def import_base(self) -> None:
         base = self._kept / "debian.tar"

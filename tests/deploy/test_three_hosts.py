@@ -1,9 +1,10 @@
 """The manual's recipe for three hosts, word for word, in Debian containers that run systemd and sshd."""
 
 import json
+import shutil
 import subprocess
 import tomllib
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -23,22 +24,24 @@ RUN apt-get update && apt-get install --yes --no-install-recommends systemd dbus
 RUN useradd --create-home ann && ssh-keygen -t ed25519 -N '' -f ~/.ssh/id_ed25519
 RUN cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys && echo StrictHostKeyChecking=no > ~/.ssh/config
 RUN systemctl mask apt-daily.timer apt-daily-upgrade.timer systemd-sysctl systemd-binfmt
-ADD clone.tar /root/raftos/
+ADD files.tar /root/raftos/
 WORKDIR /root/raftos
-RUN {json.dumps(["bash", "-ec", BLOCKS[0]])}
+RUN INSTALL
 RUN {json.dumps(["/opt/raftos/bin/pip", "download", "--dest=/wheels", *BUILD_TOOLS])}
 RUN printf '[global]\\nno-index = true\\nfind-links = /wheels\\n' > /etc/pip.conf && : > /etc/machine-id
 CMD ["/lib/systemd/systemd"]
 """
 
 
-@pytest.fixture
-def hosts(tmp_path, request):
-    with closing(Engine(tmp_path, request.config.cache.mkdir("debian"))) as engine:
-        (context := tmp_path / "context").mkdir()
-        files = "--exclude=__pycache__", *SOURCES, "deploy/systemd"
-        output("tar", "-C", ROOT, "-cf", context / "clone.tar", *files)
-        (context / "Dockerfile").write_text(DOCKERFILE)
+@contextmanager
+def three_hosts(folder, kept, archive, install):
+    """Hosts that have unpacked `archive` in root's working directory, and run `install` there."""
+    with closing(Engine(folder, kept)) as engine:
+        (context := folder / "context").mkdir()
+        shutil.copy(archive, context / "files.tar")
+        (context / "Dockerfile").write_text(
+            DOCKERFILE.replace("INSTALL", json.dumps(["bash", "-ec", install]))
+        )
         engine.import_base()
         engine.build_file(context / "Dockerfile", context, "host")
         engine.podman("network", "create", "--internal", "--disable-dns", "--subnet=10.89.77.0/24", "lab")
@@ -53,28 +56,45 @@ def hosts(tmp_path, request):
             subprocess.run(journal, env=engine.environment, check=False)
 
 
+@pytest.fixture
+def hosts(tmp_path, request):
+    archive = tmp_path / "clone.tar"
+    output("tar", "-C", ROOT, "-cf", archive, "--exclude=__pycache__", *SOURCES, "deploy/systemd")
+    with three_hosts(tmp_path, request.config.cache.mkdir("debian"), archive, BLOCKS[0]) as engine:
+        yield engine
+
+
+def run_on(hosts, script, *names, user="root"):
+    shell = ("bash", "-ec", script) if user == "root" else ("su", "-", user, "-c", script)
+    commands = (("podman", "exec", "-it", name, *shell) for name in names or HOSTS)
+    return "".join(on_terminal(command, env=hosts.environment) for command in commands)
+
+
+def follow_to_result(hosts):
+    """Follow the steps after the installation until the job prints its result. Returns root's variables."""
+    secret, members, check, agents, defaults, user, job, result = BLOCKS[1:9]
+    run_on(hosts, secret, "db1")
+    run_on(hosts, members)
+    run_on(hosts, check)
+    variables = check.splitlines(keepends=True)[0]
+    run_on(hosts, variables + agents)
+    run_on(hosts, variables + defaults, "db2")
+    run_on(hosts, variables + user, "db3")
+    assert result in run_on(hosts, f"set -e\n{job}", "db2", user="ann")
+    return variables
+
+
 def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_version(hosts):
     def run(script, *names, user="root"):
-        shell = ("bash", "-ec", variables + script) if user == "root" else ("su", "-", user, "-c", script)
-        commands = (("podman", "exec", "-it", name, *shell) for name in names or HOSTS)
-        return "".join(on_terminal(command, env=hosts.environment) for command in commands)
+        return run_on(hosts, variables + script if user == "root" else script, *names, user=user)
 
     def nodes():
         return json.loads(hosts.podman("exec", "db1", "sh", "-c", f"{variables}raftos status -o json"))[
             "nodes"
         ]
 
-    _, secret, members, check, agents, defaults, user, job, result, *rest = BLOCKS
-    backup, stop, restore, read, content, upgrade = rest
-    variables = ""
-    run(secret, "db1")
-    run(members)
-    run(check)
-    variables = check.splitlines(keepends=True)[0]
-    run(agents)
-    run(defaults, "db2")
-    run(user, "db3")
-    assert result in run(f"set -e\n{job}", "db2", user="ann")
+    result, backup, stop, restore, read, content, upgrade = BLOCKS[8:]
+    variables = follow_to_result(hosts)
     run(backup, "db1")
     run("raftos fs rm /home/ann/total.py", "db2", user="ann")
     run(stop)

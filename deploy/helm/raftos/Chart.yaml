@@ -5,3 +5,6 @@ type: application
 version: 0.7.0
 appVersion: 0.7.0
 kubeVersion: ">=1.30.0-0"
+annotations:
+  # The default of image.repository, which a release replaces. `helm upgrade --reuse-values` would ignore it in values.yaml.
+  imageRepository: raftos

@@ -9,7 +9,7 @@ existingSecret: ""
 
 # A string such as registry.example/raftos:0.7.0, or a map. Left unset so that Helm merges either form.
 # image:
-#   repository: raftos
+#   repository: ""   # default: imageRepository in Chart.yaml
 #   tag: ""          # default: the chart's appVersion
 #   digest: ""
 #   pullPolicy: IfNotPresent

@@ -19,7 +19,7 @@ image: {{ quote $image }}
 {{- $image = set (deepCopy $image) "repository" (regexReplaceAll "(:[^:/@]+)?(@.*)?$" $shared "") }}
 {{- end }}
 {{- $tag := $image.tag | default $root.Chart.AppVersion }}
-{{- $name := printf "%s:%v" ($image.repository | default "raftos") (kindIs "string" $tag | ternary $tag (int64 $tag)) }}
+{{- $name := printf "%s:%v" ($image.repository | default $root.Chart.Annotations.imageRepository) (kindIs "string" $tag | ternary $tag (int64 $tag)) }}
 {{- if and (kindIs "string" $shared) (not $differs) }}
 {{- $name = $shared }}
 {{- end -}}
