@@ -119,6 +119,8 @@ class TaskOutput:
                 raise type(error)(f"{error.message}; {self._advice(request, kept.owner)}") from error
             page = await self._page(request, self._member.read_now(listing))
             if not (page.pieces or page.ended):
+                if parts:  # The task does not count as lost yet.
+                    raise NodeDown(f"{error.message}; the stored output may be incomplete") from error
                 raise
         if parts and (page.ended or page.pieces) and not any(each.data for each in page.pieces):
             copy = await self._page(request, parts)  # A node with a new disk may have the same name.

@@ -125,6 +125,16 @@ def test_output_of_a_running_task_outlives_a_killed_agent(cluster, spot):
     assert (missing.exit_code, "--keep-logs" in missing.stderr) == (5, True)
 
 
+def test_copy_of_a_task_that_is_not_lost_yet_is_incomplete_and_not_missing(cluster, spot):
+    task = spot.run("echo one; sleep 600", keep_logs=True, lost_after_s=600, cpu=0.1)
+    wait_until("its line is stored", lambda: spot.stored(task))
+    spot.remove()
+    ran = cluster.cli("logs", task)
+    spot.client.tasks.cancel(task)
+    assert (ran.stdout, "may be incomplete" in ran.stderr) == ("one\n", True), ran.stderr
+    assert ran.exit_code in {1, 5}  # 1 once it counts as lost.
+
+
 def test_restarted_agent_continues_the_copy_and_drops_the_middle(spot):
     task = spot.run(
         "for n in 1 2; do head -c 12000000 /dev/zero; sleep 8; done; echo end",
