@@ -173,6 +173,7 @@ class Background:
         machine = self._member.machine
         index, began_s = machine.saved_index, time.monotonic()
         is_idle, self._polled_index = machine.applied_index == self._polled_index, machine.applied_index
+        is_idle &= not machine.is_applying
         may_be_evicted = is_idle or machine.disk_waits.reads != self._checkpointed_reads
         is_early = is_idle or machine.disk_waits.is_recent or machine.is_wal_oversized
         rest_s = max(CHECKPOINT_INTERVAL_S, 0.0 if is_early else self._checkpoint_rest_s)

@@ -146,7 +146,8 @@ class SnapshotVerifier:
         except OSError as error:
             raise NotReady(f"cannot copy the state: {error}; free some space") from error
         shared, began_s = await self._wait_for_round(joined), time.monotonic()
-        pace = witness.pacer()
+        transfer = self._driver.snapshot_manager.snapshot_transfer  # It shares the copy's thread.
+        pace = witness.pacer(may_rest=transfer.needed_index() is None and not transfer.is_downloading)
 
         def copy() -> tuple[Copied, bytes] | NotReady:
             try:

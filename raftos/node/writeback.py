@@ -40,9 +40,9 @@ class Writeback:
         self._copy_written_bytes = self._saved_index = 0
 
     def is_busy(self) -> bool:
-        return (
-            self._machine.has_long_reads() or self._machine.is_wal_oversized or self._copy_written_bytes > 0
-        )
+        machine = self._machine
+        is_writing = machine.is_applying or machine.is_wal_oversized or self._copy_written_bytes > 0
+        return is_writing or machine.has_long_reads()
 
     async def run(self) -> float | None:
         reads, self._reads = self._reads, self._machine.disk_waits.reads
@@ -50,7 +50,8 @@ class Writeback:
             self._prefetched_s = time.monotonic()
             await asyncio.to_thread(self._prefetch)
         saved_index, self._saved_index = self._saved_index, self._machine.saved_index
-        if saved_index != self._saved_index and self._machine.wal_bytes > LARGE_BYTES // 4:
+        is_written = saved_index != self._saved_index or self._machine.is_applying
+        if is_written and self._machine.wal_bytes > LARGE_BYTES // 4:
             await asyncio.to_thread(self._write_log)
         is_busy = self.is_busy()
         is_due = is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values())

@@ -259,7 +259,7 @@ class ApplyBatch:
         apply = self._apply[kind]
         if (shortcut := self._buffered.get(apply)) and (ok := shortcut(self._rows, command, context)):
             context.revision += 1
-            self.has_only_puts &= getattr(command, "ttl_ms", None) is None
+            self.has_only_puts &= getattr(command, "ttl_ms", 0) is None
             return _OK_PREFIX + _encode(ok.value)
         self.has_only_puts = False
         if self._rows.known:

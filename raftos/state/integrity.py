@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
-from raftos.state.storage import is_damage
+from raftos.state.storage import is_damage, require_completed
 
 _UNCHECKED = "attempt to write a readonly database"
 """SQLite 3.44.0 to 3.45.0 cannot check a search index on a read-only connection, and calls that a fault."""
@@ -19,6 +19,7 @@ def find_damage(db: sqlite3.Connection) -> str | None:
         if not is_damage(error):
             raise
         return str(error)
+    require_completed(verdicts)
     return first_fault(verdicts)
 
 

@@ -23,7 +23,7 @@ import shutil
 import sqlite3
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
@@ -318,7 +318,14 @@ def damage(path: Path, *names: str, pace: Callable[[], None] | None = None) -> s
         if not is_damage(error):
             raise
         found = [str(error)]
+    require_completed(found)
     return f"the table {table!r} in {path.name} is damaged ({found[0].splitlines()[-1]})" if found else None
+
+
+def require_completed(verdicts: Iterable[str]) -> None:
+    """Raise sqlite3.Error if an integrity check was interrupted, which SQLite 3.45 can report as a fault."""
+    if any(each.endswith(": interrupted") for each in verdicts):
+        raise sqlite3.OperationalError("interrupted")
 
 
 def _incomplete(path: Path, reason: str) -> StateIncomplete:

@@ -18,8 +18,8 @@ PACED_S = 120.0
 REST_SHARE = 29
 """While the member serves writes, a paced thread rests this many times as long as it has worked."""
 SLICE_S, LOAD_REST_SHARE, IDLE_LOAD = 0.005, 20, 0.05
-MAX_SNAPSHOT_REST_S = 20.0
-"""Peers and clients wait for a snapshot, and the log grows meanwhile."""
+MAX_SNAPSHOT_REST_S = 8.0
+"""Less than the 10 s for which every version waits for a peer's digest."""
 
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
@@ -70,10 +70,10 @@ class SnapshotPacer:
     Create it on the event loop, and call it on one thread.
     """
 
-    def __init__(self, cancelled: threading.Event) -> None:
+    def __init__(self, cancelled: threading.Event, *, may_rest: bool = True) -> None:
         self._cancelled = cancelled
         self._loop_clock = time.pthread_getcpuclockid(threading.get_ident())
-        self._rest_left_s = MAX_SNAPSHOT_REST_S
+        self._rest_left_s = MAX_SNAPSHOT_REST_S if may_rest else 0.0
         self._seen_s, self._loop_s = time.monotonic(), time.clock_gettime(self._loop_clock)
         self._worked_s: float | None = None
 

@@ -166,9 +166,10 @@ class Witness:
             await asyncio.sleep(POLL_S)
         return None
 
-    def pacer(self) -> SnapshotPacer:
+    def pacer(self, *, may_rest: bool = True) -> SnapshotPacer:
         """It also ends the work on a large state, for which the process's exit would wait."""
-        return SnapshotPacer(self._closed)
+        # The write-ahead log grows during a rest.
+        return SnapshotPacer(self._closed, may_rest=may_rest and not self._machine.space.should_reclaim)
 
     def close(self) -> None:
         self._closed.set()

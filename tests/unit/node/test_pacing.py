@@ -1,5 +1,6 @@
 """A snapshot rests as much as the event loop is busy, and only for a bounded time."""
 
+import sqlite3
 import threading
 from types import SimpleNamespace
 
@@ -7,6 +8,8 @@ import pytest
 
 from raftos.member.health import low_priority
 from raftos.member.health.low_priority import MAX_SNAPSHOT_REST_S, SLICE_S, SnapshotPacer
+from raftos.node.verifier import ROUND_S
+from raftos.state.integrity import find_damage
 
 
 def rest_s(monkeypatch, load, work_s):
@@ -49,3 +52,13 @@ def test_stop_ends_the_work():
     stopped.set()
     with pytest.raises(InterruptedError):
         pace()
+
+
+def test_interrupted_check_is_not_damage():
+    verdict = "unable to validate the inverted index for FTS5 table main.words: interrupted"
+    with pytest.raises(sqlite3.OperationalError, match="interrupted"):
+        find_damage(SimpleNamespace(execute=lambda _: [(verdict,)]))
+
+
+def test_rests_end_before_peers_stop_waiting():
+    assert MAX_SNAPSHOT_REST_S < ROUND_S

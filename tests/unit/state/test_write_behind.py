@@ -259,11 +259,13 @@ def test_only_puts_may_leave_more_rows_unsaved(feeders, monkeypatch):
         (kv.Put("a", b"2", ttl_ms=5), True),
         (kv.Put("b", b"2", ttl_ms=5), True),
         (kv.Delete("a"), True),
+        (chat.Post("room", "ann", "hello"), True),
     ],
 )
 def test_planners_need_every_entry_but_puts_without_a_ttl(feeders, command, is_needed):
     state = feeders()
     state.machine.write_behind = True
+    state.ok(chat.Create("room"))
     state.do(kv.Put("a", b"1"))
     state.do(kv.Put("c", b"1"), command, kv.Put("c", b"2"))
     assert (state.machine.planning_index == state.machine.applied_index) == is_needed
