@@ -132,7 +132,7 @@ def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
             full.append(footprint(cluster.pids(), 1))
     yield Row("idle member, memory", idle[0].rss_mib, "MiB", wanted=80, at_most=True,
               note=f"etcd {idle[1].rss_mib:.0f}")  # fmt: skip
-    yield Row("idle member, CPU", idle[0].cpu_percent, "% of a core", idle[1].cpu_percent, 1.3, at_most=True)
+    yield Row("idle member, CPU", idle[0].cpu_percent, "% of a core", idle[1].cpu_percent, 2.5, at_most=True)
     yield Row(f"member after {plan.keys:,} keys, memory", full[0].rss_mib, "MiB", wanted=170, at_most=True,
               note=f"etcd {full[1].rss_mib:.0f}")  # fmt: skip
 

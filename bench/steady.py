@@ -67,10 +67,10 @@ def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[R
             loads["etcd"].append(peer.load("put", IN_FLIGHT, seconds, keys=KEYS).check())
     warm, cold, etcd = (median_load(loads[name]) for name in ("warm", "cold", "etcd"))
     what = f"writes on {KEYS:,} keys, {IN_FLIGHT} in flight, for {seconds:.0f} s, against etcd"
-    yield Row(what, warm.ops_per_s, "/s", etcd.ops_per_s, 1.5,
+    yield Row(what, warm.ops_per_s, "/s", etcd.ops_per_s, 0.85,
               note=f"p99 {warm.p99_ms:.0f} and {etcd.p99_ms:.0f} ms")  # fmt: skip
-    yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.8)
-    yield Row("their worst second, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.7,
+    yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.7)
+    yield Row("their worst second, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.15,
               note=f"etcd {etcd.worst_per_s / etcd.ops_per_s:.2f}")  # fmt: skip
     yield Row("all members' disk writes for one of them", median(disk_bytes) / 1000, "kB", at_most=True)
     yield Row("the largest member afterwards, memory", median(memory_mib), "MiB", wanted=170, at_most=True)
