@@ -74,7 +74,7 @@ async def compact_history(cluster):
     async with cluster.async_client(cluster.endpoints(cluster.leader()), timeout_s=60) as client:
         for _ in range(KEEP_REVISIONS // 1000 + 2):
             await asyncio.gather(*(client.kv.put(f"other/{number}", "") for number in range(1000)))
-        for _ in range(200):  # The history is swept once in so many log entries.
+        for _ in range(200):  # Old events are deleted only after this many log entries.
             await client.kv.put("other/0", "")
 
 
