@@ -108,14 +108,17 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
 
 
 GUARDED = {
-    "writes, 1 in flight": ("/s", 0.85),
-    "writes, 64 in flight": ("/s", 0.85),
-    "chat posts, 64 in flight": ("/s", 0.85),
-    "short tasks": ("/s", 0.85),
-    "write outage after a killed leader": ("ms", 1.5),
-    "restart under load": ("s", 1.3),
+    "writes, 1 in flight": ("/s", 0.85, 3),
+    "writes, 64 in flight": ("/s", 0.85, 3),
+    "chat posts, 64 in flight": ("/s", 0.85, 3),
+    "short tasks": ("/s", 0.85, 3),
+    "write outage after a killed leader": ("ms", 1.5, 1),
+    "restart under load": ("s", 1.3, 1),
 }
-"""The measures of the main comparison, each with its unit and a bound that leaves room for noise."""
+"""The main comparison: each measure's unit, its bound, and a factor for the number of rounds.
+
+A rate varies by a third between rounds, so its median needs more of them.
+"""
 
 
 @contextmanager
@@ -144,8 +147,8 @@ def in_turns(what: str, old: Raftos, new: Raftos, rounds: int) -> list[tuple[flo
 
 def rows(folder: Path, rounds: int) -> Iterator[Row]:
     with clusters(folder, RELEASED[-1]) as (_, old, new):
-        for what, (unit, bound) in GUARDED.items():
-            ours, peer = in_turns(what, old, new, rounds)[rounds // 2]
+        for what, (unit, bound, factor) in GUARDED.items():
+            ours, peer = in_turns(what, old, new, factor * rounds)[factor * rounds // 2]
             yield Row(f"{what}, against the last release", ours, unit, peer, bound, at_most=bound > 1)
 
 
