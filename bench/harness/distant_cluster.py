@@ -52,9 +52,9 @@ class DistantRaftos(Raftos):
         self.settle()
 
     def spawn(self, number: int) -> None:
-        command = [sys.executable, "-m", "raftos", "--config", str(self._folder / f"n{number}.json")]
+        command = [sys.executable, "-m", "raftos", "--config", str(self.folder / f"n{number}.json")]
         self._processes[number] = spawn(
-            self._network.with_slow_syncs(command), self._folder / f"n{number}.log"
+            self._network.with_slow_syncs(command), self.folder / f"n{number}.log"
         )
 
     def kill(self, number: int) -> None:
@@ -79,7 +79,7 @@ class DistantRaftos(Raftos):
         """Wait until a member has logged `event`, and return the first such line."""
 
         def found() -> list[Line]:
-            lines = map(parse_line, (self._folder / f"n{number}.log").read_text().splitlines())
+            lines = map(parse_line, (self.folder / f"n{number}.log").read_text().splitlines())
             return [line for line in lines if line and line.event == event]
 
         wait(f"n{number} logs {event!r}", lambda: bool(found()), 0.2)
