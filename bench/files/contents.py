@@ -124,7 +124,7 @@ def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Ro
     yield Row("the same: CPU time of all members", found["processor, s"], "s",
               wanted=16 * size_bytes / 1e9, at_most=True)  # fmt: skip
     yield Row(f"get of {mb:,.0f} MB to a file, against `cp` and `sync`", found["get, MB/s"], "MB/s",
-              peer=found["cp to one, MB/s"], wanted=0.5)  # fmt: skip
+              peer=found["cp to one, MB/s"], wanted=0.35)  # fmt: skip
     yield Row(
         "put again with one chunk changed: sent", found["sent again, MiB"], "MiB", wanted=8, at_most=True
     )

@@ -8,11 +8,12 @@ import pytest
 
 from raftos.member.health import low_priority
 from raftos.member.health.low_priority import MAX_SNAPSHOT_REST_S, SLICE_S, SnapshotPacer
+from raftos.member.health.witness import Witness
 from raftos.node.verifier import ROUND_S
 from raftos.state.integrity import find_damage
 
 
-def rest_s(monkeypatch, load, work_s):
+def rest_s(monkeypatch, load, work_s, witness=None):
     """The total rest of a thread that works for `work_s` while the event loop uses `load` of a core."""
     clocks = SimpleNamespace(worked_s=0.0, rested_s=0.0)
 
@@ -29,7 +30,9 @@ def rest_s(monkeypatch, load, work_s):
         clock_gettime=lambda _: load * now_s(),
     )
     monkeypatch.setattr(low_priority, "time", fake)
-    pace = SnapshotPacer(SimpleNamespace(wait=wait))
+    if witness:
+        monkeypatch.setattr(witness, "_closed", SimpleNamespace(wait=wait))
+    pace = witness.pacer() if witness else SnapshotPacer(SimpleNamespace(wait=wait))
     while clocks.worked_s < work_s:
         clocks.worked_s += SLICE_S / 3
         pace()
@@ -62,3 +65,10 @@ def test_interrupted_check_is_not_damage():
 
 def test_rests_end_before_peers_stop_waiting():
     assert MAX_SNAPSHOT_REST_S < ROUND_S
+
+
+@pytest.mark.parametrize("is_nearly_full", [False, True])
+def test_snapshot_does_not_rest_on_a_nearly_full_disk(monkeypatch, is_nearly_full):
+    machine = SimpleNamespace(space=SimpleNamespace(should_reclaim=is_nearly_full))
+    witness = Witness(None, machine, None, None)
+    assert (rest_s(monkeypatch, 1.0, 0.1, witness) == 0) == is_nearly_full
