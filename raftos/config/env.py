@@ -59,13 +59,21 @@ def apply_overrides(config: _Settings, environment: Mapping[str, str] = os.envir
     """Return the configuration with the variables applied. Raises StartupError."""
     overrides = {name: value for name, value in read_overrides(environment).items() if hasattr(config, name)}
     result = msgspec.structs.replace(config, **overrides)
-    if overrides and isinstance(result, Config):
-        try:
-            validate(result)
-        except StartupError as error:
-            causes = [name for name in overrides if name in error.message] or overrides
-            raise StartupError(f"{', '.join(map(variable_of, causes))}: {error.message}") from error
+    if overrides and isinstance(result, Config) and (problem := _problem(result)):
+        without = {
+            name: msgspec.structs.replace(result, **{name: getattr(config, name)}) for name in overrides
+        }
+        causes = [name for name in overrides if _problem(without[name]) != problem] or overrides
+        raise StartupError(f"{', '.join(map(variable_of, causes))}: {problem}")
     return result
+
+
+def _problem(config: Config) -> str | None:
+    try:
+        validate(config)
+    except StartupError as error:
+        return error.message
+    return None
 
 
 def _parse(text: str, kind: Any) -> Any:

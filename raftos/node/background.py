@@ -67,12 +67,12 @@ class Background:
         self,
         member: Member,
         probe: LoadSampler,
+        scanner: Scanner,
+        refused: Mapping[Any, int],
         renew: Callable[[], None] | None = None,
-        audit: Audit | None = None,
-        scanner: Scanner | None = None,
     ) -> None:
-        self._scanner = scanner or Scanner(member)
-        self._audit = audit or Audit(member, {})
+        self._scanner = scanner
+        self._audit = Audit(member, refused)
         self._member = member
         self._renew = renew
         self._probe = probe

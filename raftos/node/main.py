@@ -55,7 +55,6 @@ from raftos.errors import Fault, RaftosError, StartupError
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
 from raftos.host.retained import CONFIG_RESTORED, restore_config
-from raftos.member.auth.audit import Audit
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.member import Member
 from raftos.node import copies, etcd, offline
@@ -301,8 +300,8 @@ async def running(
         )
         stack.callback(member.close)
         copies.attach(member, driver.takeover)
-        renew, audit = certificates.renew_if_due if certificates else None, Audit(member, refusals.counts)
-        background = Background(member, probe, renew, audit, _checks(stack, member, driver, opened))
+        renew = certificates.renew_if_due if certificates else None
+        background = Background(member, probe, _checks(stack, member, driver, opened), refusals.counts, renew)
         await driver.start()
         stack.push_async_callback(driver.stop)
         stack.callback(member.witness.close)

@@ -195,3 +195,17 @@ OWN_LOOPS = {
     "probes/health.py:_repeat": "belongs to one instance, whose definition sets its timing",
     "security/acceptor.py:_accept": "waits for connections, and ends with its listener",
 }
+
+# Errors are told apart by class or code. These files read the text, because they get nothing else.
+READ_BY_TEXT = {
+    "raftos/backup/s3_target.py": "obstore has one class for TLS and HTTP failures",
+    "raftos/client/files/download.py": "released members send lost contents as `unavailable`",
+    "raftos/client/http/pool.py": "released members have no code for an unknown token, route or field",
+    "raftos/gateways/etcd/errors.py": "etcd identifies an error by its whole message",
+    "raftos/gateways/etcd/locks.py": "etcd identifies an error by its whole message",
+    "raftos/gateways/etcd/service.py": "etcd identifies an error by its whole message",
+    "raftos/member/health/alarms.py": "released members report their trouble as text",
+    "raftos/mount/store.py": "the state hash covers the code of lost locks, `denied`",
+    "raftos/mount/kernel.py": "a warning is not repeated",
+    "cli/raftos_cli/common/hints.py": "the state hash covers the code of a reply to nothing, `not_found`",
+}

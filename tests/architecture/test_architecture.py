@@ -20,7 +20,14 @@ import pytest
 
 from raftos.common import limits
 from raftos.launcher import main as launcher
-from tests.architecture.layers import ADD_ON_EXCEPTIONS, ENGINE_PACKAGES, MAY_IMPORT, OWN_LOOPS, WIRING
+from tests.architecture.layers import (
+    ADD_ON_EXCEPTIONS,
+    ENGINE_PACKAGES,
+    MAY_IMPORT,
+    OWN_LOOPS,
+    READ_BY_TEXT,
+    WIRING,
+)
 from tests.features import FEATURES, feature_of
 
 ROOT = Path(__file__).parents[2]
@@ -519,3 +526,41 @@ def test_the_engine_uses_no_private_name_it_does_not_declare() -> None:
     by_text = re.findall(r"attr\([^)]*_SyncObj__", ENGINE.read_text(encoding="utf-8"))
     assert not by_text, "reach private names as attributes, so that this test sees them"
     assert used == {name for name in declared("PRIVATE_NAMES") if name.startswith("_SyncObj__")}
+
+
+def is_error_text(node):
+    if isinstance(node, ast.Attribute):
+        return node.attr in {"message", "trouble"}
+    is_str = isinstance(node, ast.Call) and getattr(node.func, "id", "") == "str"
+    return is_str and ast.unparse(node) in {"str(error)", "str(failure)"}
+
+
+def reads_error_text(node):
+    if isinstance(node, ast.Compare):
+        is_test_for_none = isinstance(node.ops[0], ast.Is | ast.IsNot)
+        return not is_test_for_none and any(map(is_error_text, [node.left, *node.comparators]))
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+        if node.func.attr in {"startswith", "endswith"}:
+            return is_error_text(node.func.value)
+        return node.func.attr in {"search", "match", "fullmatch"} and any(map(is_error_text, node.args))
+    return False
+
+
+@pytest.mark.parametrize(
+    ("source", "is_found"),
+    [
+        ('"full" in str(error)', True),
+        ("error.message == BUSY", True),
+        ("error.message.startswith(LOST)", True),
+        ("re.search(PATTERN, str(error))", True),
+        ("report.trouble is None", False),
+        ("error.code == 'busy'", False),
+    ],
+)
+def test_matching_by_text_is_recognized(source, is_found):
+    assert reads_error_text(ast.parse(source, mode="eval").body) == is_found
+
+
+def test_only_the_listed_files_match_errors_by_text():
+    found = {short(file) for file in source_files() if any(map(reads_error_text, nodes_of(file)))}
+    assert found == set(READ_BY_TEXT)

@@ -15,6 +15,7 @@ from raftos.control import upgrade
 from raftos.errors import Conflict, NotEnabled
 from raftos.levels import LEVEL, VERSION
 from raftos.node.background import Background
+from raftos.node.scan import Scanner
 from raftos.rpc.registry import SERVICES
 from raftos.state.domains import chat, members, tasks
 from raftos.state.domains.table import DOMAINS
@@ -72,7 +73,7 @@ async def test_level_waits_for_the_operator_while_any_member_holds_it(tmp_path):
         return bool(upgrade.plan(await background._view(0)))
 
     async with Api(tmp_path, names=["n1", "n2", "n3"], young=True) as api, client_of(api) as client:
-        background = Background(api.member, LoadSampler())
+        background = Background(api.member, LoadSampler(), Scanner(api.member), {})
         await api.member.submit_own(members.Register("id-n3", "n3", "", "", "0.4.0", 5), 1e12)
         for member in api.members.values():
             with pytest.raises(NotEnabled, match=r"upgrade .*n3"):

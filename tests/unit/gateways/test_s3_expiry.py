@@ -8,6 +8,7 @@ from raftos.agent.load_sampler import LoadSampler
 from raftos.consensus import memory
 from raftos.errors import Conflict
 from raftos.node.background import Background
+from raftos.node.scan import Scanner
 from raftos.state.command import encode_entry, encode_request, new_request_id
 from raftos.state.domains import files
 from tests.unit.api.harness import Api
@@ -47,7 +48,7 @@ async def test_only_old_files_and_uploads_under_a_prefix_expire(tmp_path):
         await api.post("/v1/files/mkdir", {"path": "/b/logs/empty"})
         for number, path in enumerate(("/b/logs/big", "/b/logs-old/big")):
             await api.post("/v1/files/begin", {"upload": f"{number:016}", "path": path})
-        expire = Background(api.member, LoadSampler()).expire_objects
+        expire = Background(api.member, LoadSampler(), Scanner(api.member), {}).expire_objects
         advance(api, 1)
         await expire()
         assert await stored(api) == EXPIRING | OUTSIDE
@@ -89,7 +90,7 @@ async def test_wall_clock_jump_changes_no_age(tmp_path, monkeypatch, jump_days):
         monkeypatch.setattr(memory, "encode_entry", lambda ms, all_: encode_entry(ms, all_, ms + ahead_ms))
         advance(api, days)
         assert api.machine.ahead_ms == ahead_ms
-        await Background(api.member, LoadSampler()).expire_objects()
+        await Background(api.member, LoadSampler(), Scanner(api.member), {}).expire_objects()
         return len(await stored(api)), len((await api.get("/v1/files/uploads")).json["items"])
 
     async with Api(tmp_path, keeps_files=True) as api:

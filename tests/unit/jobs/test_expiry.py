@@ -10,6 +10,7 @@ from raftos.agent.load_sampler import LoadSampler
 from raftos.control import job_expiry
 from raftos.control.job_expiry import DAY_MS, KEEP_MS, plan
 from raftos.node.background import Background
+from raftos.node.scan import Scanner
 from raftos.state.domains.tasks import queries as task_queries
 from tests.unit.api.harness import Api
 
@@ -22,7 +23,7 @@ async def test_only_old_unused_files_expire(tmp_path, monkeypatch):
 
     async def left_after(time_ms):
         monkeypatch.setattr(job_expiry, "plan", lambda ask, read, now_ms: plan(ask, read, now_ms + time_ms))
-        await Background(api.member, LoadSampler()).expire_job_files()
+        await Background(api.member, LoadSampler(), Scanner(api.member), {}).expire_job_files()
         return {
             path
             for path in kept | unused
@@ -82,7 +83,7 @@ class Ann:
         member = self.api.member
         for _ in range(days):
             self.ahead_ms += DAY_MS
-            await Background(member, LoadSampler()).expire_job_files()
+            await Background(member, LoadSampler(), Scanner(member), {}).expire_job_files()
             now_ms = self.api.consensus.cluster_time_ms()
             for command in member.read_now(lambda db, now_ms=now_ms: task_queries.due(db, now_ms)):
                 await member.submit_own(command, 1e9)

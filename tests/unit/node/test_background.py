@@ -38,7 +38,7 @@ def test_registration_is_retried_after_any_error(
             await register()
 
         monkeypatch.setattr(api.member, "register", refused)
-        working = Background(api.member, LoadSampler())
+        working = Background(api.member, LoadSampler(), Scanner(api.member), {})
         working.start()
         await asyncio.wait_for(done.wait(), 5)
         await working.stop()
@@ -57,7 +57,7 @@ def test_running_scan_does_not_delay_shutdown(tmp_path: Path, monkeypatch: pytes
 
         monkeypatch.setattr(api.machine, "damage", slow)
         scanner = Scanner(api.member)
-        working = Background(api.member, LoadSampler(), scanner=scanner)
+        working = Background(api.member, LoadSampler(), scanner, {})
         scan = asyncio.create_task(scanner.scan())
         assert await asyncio.to_thread(looking.wait, 5)
         scan.cancel()
@@ -78,7 +78,7 @@ def test_failing_job_shows_in_the_metrics(tmp_path, monkeypatch):
 
     async def scenario(api):
         monkeypatch.setattr(api.member, "register", lambda: 1 / 0)
-        working = Background(api.member, LoadSampler())
+        working = Background(api.member, LoadSampler(), Scanner(api.member), {})
         working.start()
         async with asyncio.timeout(10):
             while b'{node="n1",warning="JOB_FAILING"} 1' not in (body := (await api.get("/metrics")).body):
@@ -95,7 +95,7 @@ def test_idle_member_runs_its_repair_check_again_only_after_a_write(tmp_path, mo
 
     async def scenario(api):
         seen = asyncio.Queue()
-        working = Background(api.member, LoadSampler())
+        working = Background(api.member, LoadSampler(), Scanner(api.member), {})
         working.start(repair=lambda: seen.put_nowait(api.machine.applied_index))
         await api.member.register()
         await asyncio.sleep(0.1)
@@ -103,6 +103,23 @@ def test_idle_member_runs_its_repair_check_again_only_after_a_write(tmp_path, mo
         assert len(indexes) == len(set(indexes)) > 0
         await working._submit([kv.Put("a", b"1")])
         assert await asyncio.wait_for(seen.get(), 10) > indexes[-1]
+        await working.stop()
+
+    run(tmp_path, scenario)
+
+
+def test_damaged_member_repeats_its_repair_check_without_a_write(tmp_path, monkeypatch):
+    """Its state no longer changes."""
+    monkeypatch.setattr(background, "REPAIR_S", 0.001)
+    monkeypatch.setattr(background, "IDLE_S", 3600)
+
+    async def scenario(api):
+        seen = asyncio.Queue()
+        api.member.trust.journal_damage = "a segment is damaged"
+        working = Background(api.member, LoadSampler(), Scanner(api.member), {})
+        working.start(repair=lambda: seen.put_nowait(None))
+        for _ in range(10):
+            await asyncio.wait_for(seen.get(), 10)
         await working.stop()
 
     run(tmp_path, scenario)

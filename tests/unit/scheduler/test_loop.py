@@ -16,6 +16,7 @@ from raftos.agent.load_sampler import LoadSampler
 from raftos.levels import LEVEL
 from raftos.member.agents import agent_relay
 from raftos.node.background import Background
+from raftos.node.scan import Scanner
 from raftos.rpc.agents import About, Assigned, Errand, Sync, Told
 from raftos.rpc.base import HOLDER
 from raftos.state.command import Command
@@ -33,7 +34,11 @@ async def fake_agents(
     """Run fake agents against the first member, and unless `beside`, all members' background jobs."""
     for member in api.members.values():
         member.config = msgspec.structs.replace(member.config, down_after_ms=1_000)
-    background = [] if beside else [Background(member, LoadSampler()) for member in api.members.values()]
+    background = (
+        []
+        if beside
+        else [Background(member, LoadSampler(), Scanner(member), {}) for member in api.members.values()]
+    )
     for each in background:
         each.start()
     if not beside:
