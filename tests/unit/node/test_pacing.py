@@ -10,6 +10,7 @@ from raftos.member.health import low_priority
 from raftos.member.health.low_priority import MAX_SNAPSHOT_REST_S, SLICE_S, SnapshotPacer
 from raftos.member.health.witness import Witness
 from raftos.node.verifier import ROUND_S
+from raftos.state import storage
 from raftos.state.integrity import find_damage
 
 
@@ -72,3 +73,11 @@ def test_snapshot_does_not_rest_on_a_nearly_full_disk(monkeypatch, is_nearly_ful
     machine = SimpleNamespace(space=SimpleNamespace(should_reclaim=is_nearly_full))
     witness = Witness(None, machine, None, None)
     assert (rest_s(monkeypatch, 1.0, 0.1, witness) == 0) == is_nearly_full
+
+
+def test_interrupted_scan_of_a_table_is_not_damage(monkeypatch, tmp_path):
+    verdicts = [("unable to validate the inverted index for FTS5 table main.words: interrupted",)]
+    db = SimpleNamespace(execute=lambda _: verdicts, set_progress_handler=lambda *_: None, close=lambda: None)
+    monkeypatch.setattr(storage, "connect_reader", lambda *_: db)
+    with pytest.raises(sqlite3.OperationalError, match="interrupted"):
+        storage.damage(tmp_path / "state.sqlite3", "words")
