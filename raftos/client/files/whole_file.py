@@ -13,6 +13,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from raftos.client.core import Core, Exchange
+from raftos.client.decoding import prepared
 from raftos.client.files.bundler import Bundler, BundleTransport, Short
 from raftos.client.http.bulk import Block
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
@@ -36,7 +37,7 @@ async def put_whole(
     headers += await _condition(core, path, expect_version)
     headers += f"Raftos-Attributes: {urlencode(attributes)}\r\n" if attributes else ""
     body = await _send(core, "PUT", f"/v1/files/content{quote(path)}", content, headers, path)
-    return msgspec.json.decode(body, type=Written)
+    return msgspec.json.decode(body, type=prepared(Written))
 
 
 class WholeBundler(Bundler):
@@ -55,7 +56,7 @@ class WholeBundler(Bundler):
         items = [SmallFile(f.path, bytes(f.chunk.data), f.sha256, f.expect_version, f.headers) for f in files]
         request, headers = msgspec.msgpack.encode(PutMany(items)), "Content-Type: application/msgpack\r\n"
         body = await _send(self._core, "POST", PUT_MANY.route, request, headers, "the file")
-        results = msgspec.msgpack.decode(body, type=WrittenMany).items
+        results = msgspec.msgpack.decode(body, type=prepared(WrittenMany)).items
         return [error_for(each.code, each.message) if each.code else (each.version, 0) for each in results]
 
 
