@@ -39,7 +39,7 @@ class Get(Query, frozen=True, tag="counters.get"):
     """Get a counter's value; 0 if it was never changed."""
 
     min_level: ClassVar[int] = COUNTERS_SINCE
-    point: ClassVar[bool] = True
+    point: ClassVar[bool] = True  # Runs on the event loop; only for one row.
 
     name: Name
 
@@ -55,7 +55,7 @@ class Counter(msgspec.Struct, frozen=True):
 class Changed(Event, frozen=True, tag="counters.changed"):
     """An amount was added to a counter."""
 
-    name: Name
+    name: Name  # Watchers filter by the first field.
 
 
 ANSWERS: Answers = {Add: Counter, Get: Counter}
