@@ -15,7 +15,6 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from inspect import cleandoc
-from keyword import iskeyword
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -386,7 +385,7 @@ def _write_section(formatter: click.HelpFormatter, title: str, records: Sequence
 class Group(Command, click.Group):
     """A command group that loads subcommands lazily and suggests corrections for unknown ones.
 
-    `files` maps a command's name to the module that defines it under that name.
+    `files` maps a command's name to the module that defines it.
     """
 
     command_class = Command
@@ -401,9 +400,11 @@ class Group(Command, click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in self.files:
-            module = importlib.import_module(self.files[cmd_name])
-            command: click.Command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name)
-            return command
+            defined = vars(importlib.import_module(self.files[cmd_name]))
+            candidates = defined.get(cmd_name), *defined.values()
+            return next(
+                each for each in candidates if isinstance(each, click.Command) and each.name == cmd_name
+            )
         return self.commands.get(cmd_name)
 
     def resolve_command(
