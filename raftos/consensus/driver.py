@@ -579,7 +579,8 @@ class Driver:
 
     def _set_trouble(self, reason: Reason, message: str | None) -> None:
         if self._troubles.note(reason, message):
-            log.error("member health changed", reason=self._troubles.most_severe or "healthy again")
+            report = log.error if self._troubles.most_severe else log.info
+            report("member health changed", reason=self._troubles.most_severe or "healthy again")
             self._replica.set_trouble(time.monotonic(), self._troubles.most_severe)
             self._schedule_step()
 
