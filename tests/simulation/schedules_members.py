@@ -194,7 +194,7 @@ MEMBER_SCHEDULES: dict[str, Schedule] = {
         range(6),
         SMALL,
     ),
-    "lone voter whose sync fails": Schedule("tells_synced", FORKED, _lone_voter_whose_sync_fails, range(4)),
+    "lone voter whose sync fails": Schedule("tells_synced", FORKED, _lone_voter_whose_sync_fails),
     "removed and still answering": Schedule(
         "members_only",
         "fails at an acknowledgement of n., which is no member any more",
