@@ -562,8 +562,8 @@ class SchedulerCache:
 
     def record_duration(self, task: int, wall_ms: float) -> None:
         """Update a submission's duration estimate. It rises immediately and falls gradually."""
-        queue = self.queues.get(task >> NUMBER_BITS)
-        if queue is not None:
+        queue, place = self.queues.get(task >> NUMBER_BITS), self.places.get(task)
+        if queue is not None and not (place and place.state == STOPPING):  # It would have taken longer.
             before = wall_ms if queue.usual_ms is None else queue.usual_ms
             queue.usual_ms = max(wall_ms, before + (wall_ms - before) / 8)
             if 2 * queue.usual_ms <= AHEAD_MS and not (queue.demand.ports or queue.demand.together):

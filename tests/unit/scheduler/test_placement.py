@@ -95,6 +95,17 @@ def test_node_backs_off_after_consecutive_failed_starts(cluster: Cluster) -> Non
     assert len(cluster.round()["bad"]) == FAILED_STARTS
 
 
+def test_task_that_was_cancelled_early_does_not_make_its_array_short(cluster: Cluster) -> None:
+    """Long tasks that are granted in advance would take the capacity that is due to another user."""
+    cluster.node("n1", cores=2)
+    name = cluster.submit(count=100)
+    cluster.round()
+    cluster.ok(tasks.Cancel(f"{name}.1"))
+    cluster.cache.record_duration(task_of(f"{name}.1"), 30)
+    cluster.end("n1", f"{name}.1")
+    assert cluster.round() == {"n1": [f"{name}.3"]}
+
+
 def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster) -> None:
     """A task that the node returns unstarted does not count as an attempt."""
     cluster.node("n1", cores=2)
