@@ -82,7 +82,7 @@ class Background:
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
         self._checkpointed_index = self._polled_index = member.machine.applied_index
-        self._checkpointed_reads = 0
+        self._checkpointed_reads, self._is_checkpoint_failing = 0, False
         self._checkpointed_s, self._checkpoint_rest_s = time.monotonic(), 0.0
         self._changed = asyncio.Event()
         self._jobs = Jobs()
@@ -183,8 +183,11 @@ class Background:
         try:
             await checkpoint(machine, may_be_evicted=may_be_evicted)
         except (CannotApply, sqlite3.Error) as error:
-            _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
+            if not self._is_checkpoint_failing:
+                _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
+            self._is_checkpoint_failing = True
         else:
+            self._is_checkpoint_failing = False
             self._checkpointed_index, self._checkpointed_reads = index, machine.disk_waits.reads
         self._checkpointed_s = time.monotonic()
         rest_s = (

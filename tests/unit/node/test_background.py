@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from raftos.node import background
 from raftos.node.background import Background
 from raftos.node.scan import Scanner
 from raftos.state.domains import kv
+from raftos.state.machine import CannotApply
 from tests.unit.api.harness import Api, run
 
 
@@ -121,5 +123,29 @@ def test_damaged_member_repeats_its_repair_check_without_a_write(tmp_path, monke
         for _ in range(10):
             await asyncio.wait_for(seen.get(), 10)
         await working.stop()
+
+    run(tmp_path, scenario)
+
+
+def test_failing_checkpoint_is_logged_once_until_one_succeeds(tmp_path, monkeypatch):
+    """On a full disk it is retried four times a second."""
+    warnings, outcomes = [], [True, True, False, True]
+
+    async def checkpoint(*_, **__):
+        if outcomes.pop(0):
+            raise CannotApply("the disk is full")
+
+    monkeypatch.setattr(background, "checkpoint", checkpoint)
+    monkeypatch.setattr(background, "CHECKPOINT_INTERVAL_S", 0)
+    monkeypatch.setattr(background, "MAX_CHECKPOINT_INTERVAL_S", 0)
+    monkeypatch.setattr(background, "_log", SimpleNamespace(warning=lambda text, **_: warnings.append(text)))
+
+    async def scenario(api):
+        working = Background(api.member, LoadSampler(), Scanner(api.member), {})
+        for expected in (1, 1, 1, 2):
+            await working._submit([kv.Put("a", b"1")])
+            api.machine.save()
+            await working._checkpoint()
+            assert len(warnings) == expected
 
     run(tmp_path, scenario)
