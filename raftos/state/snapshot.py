@@ -28,7 +28,7 @@ from raftos.state.digest import digest_of
 from raftos.state.erasure import erase_removed_words
 from raftos.state.integrity import find_damage
 from raftos.state.space import page_usage, require_room
-from raftos.state.storage import PACE_STEPS, connect_reader, is_damage
+from raftos.state.storage import PACE_STEPS, SCAN_CACHE_KIB, connect_reader, is_damage
 from raftos.state.tally import enabled_level
 
 _STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
@@ -86,7 +86,7 @@ def copy_state(
     """
     db_files.remove(target)
     try:
-        with closing(connect_reader(source, shared=pinned)) as state:
+        with closing(connect_reader(source, SCAN_CACHE_KIB, shared=pinned)) as state:
             size_bytes, unused_bytes = page_usage(state)
             require_room(target.parent, size_bytes - unused_bytes)
             state.set_progress_handler(pace, PACE_STEPS)

@@ -42,7 +42,7 @@ PACE_STEPS = 50_000
 work.
 """
 SCAN_CACHE_KIB = 256
-"""The size in KiB of SQLite's page cache for an integrity scan, which reads each page about once."""
+"""The size in KiB of SQLite's page cache for an integrity scan or a copy, which read each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
 READER_WAITS, READER_WAIT_S = 100, 0.005
