@@ -16,6 +16,7 @@ from pathlib import Path
 from bench.files.contents import timed
 from bench.harness.figures import Row, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
+from bench.steady import wait_until_quiet
 from tests.compat.releases import RELEASED, Installation, build
 
 ROUNDS, ROUND_S = 16, 2.0
@@ -49,16 +50,21 @@ def restart_s(cluster: Raftos) -> float:
 
 
 def restart_under_load_s(cluster: Raftos) -> float:
-    """The time until a follower is ready that was killed during writes on many keys."""
-    number = str(cluster.nodes()[1].number)
-    with ThreadPoolExecutor() as threads:
-        writing = threads.submit(cluster.load, "put", 256, 2 * ROUND_S, keys=100_000)
-        time.sleep(1.5 * ROUND_S)
-        cluster.cli("dev", "kill", number)
-        writing.result()
-    took_s = timed(partial(cluster.cli, "dev", "restart", number, "--timeout", "60"))
-    cluster.settle()
-    return took_s
+    """The mean time until a follower is ready that was killed during writes on many keys.
+
+    Both take a turn, since the lower id dials. A snapshot that the writes caused ends before the next turn.
+    """
+    total_s = 0.0
+    for number in [str(node.number) for node in cluster.nodes()[1:]]:
+        with ThreadPoolExecutor() as threads:
+            writing = threads.submit(cluster.load, "put", 256, 2 * ROUND_S, keys=100_000)
+            time.sleep(1.5 * ROUND_S)
+            cluster.cli("dev", "kill", number)
+            writing.result()
+        total_s += timed(partial(cluster.cli, "dev", "restart", number, "--timeout", "60"))
+        cluster.settle()
+        wait_until_quiet(cluster)
+    return total_s / 2
 
 
 def job_start_s(cluster: Raftos, *, is_cold: bool) -> float:
