@@ -35,6 +35,7 @@ def test_agent_restarts_while_its_member_responds_slowly(site):
         line = exchange.line(listener, lambda: made_in(namespace, socket.socket), ("10.77.0.1", 4001))
         site.power_off("n1")
         site.start("n1", "--advertise", "10.77.0.1:5001")
+        site.wait("n1 leads again", lambda status: status["leader"])
         site.add_agent(endpoint.replace("4001", "5001"))
         task = start_task(site, "a1")
         line.back.delay_s = 0.6

@@ -18,6 +18,7 @@ from typing import IO, Any
 import psutil
 import pytest
 
+from raftos.agent.teardown import stop_tasks
 from raftos_cli.common.base import DEFAULT_TIMEOUT_S
 
 pytestmark = pytest.mark.timeout(120)
@@ -83,6 +84,8 @@ class Terminal:
 def clean_up(terminal: Terminal) -> None:
     for process in terminal.daemons():
         process.kill()
+    for agent in terminal.home.glob("dev/data/*/data/agent"):  # A service with a volume has no lease to lose.
+        stop_tasks(agent.parent)
 
 
 @pytest.fixture(scope="module")
