@@ -44,4 +44,10 @@ NAMED_SEEDS = (
         5,
         "a journal whose sync had failed was asked to remove what a snapshot has",
     ),
+    NamedSeed(
+        "two crashes during saves",
+        524212955,
+        1,
+        "the second commit fitted into what the first had left, and the simulation could not cut it",
+    ),
 )
