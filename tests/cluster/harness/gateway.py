@@ -28,8 +28,15 @@ def needs(*programs):
     return pytest.mark.skipif(bool(missing) and "CI" not in os.environ, reason=f"needs {missing}")
 
 
+_given = set()
+
+
 def free_port():
-    return pick_ports(["port"])["port"]
+    """A new even port, so that it collides with no port or pair that an earlier caller has yet to bind."""
+    while (port := pick_ports(["port"])["port"]) % 2 or port in _given:
+        pass
+    _given.add(port)
+    return port
 
 
 def is_listening(port):
