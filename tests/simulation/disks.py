@@ -96,7 +96,9 @@ class Disks:
 
     def stop_process(self, node: Node) -> None:
         """Simulate a process kill: a write in flight may reach the page cache, but is not synced."""
-        if node.writing is not None and not node.failed and self._time.random.random() < 0.7:
+        if node.failed:
+            node.storage.drop_clean_pages()
+        elif node.writing is not None and self._time.random.random() < 0.7:
             with node.storage.without_power():
                 node.journal.writer.write(node.writing)
 

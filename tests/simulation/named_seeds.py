@@ -50,4 +50,10 @@ NAMED_SEEDS = (
         1,
         "the second commit fitted into what the first had left, and the simulation could not cut it",
     ),
+    NamedSeed(
+        "a kill just after a failed sync",
+        1380963033,
+        3,
+        "the simulated disk showed the next process a record that was only in the page cache",
+    ),
 )

@@ -68,6 +68,11 @@ class SimulatedStorage:
         for file in self._files.values():
             file.data = bytearray(file.durable)
 
+    def drop_clean_pages(self) -> None:
+        """Forget what a failed fsync left in the page cache, as `FileStorage` does when it opens a file."""
+        for file in set(self._files.values()) - {file for file, _, _ in self._unsynced}:
+            file.data = bytearray(file.durable)
+
     @contextmanager
     def without_power(self) -> Iterator[None]:
         """Ignore syncs during the block, as if the host stopped before they completed."""
