@@ -8,7 +8,7 @@ import random
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from zlib import crc32
 
@@ -456,6 +456,17 @@ def test_files_survive_a_restart(tmp_path: Path) -> None:
     second = FileStorage(tmp_path / "journal")
     assert open_journal(second, cache_bytes=0).entries(1) == expected
     second.close()
+
+
+def test_restart_reads_the_disk_instead_of_what_a_failed_sync_left_in_the_cache(tmp_path, monkeypatch):
+    def drop_pages(descriptor, *arguments):
+        assert arguments == (0, 0, os.POSIX_FADV_DONTNEED)
+        os.pwrite(descriptor, b"stored", 0)
+
+    (tmp_path / "segment").write_bytes(b"cached")
+    monkeypatch.setattr(os, "posix_fadvise", drop_pages)
+    with closing(FileStorage(tmp_path)) as storage:
+        assert storage.read("segment", 0, 6) == b"stored"
 
 
 def test_synced_hard_state_excludes_changes_after_take() -> None:
