@@ -51,14 +51,18 @@ class StateWriter:
         *,
         disk_waits: DiskWaits,
     ) -> None:
-        """`previous` is an idle writer of the same saved state, whose request ids need not be read again."""
+        """`previous` is an idle writer of the same saved state.
+
+        Both share its request ids, since a copy would take up to 20 MiB for each batch. So `previous` may
+        write again only if this writer has failed, which takes back the ids that it added.
+        """
         self._db = db
         self._on_error = on_error
         noted: list[int] = []
         db.create_function("noted", 1, noted.append)
         self.applied = self.saved = Position(*db.execute(_LOAD).fetchone())
         self._rows = RowBuffer()
-        known = previous.requests.known.copy() if previous else None
+        known = previous.requests.known if previous else None
         self.tallies = Tallies(db, declared)
         self.requests: DedupTable = DedupTable(
             db, self._rows, self.tallies, self.saved.horizon_ms, max_requests, known

@@ -17,7 +17,7 @@ from raftos.member.member import Member
 from raftos.member.policy.etcd import check_lease
 from raftos.node.checkpoints import checkpoint
 from raftos.rpc.base import Identity
-from raftos.state import dedup, disk_waits
+from raftos.state import dedup, disk_waits, storage
 from raftos.state.background_apply import BackgroundApply
 from raftos.state.digest import digest_of
 from raftos.state.domain import MAX_LOOP_ROWS
@@ -176,6 +176,41 @@ def test_requests_are_remembered_across_the_thread_without_reading_them_again(fe
         second, _ = apply_on_thread(feeder, bulk)
     assert feeder.apply(earlier, bulk) == first + second
     feeder.machine.check()
+
+
+def test_thread_does_not_copy_the_request_ids(feeder):
+    enabled(feeder.machine)
+    as_member(feeder)
+    feeder.ok(ARRAY)
+    known = feeder.machine._writer.requests.known
+    apply_on_thread(feeder, entry(feeder, *[ARRAY] * 4))
+    assert feeder.machine._writer.requests.known is known
+
+
+@pytest.mark.parametrize("failing", ["tasks", "machine"], ids=["while it applies", "while it saves"])
+def test_failed_thread_leaves_the_request_ids_as_they_were(feeders, monkeypatch, failing):
+    def connect(path, real=storage.connect):
+        (db := real(path)).execute("PRAGMA temp.max_page_count = 8")
+        db.execute("CREATE TEMP TABLE small (content)")
+        db.execute(
+            f"CREATE TEMP TRIGGER fill BEFORE {'INSERT' if failing == 'tasks' else 'UPDATE'} ON {failing} "  # noqa: S608
+            "BEGIN INSERT INTO small VALUES (zeroblob(1000000)); END"
+        )
+        return db
+
+    feeder, other = feeders(), feeders()
+    earlier, *batch = (entry(feeder, *each) for each in ([ARRAY], [kv.Put("key", b"")], [ARRAY] * 4))
+    for each in (feeder, other):
+        enabled(each.machine)
+        each.apply(earlier)
+    as_member(feeder)
+    monkeypatch.setattr(storage, "connect", connect)
+    with pytest.raises(storage.CannotApply, match="full"):
+        apply_on_thread(feeder, *batch)
+    monkeypatch.undo()
+    feeder.machine.check()
+    assert apply_on_thread(feeder, *batch, earlier)[0] == other.apply(*batch, earlier)
+    assert feeder.machine.state_hash == other.machine.state_hash
 
 
 def test_ordinary_entries_stay_on_the_loop_and_leave_few_rows_unsaved(feeder):
