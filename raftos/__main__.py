@@ -9,7 +9,7 @@ import gc
 import os
 import sys
 
-from raftos.common.system import describe_missing_module, limit_malloc_arenas
+from raftos.common.system import describe_missing_module, limit_malloc_arenas, map_large_blocks
 
 
 def main() -> int:
@@ -27,6 +27,7 @@ def main() -> int:
         # structlog imports rich if it can, for tracebacks that the daemon never prints. That costs 5 MiB.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
         limit_malloc_arenas()
+        map_large_blocks()
         gc.disable()  # Imports create almost no garbage, so collecting during them only slows startup.
         from raftos.node.main import main as run
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-M_ARENA_MAX = -8
+from raftos.common.limits import CHUNK_BYTES
+
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
 SYNC_FILE_RANGE_WRITE, SYNC_FILE_RANGE_WAIT_AFTER = 2, 4
 TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"
 
@@ -39,11 +41,26 @@ def has_trust_store() -> bool:
 
 def limit_malloc_arenas() -> None:
     """Stop glibc from keeping freed memory for each thread. Programs that this one starts are unaffected."""
-    if not os.environ.get("MALLOC_ARENA_MAX") and "arena_max" not in os.environ.get("GLIBC_TUNABLES", ""):
+    _tune_malloc(M_ARENA_MAX, 1, "MALLOC_ARENA_MAX", "arena_max")
+
+
+def map_large_blocks() -> None:
+    """Have glibc return freed blocks to the kernel if they are larger than a file's chunk.
+
+    By default it raises both thresholds whenever such a block is freed. Each resize of the dictionary of
+    request ids can then leave a hole of 20 MiB in the heap.
+    """
+    _tune_malloc(M_MMAP_THRESHOLD, CHUNK_BYTES * 9 // 8, "MALLOC_MMAP_THRESHOLD_", "mmap_threshold")
+    _tune_malloc(M_TRIM_THRESHOLD, 4 * CHUNK_BYTES, "MALLOC_TRIM_THRESHOLD_", "trim_threshold")
+
+
+def _tune_malloc(parameter: int, value: int, variable: str, tunable: str) -> None:
+    """Set a parameter, unless the operator has set it."""
+    if not os.environ.get(variable) and tunable not in os.environ.get("GLIBC_TUNABLES", ""):
         with suppress(ImportError, OSError, AttributeError):  # No ctypes, a static build, or no glibc.
             import ctypes
 
-            ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
+            ctypes.CDLL(None).mallopt(parameter, value)
 
 
 def start_writeback(descriptor: int, offset: int = 0, size_bytes: int = 0) -> None:

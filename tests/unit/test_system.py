@@ -93,6 +93,33 @@ def test_daemon_has_one_arena_unless_the_operator_chose_more(variables, arenas):
     assert done.stderr.count(b"Arena ") == arenas
 
 
+ALLOCATE_AGAIN = """
+import ctypes, sys, types
+def serve():
+    libc = ctypes.CDLL(None)
+    libc.malloc.restype = libc.sbrk.restype = ctypes.c_void_p
+    for size_mib in (20, 4):
+        libc.free(ctypes.c_void_p(libc.malloc(size_mib << 20)))
+        print("heap" if libc.malloc(size_mib << 20) < libc.sbrk(0) else "mapped")
+sys.modules["raftos.node.main"] = types.SimpleNamespace(main=serve)
+from raftos.__main__ import main
+main()
+"""
+
+
+@pytest.mark.parametrize(
+    ("variables", "places"),
+    [
+        ({}, "mapped heap"),
+        ({"MALLOC_MMAP_THRESHOLD_": "30000000"}, "heap heap"),
+        ({"GLIBC_TUNABLES": "glibc.malloc.mmap_threshold=1000000"}, "mapped mapped"),
+    ],
+)
+def test_daemon_keeps_blocks_larger_than_a_chunk_out_of_its_heap(variables, places):
+    output = subprocess.check_output([sys.executable, "-c", ALLOCATE_AGAIN], env=variables, text=True)
+    assert output.split() == places.split()
+
+
 def test_arena_limit_needs_neither_glibc_nor_ctypes_and_is_not_inherited(monkeypatch):
     monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
     monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
