@@ -69,7 +69,7 @@ def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[R
     what = f"writes on {KEYS:,} keys, {IN_FLIGHT} in flight, for {seconds:.0f} s, against etcd"
     yield Row(what, warm.ops_per_s, "/s", etcd.ops_per_s, 0.85,
               note=f"p99 {warm.p99_ms:.0f} and {etcd.p99_ms:.0f} ms")  # fmt: skip
-    yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.5)
+    yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.7)
     yield Row("their worst second, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.15,
               note=f"etcd {etcd.worst_per_s / etcd.ops_per_s:.2f}")  # fmt: skip
     yield Row("all members' disk writes for one of them", median(disk_bytes) / 1000, "kB", at_most=True)
