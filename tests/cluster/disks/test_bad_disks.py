@@ -10,9 +10,8 @@ from __future__ import annotations
 import errno
 import json
 import re
-import shutil
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -203,10 +202,7 @@ def folder_of(arena: Arena, member: Member) -> Path:
 
 
 def reports_full_disk(cluster: Cluster, member: Member) -> bool:
-    # The member may have freed space since the disk was filled, by truncating its write-ahead log.
-    filler = cluster.dev.home(member).data / "filler"
-    with suppress(OSError), filler.open("ab") as file:
-        file.write(bytes(shutil.disk_usage(filler.parent).free))
+    fill(cluster.dev.home(member).data / "filler")
     answer = cluster.ask(member, "/readyz")
     return answer is not None and answer.status == 503 and tells_of_full_disk(answer.body.decode())
 

@@ -39,8 +39,12 @@ def tight(idle: Cluster) -> Iterator[Member]:
 
 def fill_disk(cluster: Cluster, member: Member) -> None:
     """Fill the member's disk, and wait until the member reports that."""
-    fill(cluster.dev.home(member).data / "filler")
-    wait_until(f"{member.name} says that its disk is full", lambda: reports_full_disk(cluster, member))
+
+    def is_reported() -> bool:
+        fill(cluster.dev.home(member).data / "filler")
+        return reports_full_disk(cluster, member)
+
+    wait_until(f"{member.name} says that its disk is full", is_reported)
 
 
 def reports_full_disk(cluster: Cluster, member: Member) -> bool:

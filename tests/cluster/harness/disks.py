@@ -78,11 +78,14 @@ def remount(folder: Path, options: str) -> None:
 
 
 def fill(file: Path, *, spare_bytes: int = 0) -> None:
-    """Create a file that fills its filesystem, except for `spare_bytes`."""
+    """Create or extend a file so that it fills its filesystem, except for `spare_bytes`.
+
+    Repeat it while a member runs, which frees space by truncating its write-ahead log.
+    """
     file.touch(mode=0o600)
     free_bytes = shutil.disk_usage(file.parent).free
-    with suppress(OSError):  # The last page may not fit, and then the disk is full anyway.
-        file.write_bytes(bytes(max(0, free_bytes - spare_bytes)))
+    with suppress(OSError), file.open("ab") as filler:  # The last page may not fit.
+        filler.write(bytes(max(0, free_bytes - spare_bytes)))
 
 
 def tells_of_full_disk(sentence: str) -> bool:
