@@ -48,6 +48,13 @@ LEVEL_7_COMMANDS = (
     "chat archive room",
     "chat reopen room",
 )
+KEPT_TASK, KEPT_OUTPUT = "kept-output", "stored"
+LEVEL_8_COMMANDS = (
+    "token create --role user --name expiring --ttl 36500d",
+    "fs set /docs --quota 1GB",
+    "task defaults --keep-logs --preemptible",
+    f"task submit --name {KEPT_TASK} --wait -- echo {KEPT_OUTPUT}",
+)
 SECRET_NAME, SECRET_VALUE = "db/password", "a test secret"
 
 
@@ -94,6 +101,9 @@ def write(release, home):
     if has_level_5:
         cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
         for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6 + LEVEL_7_COMMANDS * has_level_7:
+            cli(line)
+    if json.loads(Api(home).get("/v1/status")).get("level", 0) >= 8:
+        for line in LEVEL_8_COMMANDS:
             cli(line)
     cli("dev kill 3")
     for line in (

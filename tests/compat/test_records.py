@@ -1,6 +1,7 @@
 """This version against the record of each release (`record.py`)."""
 
 import json
+import shutil
 import sqlite3
 from contextlib import closing, contextmanager
 
@@ -84,6 +85,20 @@ def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
 def schema_in(folder):
     with closing(sqlite3.connect(db_files.current_file(folder))) as db:
         return sorted(" ".join(sql.split()) for (sql,) in db.execute("SELECT sql FROM sqlite_schema") if sql)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "commit",
+    [each for each in RECORDED if stored_data.KEPT_TASK in (RECORDS / each / "expected.json").read_text()],
+)
+def test_kept_output_is_read_without_the_nodes_copy(home):
+    folders = list(home.glob("dev/data/*/data/agent/output"))
+    assert folders
+    for folder in folders:
+        shutil.rmtree(folder)
+    with started(home, "dev", "start"):
+        assert CURRENT.cli("logs", stored_data.KEPT_TASK, home=home) == f"{stored_data.KEPT_OUTPUT}\n"
 
 
 @each_release
