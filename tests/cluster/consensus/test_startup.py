@@ -224,6 +224,7 @@ def test_existing_member_reports_a_full_disk(used: Used, tmp_path: Path) -> None
         if used.cluster.is_running(used.member):
             used.cluster.wait_ready()
         else:
+            used.cluster.forgive("raftos: cannot open the state")
             used.cluster.start()
         used.has_everything()
         used.cluster.kill(used.member)
