@@ -106,6 +106,7 @@ class Host:
     def fail_disk(self):
         # Another program's fsync stores the names of new files, but not their contents.
         self.run(
+            "findmnt -no SOURCE -T /var/lib | grep -q ^/dev/loop; "  # Never shut down a real disk.
             "dd if=/dev/zero of=/var/log/other count=1 conv=fsync status=none; xfs_io -xc shutdown /var/lib"
         )
 
