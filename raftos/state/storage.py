@@ -44,6 +44,7 @@ work.
 SCAN_CACHE_KIB = 256
 """The size in KiB of SQLite's page cache for an integrity scan or a copy, which read each page about once."""
 WAL_KEEP_BYTES = 128 * 1024 * 1024
+FULL_DISK_BYTES = 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
 READER_WAITS, READER_WAIT_S = 100, 0.005
 """The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
@@ -185,11 +186,20 @@ def as_startup_errors(path: Path) -> Iterator[None]:
             raise _damaged(path, error) from error
         raise StartupError(
             f"cannot open the state in {path}: {error}; check the disk and its permissions"
+            + _full_disk_hint(path)
         ) from error
     # A ValueError, TypeError or LookupError means that the database has a row or schema that no raftos
     # version writes.
     except (ValueError, TypeError, LookupError) as error:
         raise _damaged(path, error) from error
+
+
+def _full_disk_hint(path: Path) -> str:
+    """SQLite reports only an I/O error if it has no space for the WAL index."""
+    with suppress(OSError):
+        if shutil.disk_usage(path).free < FULL_DISK_BYTES:
+            return " (the disk is full: free some space, and start again)"
+    return ""
 
 
 def _damaged(path: Path, error: Exception) -> StateDamaged:

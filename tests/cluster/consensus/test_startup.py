@@ -235,6 +235,7 @@ def reports_failure(used: Used) -> bool:
     if not used.cluster.is_running(used.member):
         last = used.cluster.log(used.member).splitlines()[-1]
         assert last.startswith("raftos: "), last
+        assert "disk is full" in last or "No space left" in last, last
         return True
     answer = used.cluster.ask(used.member, "/readyz")
     return answer is not None and answer.status == 503 and b"full" in answer.body

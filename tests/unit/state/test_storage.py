@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
@@ -75,6 +76,15 @@ def test_unusable_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "state").write_text("")
     with pytest.raises(StartupError, match="check the disk and its permissions"):
         Machine(tmp_path / "state")
+
+
+@pytest.mark.parametrize(("free", "named"), [(0, True), (8_192, True), (1 << 30, False)])
+def test_startup_error_names_a_full_disk(tmp_path, monkeypatch, free, named):
+    usage = shutil.disk_usage(tmp_path)._replace(free=free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
+    with pytest.raises(StartupError) as raised, storage.as_startup_errors(tmp_path):
+        raise sqlite3.OperationalError("disk I/O error")
+    assert ("the disk is full" in str(raised.value)) == named
 
 
 def test_damaged_page_raises_cannot_apply_not_a_fault(feeder: Feeder) -> None:
