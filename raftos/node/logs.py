@@ -38,7 +38,7 @@ def configure_logs(level: str, member: str) -> None:
     structlog.configure(
         processors=[structlog.contextvars.merge_contextvars, *_SHARED, *last],
         wrapper_class=structlog.make_filtering_bound_logger(number),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.WriteLoggerFactory(sys.stderr),
     )
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(
