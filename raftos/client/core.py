@@ -65,7 +65,16 @@ class Closable(Protocol):
 class Core:
     """One client's connection to the cluster. It is bound to the event loop of its first use."""
 
-    def __init__(self, target: Target, *, timeout_s: float, attempt_timeout_s: float) -> None:
+    def __init__(
+        self,
+        target: Target,
+        *,
+        timeout_s: float,
+        attempt_timeout_s: float,
+        on_members: Callable[[], None] | None = None,
+    ) -> None:
+        """`on_members` is called when the members may have changed. New ones are in the pool by then."""
+        self._notify_members = on_members
         self._create_copy = partial(Core, target, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s)
         self._is_deadline = timeout_s is not DEFAULT_TIMEOUT_S
         if timeout_s < SHORTEST_TIMEOUT_S or attempt_timeout_s <= 0:
@@ -261,7 +270,9 @@ class Core:
     def _on_members(self, answering: str, members: list[str]) -> None:
         """Add the reported members to the pool, and save them in the context for later clients."""
         self._pool.add_members(members)
-        if tuple(members) != self._target.members or answering != self._target.endpoints[0]:
+        if self._notify_members:
+            self._notify_members()
+        elif tuple(members) != self._target.members or answering != self._target.endpoints[0]:
             self._update_context(lambda context: context.following(answering, members))
 
     def _update_context(self, change: Callable[[Context], Context]) -> None:
@@ -285,7 +296,8 @@ class Core:
             raise InvalidInput("this client belongs to another event loop; open one for each loop")
         self._loop = asyncio.get_running_loop()
         # Endpoints that were given explicitly are not updated from the membership.
-        on_members = self._on_members if self._target.context and self._target.cluster else None
+        follows = self._notify_members or (self._target.context and self._target.cluster)
+        on_members = self._on_members if follows else None
         self._pool = Pool(self._target.endpoints, self._target.token, self.trust, on_members)
         self._default_batcher = self._batcher(self._attempt_timeout_at)
         self._stale_batcher = self._batcher(self._attempt_timeout_at)

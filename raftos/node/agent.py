@@ -35,7 +35,7 @@ from raftos.node.local_agent import HEARTBEAT_TIMEOUT_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus
 
 REFRESH_MEMBERS_S = 30.0
-"""How often the agent refreshes its list of members."""
+"""How often the agent refreshes its list of members, unless a response shows a change earlier."""
 
 _log = structlog.get_logger(__name__)
 
@@ -52,7 +52,10 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     # Shuffle the endpoints, so that agents spread over the members.
     endpoints = tuple(random.sample(config.endpoints, len(config.endpoints)))
     access = Target(endpoints, config.token, authority=config.authority)
-    core = Core(access, timeout_s=HEARTBEAT_TIMEOUT_S, attempt_timeout_s=HEARTBEAT_TIMEOUT_S)
+    changed = asyncio.Event()
+    core = Core(
+        access, timeout_s=HEARTBEAT_TIMEOUT_S, attempt_timeout_s=HEARTBEAT_TIMEOUT_S, on_members=changed.set
+    )
     data, probe = Path(config.data_dir), LoadSampler()
     lock = lock_directory(data, f"another agent uses {data}; stop it first, or choose another directory")
     effective = apply_overrides(config)
@@ -64,7 +67,7 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     probe.count_tasks = lambda: agent.running
     jobs = Jobs()
     jobs.start("agent", agent.run, retry_s=RETRY_S)
-    jobs.start("member list", lambda: _follow_members(core, config, file))
+    jobs.start("member list", lambda: _follow_members(core, config, file, changed))
     jobs.every(SAMPLE_INTERVAL_S, "load sampling", probe.sample)
     _log.info("serving tasks", cluster=config.cluster)
     try:
@@ -121,10 +124,11 @@ async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
         _log.warning("exiting before the drain has finished", tasks=agent.running)
 
 
-async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
+async def _follow_members(core: Core, config: AgentConfig, file: Path, changed: asyncio.Event) -> None:
     """Track the members' endpoints and the cluster's CA certificates, and save them for the next start."""
     known, given, saved = set(config.endpoints), config.endpoints, None
     while True:
+        changed.clear()
         with suppress(RaftosError):
             status = await core.ask(STATUS, ShowStatus())
             members = {node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint}
@@ -142,4 +146,7 @@ async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
             folder, endpoints = Path(config.data_dir, "agent"), [*given, *sorted(found)]
             if found != saved and await asyncio.to_thread(save_endpoints, folder, endpoints):
                 saved = found
-        await asyncio.sleep(REFRESH_MEMBERS_S)
+        await asyncio.sleep(RETRY_S)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REFRESH_MEMBERS_S):
+                await changed.wait()

@@ -130,6 +130,24 @@ def test_hosts_reboot_with_new_addresses_one_after_another(site, prefix):
         site.check_work(name, address)
 
 
+def test_agent_learns_a_new_address_without_its_periodic_refresh(site, monkeypatch):
+    """A script can move all members between two refreshes."""
+    endpoint = site.create()
+    (site.folder / "sitecustomize.py").write_text(
+        "import raftos.node.agent\nraftos.node.agent.REFRESH_MEMBERS_S *= 100\n"
+    )
+    with monkeypatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(site.folder))
+        site.add_agent(endpoint)
+    site.power_off("n3")
+    site.set_address("n3", "10.77.0.13")
+    site.start("n3")
+    site.wait_for_address("n3", "10.77.0.13")
+    for name in ("member.json", "data/agent/endpoints.json"):
+        saved = site.folder / "a1/member" / name
+        wait_until(f"{name} has the address", lambda file=saved: "10.77.0.13" in file.read_text(), 30)
+
+
 def test_running_member_follows_its_host_and_rejoins_there(site):
     site.create()
     site.power_off("n1")
