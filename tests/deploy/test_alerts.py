@@ -226,6 +226,12 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     shell.ok("service", "run", "idle", "--wait", "--", "sleep", "200")
     expect(url, "raftos_service_healthy_instances", 1)
     shell.ok("trigger", "add", "yearly", "--cron", "@yearly", "--", "true")
+    expect(url, "absent(ALERTS)")
+    # A warning has a series only while it is active.
+    expiring = shell.ok("token", "create", "--role", "admin", "--ttl", "1d").strip()
+    shell.ok("login", shell.cluster.members[0].endpoint, "--token", expiring, home=shell.home / "other")
+    shell.ok("trigger", "add", "owned", "--cron", "@yearly", "--", "true", home=shell.home / "other")
+    shell.ok("quota", "set", "agents.known", "4")
     for rule in rules():
         selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
         assert selectors
@@ -234,7 +240,9 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     for panel in json.loads((DEPLOY / "grafana" / "raftos.json").read_text())["panels"]:
         for target in panel["targets"]:
             expect(url, target["expr"].replace("$job", "raftos").replace("$__rate_interval", "1m"))
-    expect(url, "absent(ALERTS)")
+    warnings = "RaftosTokenExpiring|RaftosQuotaLow"
+    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 2)
+    expect(url, f'absent(ALERTS{{alertname!~"{warnings}"}})')
     for command, alert in (
         (("kill", "4"), 'alertname="RaftosAgentDown", node="n4"'),
         (("kill", "1"), 'alertname="RaftosDown"'),
