@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 import structlog
 
+from raftos.chunks.content import Full
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.common.background import Jobs
 from raftos.errors import RaftosError
@@ -368,7 +369,7 @@ class RepairWorker:
         return lacking | {chunk.hash for chunk, fetched in zip(large, found, strict=True) if not fetched}
 
     async def _fetch_large(self, group: int, chunk: files.StoredChunk) -> bool:
-        if not self._store.has_room_for_repair():
+        if not self._store.has_room_for_repair(chunk.size_bytes):
             return False
         async with self._store.from_members.buffer() as buffer:
             try:
@@ -397,7 +398,10 @@ class RepairWorker:
                     found = await self._peers.read_small(member, batch)
                 except RaftosError:
                     break
-                await self._store.keep_small(found)
+                try:
+                    await self._store.keep_small(found)
+                except Full:
+                    return set(missing)
                 for name, _ in found:
                     del missing[name]
                 for name in batch:

@@ -126,12 +126,12 @@ class Store:
     def is_cold_offline(self) -> bool:
         return self.tiered is not None and self.tiered.cold.hides_chunks
 
-    def has_room_for_repair(self) -> bool:
-        """Whether repair may store chunks: there is free space, and enough remains for new writes.
+    def has_room_for_repair(self, size_bytes: int = CHUNK_BYTES) -> bool:
+        """Whether repair may store a chunk: it fits, and enough remains for new writes.
 
         While the cold tier's disk is offline, replacements for its chunks must not fill the hot tier.
         """
-        return self.disk.free_bytes() > 0 and not (
+        return self.disk.free_bytes() >= size_bytes and not (
             self.tiered and self.is_cold_offline and self.tiered.is_above(DEMOTE_ABOVE)
         )
 

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from raftos.chunks.disk import Disk
 from raftos.client.http.pool import Request
 from raftos.errors import Busy, Conflict, NotReady
 from raftos.files import repair
@@ -120,6 +121,29 @@ def test_lost_chunk_fails_the_check_but_keeps_no_member_unready():
             cluster.boot(late)
             await cluster.until("it is ready", lambda: is_ready(cluster, late), limit_s=10)
             assert ("replicas", late.name) in await blockers(client)
+
+    simulate(scenario)
+
+
+@slow
+@pytest.mark.parametrize("free_bytes", [0, 1_000])
+@pytest.mark.parametrize("size_bytes", [20_000, LARGE_BYTES])
+def test_full_disk_fails_the_check_but_keeps_no_member_unready(size_bytes, free_bytes):
+    async def scenario(cluster):
+        late = cluster.followers()[0]
+        async with cluster.client(cluster.leader()) as client:
+            await store(cluster, client, "/old")
+            cluster.kill(late)
+            await client.files.put("/new", cluster.random.randbytes(size_bytes))
+            await asyncio.sleep(3)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(Disk, "free_bytes", lambda _: free_bytes)
+                cluster.boot(late)
+                await asyncio.sleep(3)
+                await cluster.until("it is ready", lambda: is_ready(cluster, late), limit_s=10)
+                assert ("replicas", late.name) in await blockers(client)
+            await until_clear(cluster, client)
+            assert (await client.files.fsck(deep=True)).clean
 
     simulate(scenario)
 
