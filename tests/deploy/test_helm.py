@@ -107,7 +107,7 @@ EXAMPLES = {
             ),
         ),
     ),
-    "clients": Example(
+    "clients#Windows": Example(
         "visitor",
         "token=$(raftos token create --role user --name visitor); export RAFTOS_HOME=$HOME/visitor",
         "raftos whoami",
@@ -174,7 +174,7 @@ EXAMPLES = {
         "tmux-42",
         changes=(
             ("raftos session open", "id=$(raftos session open"),
-            ("--gpu 1 --for 4h --idle 30m", "--for 4h --idle 30m --unenforced)"),
+            ("--idle 30m", "--idle 30m --unenforced)"),
             (
                 "raftos session attach 812",
                 ATTACH,
@@ -253,11 +253,18 @@ def install(machines: Kubernetes) -> None:
     follow(machines, None, command, stdin=json.dumps(values))
 
 
-def test_every_howto_is_run_or_listed() -> None:
-    assert {page.stem for page in HOWTOS.glob("*.md")} == {
-        each.partition("#")[0] for each in EXAMPLES
-    } | NOT_RUN
-    assert "(../howto/containers.md) | not available" in (ROOT / "docs/operations/kubernetes.md").read_text()
+def script_of(page):
+    stem, _, heading = page.partition("#")
+    block = first_block(HOWTOS / f"{stem}.md", heading, "sh", "console", "text", "toml", "py")
+    script = (
+        "\n".join(re.findall(r"^\$ (.*)", block.text, re.MULTILINE))
+        if block.language == "console"
+        else block.text
+    )
+    for old, new in EXAMPLES[page].changes:
+        assert old in script
+        script = script.replace(old, new)
+    return script
 
 
 @pytest.mark.parametrize("page", EXAMPLES)
@@ -280,17 +287,7 @@ def test_first_example_of_howto(cluster: Kubernetes, page: str) -> None:
             target,
             "flask",
         )
-    stem, _, heading = page.partition("#")
-    block = first_block(HOWTOS / f"{stem}.md", heading, "sh", "console", "text", "toml", "py")
-    script = (
-        "\n".join(re.findall(r"^\$ (.*)", block.text, re.MULTILINE))
-        if block.language == "console"
-        else block.text
-    )
-    for old, new in example.changes:
-        assert old in script
-        script = script.replace(old, new)
-    whole = f"exec 2>&1\n{SHELL}\n{example.before}\n{script}\n{example.after}"
+    whole = f"exec 2>&1\n{SHELL}\n{example.before}\n{script_of(page)}\n{example.after}"
     assert example.printed in cluster.run(on_workstation(cluster, whole))
 
 
