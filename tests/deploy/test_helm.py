@@ -125,6 +125,7 @@ EXAMPLES = {
         "raftos token ca > ca.pem",
         changes=(
             ("raftos dev start --etcd --detach", "curl -sS --cacert ca.pem https://127.0.0.1:8379/version"),
+            ("raftos user put", "echo a-first-password | raftos user put"),
         ),
     ),
     "files": Example("first draft"),

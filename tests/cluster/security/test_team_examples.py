@@ -53,12 +53,12 @@ BEFORE = {
 EDITS = {
     r"^(raftos (chat follow|kv watch|logs -f|events -f).*)": r"timeout 5 \1 || test $? = 124",
     r"^raftos dashboard$": "timeout 5 raftos dashboard --print | grep http",
-    r"^(raftos session open .*) --memory 8GiB --gpu 1(.*)": r"id=$(\1\2)",
+    r"^(raftos session open .*)": r"id=$(\1)",
     r"^raftos session attach 812": "raftos session exec 812 -- true",
     r"\b812\b": "$id",
     r"^raftos (ledger (account create|transfer) mint)": r"RAFTOS_HOME=../db1/home raftos \1",
 }
-"""For commands that never end, or need a browser, a terminal, a GPU or an admin."""
+"""For commands that never end, or need a browser, a terminal or an admin."""
 
 
 @pytest.fixture(scope="module")
