@@ -6,6 +6,7 @@ As in the manual's recipe, the member runs no tasks and the agents run as root. 
 import json
 import os
 import random
+import re
 import shutil
 import struct
 import subprocess
@@ -168,6 +169,8 @@ class Team:
         status = self.admin.status()
         for kind in ("alarms", "warnings"):
             for each in getattr(status, kind):
+                if each.alarm == "SLOW_DISK" and int(re.search(r"(\d+) ms", each.message)[1]) >= DAY_S * 1000:
+                    continue  # The clocks were advanced during a sync.
                 self.report[kind][each.alarm].append((self.day, each.message))
         if self.day % 5 == 0:
             roots = {name: self.folder / name for name in ("home", "resident", "backups")}
