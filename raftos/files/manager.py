@@ -87,7 +87,7 @@ class Files:
         self.store = Store(folder, floor_bytes, cold, self._on_damage)
         tiered = self.store.tiered
         self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
-        is_empty = self.store.disk.is_empty()
+        is_empty = self.store.is_empty
         spared_s = spared_until(folder / "owner.json", member.config.cluster_id, own_id, is_empty=is_empty)
         self.groups = Groups(member, self._on_event, self._on_events_missed)
         self.peers = Peers(own_id, self.store, self.groups, access, member.roster)
@@ -290,6 +290,7 @@ class Files:
             unchecked=list(self.repair.unchecked) if self._is_current else self.repair.held,
             failed=self.repair.failed,
             spared_until_s=self.gc.spared_until_s if self.gc.is_sparing else 0.0,
+            is_empty=self.store.is_empty,
         )
 
     # RPCs for clients.

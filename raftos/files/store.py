@@ -106,6 +106,8 @@ class Store:
         self._folder = folder
         self.tiered = TieredDisk(folder, buffers, floor_bytes, cold) if cold and cold.is_in_use else None
         self.disk = self.tiered or Disk(folder, buffers, floor_bytes)
+        self.is_empty = self.disk.is_empty()
+        """Whether it has had no chunk since it was opened."""
         self.on_client_read: Callable[[bytes], None] = lambda _name: None
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
         self.is_closed = False
@@ -140,6 +142,7 @@ class Store:
     ) -> None:
         """Durably store the chunk at the start of a buffer."""
         await self._wait_until_unmarked({name})
+        self.is_empty = False
         with _disk_errors():
             # The thread uses the buffer until it finishes, even if the caller is cancelled.
             keep = partial(self.disk.keep, is_verified=is_verified)
@@ -149,6 +152,7 @@ class Store:
         """Durably store a batch of small chunks."""
         await self._wait_until_unmarked({name for name, _ in chunks})
         self.small_writes += 1
+        self.is_empty &= not chunks
         with _disk_errors():
             await asyncio.wrap_future(await self.run(self.disk.keep_small, chunks))
 

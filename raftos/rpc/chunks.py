@@ -412,6 +412,8 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """Placement groups with chunks that it could not fetch, or that are overdue."""
     spared_until_s: float = 0.0
     """The Unix time until which it retains unreferenced chunks from before a restore or a rejoin."""
+    is_empty: bool = False
+    """Whether it has had no chunk since its start."""
 
     @property
     def is_full(self) -> bool:

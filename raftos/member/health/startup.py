@@ -57,6 +57,9 @@ class Startup:
         # After a stop of all members, waiting would only prolong the outage.
         may_wait = not is_overdue and any(not each.is_starting for each in reports.values())
         kinds = {LINK, REPLICAS} if may_wait else {REPLICAS} if self._is_new_disk else set()
+        empty = {each for each, report in reports.items() if report.store and report.store.is_empty}
+        if empty.issuperset(member.monitor.member_ids()):
+            kinds.discard(REPLICAS)  # Nothing can be fetched: a restore sends the contents to ready members.
         if reason := next((each.message for each in own if each.kind in kinds), None):
             return f"this member is starting: {reason}"
         if is_overdue and own:

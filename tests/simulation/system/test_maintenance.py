@@ -126,6 +126,27 @@ def test_lost_chunk_fails_the_check_but_keeps_no_member_unready():
 
 
 @slow
+@pytest.mark.parametrize("emptied", [2, 3])
+def test_new_disks_wait_unless_no_member_has_a_chunk(emptied):
+    """A restore sends the contents only to ready members, whose search would grow with the backup."""
+
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await store(cluster, client, "/a")
+        for host in cluster.members:
+            cluster.kill(host)
+        with cluster.network.delayed(cluster.members, cluster.members, 30, port=API_PORT):
+            for host in cluster.members[:emptied]:
+                shutil.rmtree(host.disk.path / "data" / "files")
+                cluster.boot(host)
+            await asyncio.sleep(8)
+            for host in cluster.members[:emptied]:
+                assert await is_ready(cluster, host) == (emptied == 3)
+
+    simulate(scenario)
+
+
+@slow
 @pytest.mark.parametrize("free_bytes", [0, 1_000])
 @pytest.mark.parametrize("size_bytes", [20_000, LARGE_BYTES])
 def test_full_disk_fails_the_check_but_keeps_no_member_unready(size_bytes, free_bytes):
