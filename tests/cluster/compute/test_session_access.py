@@ -25,6 +25,8 @@ SHARE = {"cpu": 1000, "memory": 128 << 20}
 RAFTOS = str(Path(sys.executable).with_name("raftos"))
 DATA = random.Random(1).randbytes(5 << 20)
 SECRET = 'it\'s "two"\n$lines'
+FIND_CLI = b'find "${PATH##*:}" -name raftos'
+"""It does not follow the link, because tox lets no other user read its environments."""
 NOT_UTF8 = os.fsdecode(b"caf\xe9")
 
 
@@ -111,7 +113,8 @@ def test_ssh_scp_rsync_and_git_work_through_every_member(shared, owner, session,
         assert done.stdout == expected + DATA
         assert done.stderr.startswith(b"OpenSSH")
     assert (
-        b"/.bin/raftos" in local("ssh", "-F", first, "-tt", host, stdin=b"tty && type raftos; exit\n").stdout
+        b"/.bin/raftos"
+        in local("ssh", "-F", first, "-tt", host, stdin=b"tty && %b; exit\n" % FIND_CLI).stdout
     )
 
     local("scp", "-F", first, "tree/data", f"{host}:by-scp")
@@ -176,7 +179,7 @@ def test_exec_has_the_sessions_limits_and_variables_and_ends_with_it(owner, sess
         owner.sessions.run(session, [])
     assert shell(owner, session, 'nproc; printf %s "$DB_KEY"; test "$PWD" = "$HOME"') == f"1\n{SECRET}"
     with owner.sessions.attach(session) as terminal:
-        terminal.write(b"echo $(command -v raftos) pid=$$.\n")
+        terminal.write(b"echo $(%b) pid=$$.\n" % FIND_CLI)
         pid = int(expect(terminal, rb"/\.bin/raftos\s+pid=(\d+)\.")[1])
     assert shell(owner, session, "cat /proc/self/cgroup") == Path(f"/proc/{pid}/cgroup").read_text()
     assert owner.sessions.run(session, ["tail", "/dev/zero"]).exit_code == 137
