@@ -83,8 +83,11 @@ def sync_filesystem(descriptor: int) -> None:
 
 
 def _sync(path: Path, call: Callable[[int], None]) -> None:
-    try:  # A named pipe must not wait for a writer.
-        descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        if sys.platform == "win32":
+            descriptor = os.open(path, os.O_RDWR)
+        else:  # A named pipe must not wait for a writer.
+            descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     except PermissionError:  # It is write-only; on Windows, it is read-only or a directory.
         if sys.platform != "win32":
             os.sync()
