@@ -13,12 +13,14 @@ import fcntl
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-UNUSED_S = 14 * 86_400
+from raftos.launcher.unused import UNUSED_S as UNUSED_S
+from raftos.launcher.unused import evict_files as evict_files
+from raftos.launcher.unused import is_old
+
 PRUNE_S = 600
 DOWNLOADS, BUILDS = "uv", "builds"
 UV_LOCK = "uv.lock"
@@ -67,7 +69,7 @@ def evict(root: Path, uv: str = "") -> None:
             _evict_environment(entry)
     # Environments keep their hard links, so this costs one more download of the libraries for a new lock.
     with suppress(BlockingIOError), running_uv(root, fcntl.LOCK_EX | fcntl.LOCK_NB):
-        if _is_old(root / UV_LOCK):
+        if is_old(root / UV_LOCK):
             _discard(root / DOWNLOADS)
             (root / UV_LOCK).touch()
         for cache in root.glob(f"jobs/*/{BUILDS}") if uv else ():
@@ -75,13 +77,6 @@ def evict(root: Path, uv: str = "") -> None:
     for old in [*root.glob("*.old"), *root.glob("jobs/*.old")]:
         shutil.rmtree(old, ignore_errors=True)
     evict_files(root / "files")
-
-
-def evict_files(directory: Path, unused_s: float = UNUSED_S) -> None:
-    for file in list(directory.glob("*")):
-        with suppress(FileNotFoundError):
-            if _is_old(file, unused_s):
-                file.unlink()
 
 
 def _evict_environment(entry: Path) -> None:
@@ -92,7 +87,7 @@ def _evict_environment(entry: Path) -> None:
         except BlockingIOError:
             os.utime(lock.fileno())  # Its age counts from the end of a long task.
             return
-        if _is_old(entry / "in-use"):
+        if is_old(entry / "in-use"):
             _discard(entry)
 
 
@@ -115,10 +110,6 @@ def _discard(directory: Path) -> None:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
-
-
-def _is_old(path: Path, unused_s: float = UNUSED_S) -> bool:
-    return time.time() - path.stat().st_mtime > unused_s
 
 
 def main() -> None:

@@ -35,7 +35,7 @@ MAY_IMPORT = {
         "common.durable", "levels", "config", "common.system", "errors", "backup.cipher", "launcher.eviction",
     },
     "client": {
-        "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.eviction",
+        "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.unused",
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },

@@ -15,7 +15,7 @@ from pathlib import Path
 from raftos.client.files.staging import Staging
 from raftos.common.home import home
 from raftos.errors import InvalidInput, RaftosError, needs_extra
-from raftos.launcher.eviction import evict_files
+from raftos.launcher.unused import evict_files
 
 LOCK_S = 600
 UNUSED_S = 365 * 86_400
