@@ -1,5 +1,6 @@
 """Jupyter, the desktop and the dashboard's sessions page in a real browser."""
 
+import sys
 import tempfile
 from pathlib import Path
 
@@ -41,10 +42,12 @@ def test_desktop_shows_a_window(client):
     assert client.sessions.close(session).state == "closed"
 
 
-def test_jupyter_runs_a_cell(client):
+def test_jupyter_runs_a_cell(client, tmp_path):
+    output(sys.executable, "-m", "pip", "install", "--target", tmp_path, "uv")
+    uv = tmp_path / "bin/uv"
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
-        output(program("uv"), "venv", "--python", "/usr/bin/python3", folder)
-        output(program("uv"), "pip", "install", "--python", folder, "jupyterlab>=4,<5")
+        output(uv, "venv", "--python", "/usr/bin/python3", folder)
+        output(uv, "pip", "install", "--python", folder, "jupyterlab>=4,<5")
         Path(folder).chmod(0o755)
         session = open_app(client, "jupyter", env={"PATH": f"{folder}/bin:/usr/bin:/bin"})
         with client.sessions.forward(session) as forward, browser.page() as page:
