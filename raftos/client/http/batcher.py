@@ -9,8 +9,9 @@ resent to the next member with the same request ids. Cancelled and timed-out cal
 attempt usually succeeds, so on an idle connection it runs as a callback, and a task is created only for
 retries.
 
-When a member reports overload, the number of calls in flight is halved; it grows again with each success.
-Without a fixed deadline, a call that is held up by load times out only once no other call succeeds.
+When a member reports overload, or a large batch times out, the number of calls in flight is halved; it grows
+again with each success. Without a fixed deadline, a call that is held up by load times out only once no other
+call succeeds.
 
 A member defers the queries whose results would make its response too large, and the flight sends them again.
 
@@ -29,7 +30,7 @@ from copy import copy
 
 import msgspec
 
-from raftos.client.http.connection import Answer, Broken, Connection
+from raftos.client.http.connection import Answer, Broken, Connection, Silent
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
 from raftos.common.pipeline import MAX_DEPTH, PipelineDepth
@@ -367,7 +368,9 @@ class Batcher:
         endpoint.record_latency(sent_at, retryable_error)
         if retryable_error is None:
             self._progress_at, self._window = time.monotonic(), self._window + WINDOW_STEP
-        elif isinstance(retryable_error, Overloaded):
+        elif isinstance(retryable_error, Overloaded) or (
+            isinstance(retryable_error, Silent) and len(batch) > MIN_WINDOW
+        ):
             self._window = max(MIN_WINDOW, min(self._window, self._calls_in_flight()) // 2)
         return retryable_error is None
 

@@ -75,6 +75,8 @@ class Member:
         self.item_errors: dict[str, RaftosError] = {}
         """Errors by key, each returned once for that item of an otherwise successful batch."""
         self.batches: list[int] = []
+        self.max_items = 1000
+        """A larger batch is applied, but takes too long for a response."""
         self.probes = 0
         self.delay_s = 0.0
         self.endpoint = ""
@@ -102,7 +104,7 @@ class Member:
         if request.path == "/readyz" and not (fault or self.cluster.is_ready):
             fault = NotReady("this member is starting")
         results = await self._results(request, apply=fault is None or applies_first)
-        await asyncio.sleep(3600 if fault == HANG else self.delay_s)
+        await asyncio.sleep(3600 if fault == HANG or len(results) > self.max_items else self.delay_s)
         if fault == RESET:
             assert request.transport is not None
             request.transport.abort()

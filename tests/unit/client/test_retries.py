@@ -1,12 +1,13 @@
 """A write is applied at most once, under every pair of a lost response and a member that cannot serve."""
 
+import asyncio
 from itertools import product
 
 import pytest
 
 from raftos.errors import Expired, NoSpace, NotReady, OutcomeUnknown, Overloaded, RaftosError, RateLimited
 from tests.unit.client.fake_member import GARBAGE, HANG, NO_QUORUM, PROXY_ERROR, RESET, UNKNOWN, members
-from tests.unit.client.test_failover import client_of
+from tests.unit.client.test_failover import applied_once, client_of
 
 LOST = list(product([HANG, RESET, PROXY_ERROR, UNKNOWN], [True, False]))
 """A fault, and whether the write is applied before it."""
@@ -83,3 +84,12 @@ async def test_undecodable_response_never_applies_a_write_again(is_ready):
     assert (written.version, applied) == (1, 1)
     error, applied = await outcome_of(WRITES["rpc"], [(GARBAGE, True)], is_ready=is_ready)
     assert (isinstance(error, OutcomeUnknown), applied) == (True, 1)
+
+
+async def test_batch_that_times_out_is_retried_in_smaller_ones():
+    async with members() as [member], client_of([member], timeout_s=10) as client:
+        member.max_items = 200
+        await asyncio.gather(*(client.kv.put(f"key/{number}", "1") for number in range(600)))
+        assert member.batches[0] > member.max_items
+        assert len(member.cluster.values) == 600
+        assert applied_once(member)
