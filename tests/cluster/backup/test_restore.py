@@ -99,7 +99,9 @@ def test_restore_repeats_no_schedule_expires_tokens_and_can_pause(cluster, tmp_p
             assert not [each for each in client.access.tokens() if each.expires_ms]
             runs = client.triggers.show("tick").runs
             time.sleep(2)
-            assert client.triggers.show("tick").runs == runs
+            for before, after in zip(runs, client.triggers.show("tick").runs, strict=True):
+                # A run that was in progress at the backup returns to the queue.
+                assert after == before or (after.task, after.state) == (before.task, "pending")
             ok(run("quota", "set", "tasks.scheduling", "1"))
             known = {each.task for each in runs}
             wait_until(
