@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -36,6 +37,11 @@ SIGNAL_AGAIN_S = 3.0
 SOCKETS = "sockets"
 """HAProxy's working directory. Workers that run as `nobody` can search it, unlike the directory above."""
 STATS_LINK = "stats.sock"
+_NORMAL_STOP = re.compile(
+    rb"\[WARNING\].* : (Exiting Master process|Proxy \S+ stopped \(cumulated"
+    rb"|\w+ worker .*exited with code 0 |All workers exited\. Exiting\.\.\. \(0\))"
+)
+"""What HAProxy reports as warnings at each stop and reload."""
 
 
 def find_program(name: str) -> str:
@@ -52,7 +58,7 @@ class HAProxy:
         self._program = program
         self._folder = folder
         self._process: subprocess.Popen[bytes] | None = None
-        self._log_reader: threading.Thread | None = None
+        self._readers: list[threading.Thread] = []
         self._api: RuntimeApi | None = None
         self._api_socket = ""
         self._loaded: Configuration | None = None
@@ -145,8 +151,8 @@ class HAProxy:
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
-        if self._log_reader is not None:
-            self._log_reader.join(1)
+        for reader in self._readers:
+            reader.join(1)
         os.close(self._descriptor)
 
     def _start(self) -> subprocess.Popen[bytes]:
@@ -160,10 +166,12 @@ class HAProxy:
             cwd=sockets,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             process_group=0,
         )
-        self._log_reader = threading.Thread(target=_print_access_log, args=[process.stdout], daemon=True)
-        self._log_reader.start()
+        for arguments in (process.stdout, False), (process.stderr, True):
+            self._readers.append(reader := threading.Thread(target=_print_log, args=arguments, daemon=True))
+            reader.start()
         return process
 
     def _install(self, configuration: Configuration) -> None:
@@ -187,10 +195,11 @@ def _write(folder: Path, files: dict[str, str]) -> None:
         (folder / name).write_text(text, "utf-8")
 
 
-def _print_access_log(stream: IO[bytes]) -> None:
-    """Leaves out HAProxy's own messages, so that every line is JSON."""
+def _print_log(stream: IO[bytes], is_stderr: bool) -> None:
+    """Standard output gets only the access log, so that every line is JSON."""
     with stream:
         for line in stream:
-            if line.startswith(b"{"):
+            is_wanted = not _NORMAL_STOP.match(line) if is_stderr else line.startswith(b"{")
+            if is_wanted:
                 with suppress(OSError):  # A full disk must not stop the requests.
-                    click.echo(line, nl=False)
+                    click.echo(line, nl=False, err=is_stderr)

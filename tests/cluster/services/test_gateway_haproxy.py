@@ -159,6 +159,30 @@ def test_kept_connection_is_served_while_the_gateway_stops(tmp_path):
         stopping.join()
 
 
+def test_reload_and_stop_print_no_warning(capfd, tmp_path):
+    with ExitStack() as stack:
+        rig = Rig(tmp_path, stack)
+        assert rig.apply(service(backend := rig.backend())) != rig.apply(service(backend, host="new.test"))
+    assert "[WARNING]" not in capfd.readouterr().err
+
+
+def test_crashed_worker_is_reported(capfd, tmp_path):
+    with ExitStack() as stack:
+        rig = Rig(tmp_path, stack)
+        psutil.Process(rig.apply(service())).kill()
+        with pytest.raises(RaftosError, match="see its messages above"):
+            wait_until("HAProxy exits", rig.proxy.require_alive)
+    assert "exited with code 137" in capfd.readouterr().err
+
+
+def test_port_in_use_is_reported(capfd, tmp_path):
+    with ExitStack() as stack:
+        rig = Rig(tmp_path, stack)
+        with pytest.raises(RaftosError, match="see its messages above"):
+            rig.apply(service(), port=rig.backend().server_port)
+    assert "Address already in use" in capfd.readouterr().err
+
+
 def test_added_servers_have_tls_a_breaker_and_a_fallback(rig, tmp_path_factory):
     pem = self_signed("web.service.raftos")
     (file := tmp_path_factory.mktemp("tls") / "web.pem").write_text(pem)
@@ -264,7 +288,9 @@ def test_only_trusted_proxies_name_the_client(rig):
     assert 429 in {status("192.0.2.100") for _ in range(10)}
 
 
-def test_redirect_spares_acme_challenges_and_the_log_has_one_line_per_request(capfd, rig):
+def test_redirect_spares_acme_challenges_and_the_log_has_one_line_per_request(monkeypatch, rig):
+    log = rig.folder / "access.log"  # `capfd` loses what another thread prints while it is read.
+    monkeypatch.setattr("sys.stdout", rig.stack.enter_context(log.open("w")))
     plain = free_port()
     rig.apply(service(rig.backend()), is_https=True, redirect_from=("127.0.0.1", plain), has_access_log=True)
     response = get(rig.connect(plain), '/a"\\%0a?token=1', Host=f"web.test:{plain}")
@@ -273,8 +299,8 @@ def test_redirect_spares_acme_challenges_and_the_log_has_one_line_per_request(ca
     seen = json.load(get(rig.connect(plain), "/.well-known/acme-challenge/x", X_Forwarded_Proto="https"))
     assert seen["x-forwarded-proto"] == "http"
     get(rig.connect(plain), "/" + '"' * 3000, Host='"}\t\x85' * 200).read()
-    lines = []
-    wait_until("all are logged", lambda: lines.extend(capfd.readouterr().out.splitlines()) or len(lines) >= 3)
+    wait_until("all are logged", lambda: log.read_text().count("\n") >= 3)
+    lines = log.read_text().splitlines()
     first, second, _ = sorted(map(json.loads, lines), key=lambda each: len(each["path"]))
     assert (first["path"], first["client"], first["method"]) == ('/a"\\%0a', "127.0.0.1", "GET")
     assert (second["status"], second["backend"], second["time"][-1]) == (200, "service_web", "Z")
