@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from contextlib import suppress
 
@@ -9,6 +10,8 @@ from raftos.common.limits import CHUNK_BYTES
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
 SYNC_FILE_RANGE_WRITE, SYNC_FILE_RANGE_WAIT_AFTER = 2, 4
+WRITE_BACK_STEP_BYTES = 1 << 20
+"""Only this much of a large file is ever queued ahead of the journal's next sync."""
 TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"
 
 _OPTIONAL_MODULES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
@@ -68,18 +71,24 @@ def start_writeback(descriptor: int, offset: int = 0, size_bytes: int = 0) -> No
     _sync_file_range(descriptor, offset, size_bytes, SYNC_FILE_RANGE_WRITE)
 
 
-def write_back(descriptor: int, offset: int, size_bytes: int) -> None:
-    """Write a range's dirty pages, and wait for the disk. That can take an error from a later sync."""
-    _sync_file_range(descriptor, offset, size_bytes, SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER)
+def write_back(descriptor: int, start: int, end: int) -> None:
+    """Write a range's dirty pages in small steps. Raises OSError, which a later sync may not repeat."""
+    flags = SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER
+    for offset in range(start, end, WRITE_BACK_STEP_BYTES):
+        code = _sync_file_range(descriptor, offset, WRITE_BACK_STEP_BYTES, flags)
+        if code not in {0, errno.ENOSYS, errno.ENOTSUP, errno.EINVAL, errno.EPERM}:  # A sandbox may lack it.
+            raise OSError(code, os.strerror(code))
 
 
-def _sync_file_range(descriptor: int, offset: int, size_bytes: int, flags: int) -> None:
+def _sync_file_range(descriptor: int, offset: int, size_bytes: int, flags: int) -> int:
+    """Return the error number, or 0."""
     with suppress(ImportError, OSError, AttributeError):
         import ctypes
 
-        ctypes.CDLL(None).sync_file_range(
-            descriptor, ctypes.c_int64(offset), ctypes.c_int64(size_bytes), flags
-        )
+        call = ctypes.CDLL(None, use_errno=True).sync_file_range
+        if call(descriptor, ctypes.c_int64(offset), ctypes.c_int64(size_bytes), flags):
+            return ctypes.get_errno()
+    return 0
 
 
 def memfd_create(name: str) -> int:

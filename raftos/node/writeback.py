@@ -21,8 +21,7 @@ from raftos.state.machine import Machine
 BUSY_S = 0.02
 LARGE_BYTES = 64 << 20
 """A smaller copy of the state is usually deleted before it is ever written."""
-COPY_STEP_BYTES, COPY_STEPS = 1 << 20, 32
-"""A copy grows faster than a disk writes, so only this much of it may be ahead of the journal's next sync."""
+COPY_RUN_BYTES = 32 << 20
 LOG_STEP_BYTES, LOG_STEP_S, DIRTY_S = 1 << 20, 0.01, 0.00006
 """The WAL is written in steps, with a pause after each that took long enough to have had dirty pages."""
 MAX_LOG_S = 0.5
@@ -82,12 +81,11 @@ class Writeback:
     def _write_copy(self) -> bool:
         """Return whether more of the copy may follow. An open copy would count as used space once deleted."""
         offset, self._copy_written_bytes = self._copy_written_bytes, 0
-        with suppress(FileNotFoundError), self._copy.open("rb", buffering=0) as file:
+        with suppress(OSError), self._copy.open("rb", buffering=0) as file:
             if (size_bytes := os.fstat(file.fileno()).st_size) > LARGE_BYTES:
                 offset = offset if offset <= size_bytes else 0  # A new copy has begun.
-                end = min(size_bytes, offset + COPY_STEPS * COPY_STEP_BYTES)
-                for start in range(offset, end, COPY_STEP_BYTES):
-                    write_back(file.fileno(), start, COPY_STEP_BYTES)
+                end = min(size_bytes, offset + COPY_RUN_BYTES)
+                write_back(file.fileno(), offset, end)
                 self._copy_written_bytes = end
         return self._copy_written_bytes > 0
 

@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from raftos.common.system import write_back
 from raftos.consensus.base import Role
 from raftos.errors import Moving, NoSpace, NotReady, RaftosError, Unavailable
 from raftos.member.member import Member
@@ -118,4 +119,5 @@ class CompactionService:
 
 def _sync(path: Path) -> None:
     with path.open("rb") as file:
+        write_back(file.fileno(), 0, path.stat().st_size)
         os.fsync(file.fileno())

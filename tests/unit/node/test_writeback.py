@@ -1,5 +1,6 @@
 """Writeback reaches the large files, keeps SQLite's locks, and retains no deleted file."""
 
+import errno
 import os
 import subprocess
 import sys
@@ -8,9 +9,13 @@ from contextlib import closing
 import psutil
 import pytest
 
+from raftos.common import system
+from raftos.errors import NotReady
+from raftos.member.handlers.compaction import CompactionService
 from raftos.node import writeback
 from raftos.state import db_files
 from raftos.state.domains import kv
+from tests.unit.api.harness import Api
 from tests.unit.state.feeder import Feeder
 
 pytestmark = pytest.mark.real_time
@@ -83,3 +88,34 @@ async def test_missed_page_has_a_small_state_read_once_and_it_stays_locked(machi
         await job.run()
     assert sum(sizes) == fits * state.stat().st_size
     assert is_locked(state)
+
+
+async def test_write_error_in_the_copy_does_not_fail_the_job(machine, monkeypatch):
+    monkeypatch.setattr(system, "_sync_file_range", lambda *_: errno.EIO)
+    assert await writeback.Writeback(machine).run() == writeback.BUSY_S
+
+
+def test_write_back_raises_the_kernels_error():
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        system.write_back(-1, 0, 1)
+
+
+@pytest.mark.parametrize("code", [0, errno.ENOSYS])
+async def test_compaction_writes_its_copy_in_steps_and_the_state_stays_locked(tmp_path, monkeypatch, code):
+    steps, step = [], 16_384
+    monkeypatch.setattr(system, "WRITE_BACK_STEP_BYTES", step)
+    monkeypatch.setattr(system, "_sync_file_range", lambda *given: steps.append(given[1:3]) or code)
+    async with Api(tmp_path) as api:
+        await CompactionService(api.member)._replace_state()
+        state = db_files.current_file(api.member.machine.folder)
+        assert db_files.generation(state) == 1
+        assert steps == [(offset, step) for offset in range(0, state.stat().st_size, step)]
+        assert is_locked(state)
+
+
+async def test_compaction_keeps_the_state_after_an_error_that_its_sync_would_miss(tmp_path, monkeypatch):
+    monkeypatch.setattr(system, "_sync_file_range", lambda *_: errno.EIO)
+    async with Api(tmp_path) as api:
+        with pytest.raises(NotReady, match="Input/output error"):
+            await CompactionService(api.member)._replace_state()
+        assert [each.name for each in api.member.machine.folder.glob("*.sqlite3")] == [db_files.FIRST_NAME]
